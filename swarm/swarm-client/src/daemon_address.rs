@@ -4,6 +4,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+/// The socket of a daemon that was started without `--host`.
+pub const DEFAULT_SOCKET: &str = "/run/swarm-bin.sock";
+
 /// The address of a daemon, as in `DOCKER_HOST`: `unix:///run/swarm-bin.sock` or
 /// `tcp://192.0.2.1:2375`.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -38,7 +41,7 @@ impl DaemonAddress {
 
 impl Default for DaemonAddress {
     fn default() -> Self {
-        Self::Unix("/run/swarm-bin.sock".into())
+        Self::Unix(DEFAULT_SOCKET.into())
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
-use super::ApiError;
+use super::{ApiError, with_own_commands};
 use crate::daemon_address::DaemonAddress;
 
 /// A client of one daemon.
@@ -140,7 +140,7 @@ impl Client {
 
         let message = value
             .ok()
-            .and_then(|value| Some(value.get("message")?.as_str()?.to_owned()))
+            .and_then(|value| Some(with_own_commands(value.get("message")?.as_str()?)))
             .unwrap_or_else(|| format!("{method} {path}: {status}"));
         Err(ApiError::Refused {
             status: status.as_u16(),

@@ -50,6 +50,19 @@ fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
     }
 }
 
+/// Replaces the commands of `docker` in a message of the daemon by ours, which have the same syntax.
+/// The daemon has Docker's texts, but the reader may not have that program.
+pub(crate) fn with_own_commands(message: &str) -> String {
+    let mut message = message.to_owned();
+    for command in ["info", "network", "node", "service", "swarm"] {
+        for quote in ['"', '`'] {
+            let docker = format!("{quote}docker {command}");
+            message = message.replace(&docker, &format!("{quote}swarm-bin {command}"));
+        }
+    }
+    message
+}
+
 impl ApiError {
     /// Whether the requested object does not exist.
     pub const fn is_not_found(&self) -> bool {

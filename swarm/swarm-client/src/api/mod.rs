@@ -6,4 +6,5 @@ mod value;
 
 pub use client::Client;
 pub use error::ApiError;
+pub(crate) use error::with_own_commands;
 pub use value::{encode, filters, items, number, text};

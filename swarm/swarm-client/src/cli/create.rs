@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::spec::{labels, parse_port};
+use super::spec::{labels, parse_port, set_field};
 use super::{ClientError, print_warnings, wait};
 use crate::api::{Client, encode, text};
 use crate::out;
@@ -13,17 +13,19 @@ use crate::out;
 Examples:
   swarm-bin service create --name web --replicas 2 -p 8080:8080 huyinghuan/helloworld:latest
   swarm-bin service create --name job --network backend host:///usr/bin/sleep 3600
+  swarm-bin service create --name web --network app --attachable -p 8080:80      # no tasks, only members
 
-The image is a program of the node, host:///path/to/program, or the built-in HTTP server `hello`.")]
+The image is a program of the node, host:///path/to/program, or the built-in HTTP server `hello`. A service without
+an image has no tasks. Its members are containers of Podman, Nomad or containerd, or other attachments.")]
 pub struct CreateArgs {
     /// Name of the service [default: the daemon chooses one]
     #[arg(long, default_value = "")]
     name: String,
     /// `replicated`: --replicas tasks; `global`: one task on each node
-    #[arg(long, value_enum, default_value_t = Mode::Replicated)]
+    #[arg(long, value_enum, default_value_t = Mode::Replicated, requires = "image")]
     mode: Mode,
     /// Number of tasks
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, requires = "image")]
     replicas: u64,
     /// Publishes a port on every node
     #[arg(short, long = "publish", value_name = "PUBLISHED:TARGET[/PROTOCOL]")]
@@ -35,13 +37,13 @@ pub struct CreateArgs {
     #[arg(long, value_enum, default_value_t = EndpointMode::Vip)]
     endpoint_mode: EndpointMode,
     /// Sets an environment variable
-    #[arg(short, long = "env", value_name = "KEY=VALUE")]
+    #[arg(short, long = "env", value_name = "KEY=VALUE", requires = "image")]
     env: Vec<String>,
     /// Host name of the tasks
-    #[arg(long)]
+    #[arg(long, requires = "image")]
     hostname: Option<String>,
     /// Limits the nodes that may run tasks, such as node.role==worker
-    #[arg(long = "constraint", value_name = "EXPRESSION")]
+    #[arg(long = "constraint", value_name = "EXPRESSION", requires = "image")]
     constraints: Vec<String>,
     /// Adds a label
     #[arg(short, long = "label", value_name = "KEY=VALUE")]
@@ -49,8 +51,12 @@ pub struct CreateArgs {
     /// Returns without waiting for the tasks
     #[arg(short, long)]
     detach: bool,
+    /// Lets containers and other attachments in its networks become members
+    #[arg(long, requires = "networks")]
+    attachable: bool,
     /// Image of the tasks
-    image: String,
+    #[arg(required_unless_present = "attachable")]
+    image: Option<String>,
     /// Arguments for the program
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
@@ -83,7 +89,7 @@ impl CreateArgs {
         let id = text(&created, "/ID");
         out::line(id);
 
-        if !self.detach {
+        if !self.detach && self.image.is_some() {
             wait::until_converged(client, id).await?;
         }
         Ok(())
@@ -97,6 +103,7 @@ impl CreateArgs {
             .map(|text| parse_port(text))
             .collect::<Result<Vec<_>, _>>()?;
         let mode = match self.mode {
+            Mode::Replicated if self.image.is_none() => json!({"Replicated": {"Replicas": 0}}),
             Mode::Replicated => json!({"Replicated": {"Replicas": self.replicas}}),
             Mode::Global => json!({"Global": {}}),
         };
@@ -105,7 +112,13 @@ impl CreateArgs {
             EndpointMode::Dnsrr => "dnsrr",
         };
 
-        let mut container = json!({"Image": self.image, "Init": false, "DNSConfig": {}});
+        let mut labels = labels(&self.labels);
+        if self.attachable {
+            set_field(&mut labels, &["attachable"], "true".into());
+        }
+
+        let image = self.image.as_deref().unwrap_or_default();
+        let mut container = json!({"Image": image, "Init": false, "DNSConfig": {}});
         if let Some(fields) = container.as_object_mut() {
             if !self.args.is_empty() {
                 fields.insert("Args".to_owned(), json!(self.args));
@@ -124,7 +137,7 @@ impl CreateArgs {
             .collect::<Vec<_>>();
         Ok(json!({
             "Name": self.name,
-            "Labels": labels(&self.labels),
+            "Labels": labels,
             "TaskTemplate": {
                 "ContainerSpec": container,
                 "Resources": {"Limits": {}, "Reservations": {}},

@@ -1,6 +1,7 @@
 //! Client commands, with the syntax of the docker command and over the same API.
 
 mod ago;
+mod attachment;
 mod backup;
 mod create;
 mod ipam;
@@ -8,26 +9,30 @@ mod logs;
 mod lookup;
 mod network;
 mod node;
+mod security;
 mod service;
 mod spec;
 mod swarm;
 mod system;
+mod update;
 mod wait;
 
 use serde_json::Value;
 
-use crate::api::{ApiError, items, text};
+use crate::api::{ApiError, items, text, with_own_commands};
 use crate::out;
 
+pub use attachment::{AddArgs, AttachmentCommand, Selection};
 pub use backup::{BackupArgs, RestoreArgs};
 pub use create::CreateArgs;
 pub use ipam::IpamCommand;
 pub use logs::LogsArgs;
 pub use network::NetworkCommand;
-pub use node::NodeCommand;
+pub use node::{Availability, NodeCommand, NodeUpdateArgs};
 pub use service::ServiceCommand;
 pub use swarm::{Role, SwarmCommand, default_spec};
 pub use system::{InfoArgs, VersionArgs};
+pub use update::UpdateArgs;
 
 /// Why a client command failed.
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +51,26 @@ pub enum ClientError {
     NotReplicated { service: String },
     #[error("no such service: {service}; `swarm-bin service ls` lists all services")]
     NoSuchService { service: String },
-    #[error("nothing to change; use --replicas or --image")]
+    #[error("no such attachment on this node: {attachment}; `swarm-bin attachment ls` lists them")]
+    NoSuchAttachment { attachment: String },
+    #[error(
+        "{text:?} is not a port of the node; write [IP:]PORT:TARGET[/PROTOCOL], such as 8080:80"
+    )]
+    HostPort { text: String },
+    #[error("no published port has the target {text}; `swarm-bin service ls` shows the ports")]
+    NoSuchPort { text: String },
+    #[error("there is no label {key}")]
+    NoSuchLabel { key: String },
+    #[error("nothing to change; --help lists the options")]
     NothingToChange,
+    #[error("this node is not locked")]
+    NotLocked,
+    #[error("there is no unlock key; `swarm-bin swarm update --autolock=true` locks the managers")]
+    NoUnlockKey,
+    #[error(
+        "some nodes have no new certificate yet; the rotation continues, and `swarm-bin node ls` shows them"
+    )]
+    StillRotating,
     #[error(
         "service {service} has not converged after {seconds} s: {reason}\nsee `swarm-bin service ps {service}`"
     )]
@@ -104,6 +127,7 @@ fn print_warnings(response: &Value) {
         .map(|warning| text(warning, ""));
     for warning in listed.chain([text(response, "/Warning")]) {
         if !warning.is_empty() {
+            let warning = with_own_commands(warning.trim_start_matches("WARNING: "));
             out::stderr_line(format_args!("WARNING: {warning}"));
         }
     }

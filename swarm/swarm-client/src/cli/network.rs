@@ -23,6 +23,7 @@ Examples:
   swarm-bin network create backend
   swarm-bin network create -d overlay --subnet 172.19.0.0/24 --gateway 172.19.0.1 backend
   swarm-bin network create --opt encrypted backend
+  swarm-bin network create --attachable --opt encrypted app      # for Podman, Nomad and containerd
   swarm-bin network create --opt encrypted=chacha20-poly1305 backend
 
 Options of the driver:
@@ -31,9 +32,9 @@ Options of the driver:
   plane=auto|kernel|user    data plane that forwards the frames; encrypted networks need auto or user
   layout=macvlan|bridge     how the kernel data plane attaches tasks: by macvlan, or by a bridge and veth pairs as Docker")]
     Create {
-        /// Network driver; only `overlay` is supported
-        #[arg(short, long, default_value = "overlay")]
-        driver: String,
+        /// Network driver [default: `overlay`; `bridge` for docker_gwbridge, the only other network]
+        #[arg(short, long)]
+        driver: Option<String>,
         /// Subnet; may be repeated [default: a free one]
         #[arg(long, value_name = "CIDR")]
         subnet: Vec<String>,
@@ -46,9 +47,15 @@ Options of the driver:
         /// Gives the tasks no access to other networks
         #[arg(long)]
         internal: bool,
-        /// Accepted for compatibility with docker
+        /// Lets containers of Podman, Nomad or containerd, and other attachments, use the network
         #[arg(long)]
         attachable: bool,
+        /// Gives the network IPv6 addresses, too
+        #[arg(long)]
+        ipv6: bool,
+        /// Creates the network of the routing mesh; remove the existing one first
+        #[arg(long)]
+        ingress: bool,
         /// Driver option
         #[arg(short, long = "opt", value_name = "KEY=VALUE")]
         options: Vec<String>,
@@ -126,13 +133,16 @@ impl NetworkCommand {
                 ip_range,
                 internal,
                 attachable,
+                ipv6,
+                ingress,
                 options,
                 labels: pairs,
                 name,
             } => {
                 let body = json!({
-                    "Name": name, "Driver": driver, "Scope": "", "Internal": internal, "Attachable": attachable,
-                    "Ingress": false, "ConfigOnly": false, "ConfigFrom": null,
+                    "Name": name, "Driver": driver.as_deref().unwrap_or(default_driver(&name)),
+                    "Scope": "", "Internal": internal, "Attachable": attachable,
+                    "EnableIPv6": ipv6, "Ingress": ingress, "ConfigOnly": false, "ConfigFrom": null,
                     "Options": labels(&options), "Labels": labels(&pairs),
                     "IPAM": {"Driver": "default", "Options": {}, "Config": ipam_config(&subnet, &gateway, &ip_range)},
                 });
@@ -179,6 +189,14 @@ impl NetworkCommand {
         }
 
         Ok(())
+    }
+}
+
+fn default_driver(network: &str) -> &'static str {
+    if network == "docker_gwbridge" {
+        "bridge"
+    } else {
+        "overlay"
     }
 }
 

@@ -2,12 +2,13 @@
 
 use serde_json::Value;
 
-use super::{ClientError, OutputArgs};
-use crate::api::{Client, encode, items, text};
+use super::spec::{change_labels, set_field};
+use super::{ClientError, OutputArgs, Role};
+use crate::api::{Client, encode, items, number, text};
 use crate::out;
 use crate::table::Table;
 
-/// Shows the nodes of the swarm
+/// Shows, changes and removes the nodes of the swarm
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum NodeCommand {
     /// Lists the nodes
@@ -22,6 +23,60 @@ pub enum NodeCommand {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
+    /// Makes workers managers
+    Promote {
+        /// IDs or names
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+    /// Makes managers workers; a lost manager then does not count for the quorum
+    Demote {
+        /// IDs or names
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+    /// Changes a node
+    Update(NodeUpdateArgs),
+    /// Removes workers that are down from the swarm
+    Rm {
+        /// Also removes workers that are not down
+        #[arg(short, long)]
+        force: bool,
+        /// IDs or names
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
+}
+
+/// The arguments of `node update`.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(group = clap::ArgGroup::new("changes").required(true).multiple(true))]
+pub struct NodeUpdateArgs {
+    /// Whether the node runs tasks
+    #[arg(long, value_enum, group = "changes")]
+    availability: Option<Availability>,
+    /// Role of the node
+    #[arg(long, value_enum, group = "changes")]
+    role: Option<Role>,
+    /// Adds or changes a label
+    #[arg(long, value_name = "KEY=VALUE", group = "changes")]
+    label_add: Vec<String>,
+    /// Removes a label
+    #[arg(long, value_name = "KEY", group = "changes")]
+    label_rm: Vec<String>,
+    /// ID or name; `self` is the node of the daemon
+    node: String,
+}
+
+/// Whether a node runs tasks.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+pub enum Availability {
+    /// Gets new tasks
+    Active,
+    /// Keeps its tasks, but gets no new ones
+    Pause,
+    /// Its tasks move to other nodes
+    Drain,
 }
 
 impl NodeCommand {
@@ -35,7 +90,7 @@ impl NodeCommand {
             Self::Ls { output } => {
                 let nodes = client.get("/nodes").await?;
                 let info = client.get("/info").await?;
-                output.print(&nodes, |nodes| table(nodes, text(&info, "/Swarm/NodeID")));
+                output.print(&nodes, |nodes| table(nodes, &info));
             }
             Self::Inspect { nodes } => {
                 let mut objects = Vec::new();
@@ -48,12 +103,65 @@ impl NodeCommand {
                 }
                 out::json(&Value::Array(objects));
             }
+            Self::Promote { nodes } => set_role(&client, nodes, Role::Manager).await?,
+            Self::Demote { nodes } => set_role(&client, nodes, Role::Worker).await?,
+            Self::Update(args) => args.run(&client).await?,
+            Self::Rm { force, nodes } => {
+                for node in nodes {
+                    let path = format!("/nodes/{}?force={force}", encode(&node));
+                    client.delete(&path).await?;
+                    out::line(node);
+                }
+            }
         }
         Ok(())
     }
 }
 
-fn table(nodes: &Value, own_id: &str) -> String {
+impl NodeUpdateArgs {
+    async fn run(self, client: &Client) -> Result<(), ClientError> {
+        let path = format!("/nodes/{}", encode(&self.node));
+        let node = client.get(&path).await?;
+
+        let mut spec = node.get("Spec").cloned().unwrap_or_default();
+        if let Some(availability) = self.availability {
+            let name = match availability {
+                Availability::Active => "active",
+                Availability::Pause => "pause",
+                Availability::Drain => "drain",
+            };
+            set_field(&mut spec, &["Availability"], name.into());
+        }
+        if let Some(role) = self.role {
+            set_field(&mut spec, &["Role"], role.name().into());
+        }
+        change_labels(&mut spec, &self.label_add, &self.label_rm)?;
+
+        let id = text(&node, "/ID");
+        let version = number(&node, "/Version/Index");
+        let path = format!("/nodes/{id}/update?version={version}");
+        client.post(&path, &spec).await?;
+        out::line(self.node);
+        Ok(())
+    }
+}
+
+async fn set_role(client: &Client, nodes: Vec<String>, role: Role) -> Result<(), ClientError> {
+    for node in nodes {
+        let update = NodeUpdateArgs {
+            role: Some(role),
+            node,
+            ..NodeUpdateArgs::default()
+        };
+        update.run(client).await?;
+    }
+    Ok(())
+}
+
+/// `info` is the answer to `GET /info`.
+fn table(nodes: &Value, info: &Value) -> String {
+    let own_id = text(info, "/Swarm/NodeID");
+    let issuer = text(info, "/Swarm/Cluster/TLSInfo/CertIssuerPublicKey");
     let header = [
         "ID",
         "HOSTNAME",
@@ -75,10 +183,16 @@ fn table(nodes: &Value, own_id: &str) -> String {
             capitalized(text(node, "/ManagerStatus/Reachability"))
         };
 
+        let mut status = capitalized(text(node, "/Status/State"));
+        let node_issuer = text(node, "/Description/TLSInfo/CertIssuerPublicKey");
+        if !issuer.is_empty() && !node_issuer.is_empty() && node_issuer != issuer {
+            status.push_str(" (old certificate)");
+        }
+
         table.row([
             format!("{id} {}", if id == own_id { '*' } else { ' ' }),
             text(node, "/Description/Hostname").to_owned(),
-            capitalized(text(node, "/Status/State")),
+            status,
             capitalized(text(node, "/Spec/Availability")),
             manager,
             text(node, "/Description/Engine/EngineVersion").to_owned(),
@@ -115,6 +229,7 @@ mod tests {
 ID                            HOSTNAME   STATUS   AVAILABILITY   MANAGER STATUS   ENGINE VERSION
 pixo7yfm8hodf6b83ufu6zkor *   master     Ready    Active         Leader           1.0
 bb8dc0bmfix4dmyghfkw0r6vs     node01     Ready    Active                          1.0";
-        assert_eq!(table(&nodes, "pixo7yfm8hodf6b83ufu6zkor"), expected);
+        let info = json!({"Swarm": {"NodeID": "pixo7yfm8hodf6b83ufu6zkor"}});
+        assert_eq!(table(&nodes, &info), expected);
     }
 }

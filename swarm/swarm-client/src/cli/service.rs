@@ -3,13 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::create::CreateArgs;
 use super::logs::LogsArgs;
 use super::lookup::{find, get_service};
 use super::node::capitalized;
-use super::{ClientError, OutputArgs, ago::ago, print_warnings, short_id, wait};
+use super::update::{Changes, UpdateArgs};
+use super::{ClientError, OutputArgs, ago::ago, short_id, wait};
 use crate::api::{Client, encode, filters, items, number, text};
 use crate::table::Table;
 use crate::{clock, out};
@@ -25,7 +26,7 @@ pub enum ServiceCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Lists the tasks of services
+    /// Lists the tasks of services, and the attachments that are their members
     Ps {
         /// IDs or names
         #[arg(required = true, value_name = "SERVICE")]
@@ -41,19 +42,7 @@ pub enum ServiceCommand {
         services: Vec<String>,
     },
     /// Changes a service
-    Update {
-        /// Number of tasks
-        #[arg(long)]
-        replicas: Option<u64>,
-        /// Image of the tasks
-        #[arg(long)]
-        image: Option<String>,
-        /// Returns without waiting for the tasks
-        #[arg(short, long)]
-        detach: bool,
-        /// ID or name of the service
-        service: String,
-    },
+    Update(UpdateArgs),
     /// Changes the number of tasks
     #[command(after_help = "\
 Example:
@@ -98,23 +87,7 @@ impl ServiceCommand {
                 }
                 out::json(&Value::Array(objects));
             }
-            Self::Update {
-                replicas: None,
-                image: None,
-                ..
-            } => return Err(ClientError::NothingToChange),
-            Self::Update {
-                replicas,
-                image,
-                detach,
-                service,
-            } => {
-                update(&client, &service, replicas, image.as_deref()).await?;
-                out::line(&service);
-                if !detach {
-                    wait::until_converged(&client, &service).await?;
-                }
-            }
+            Self::Update(args) => args.run(&client).await?,
             Self::Scale { scales, detach } => scale(&client, &scales, detach).await?,
             Self::Rm { services } => {
                 for service in services {
@@ -137,7 +110,7 @@ async fn scale(client: &Client, arguments: &[String], detach: bool) -> Result<()
         .collect::<Result<Vec<_>, _>>()?;
 
     for (service, replicas) in &scales {
-        update(client, service, Some(*replicas), None).await?;
+        Changes::replicas(*replicas).apply(client, service).await?;
         out::line(format_args!("{service} scaled to {replicas}"));
     }
 
@@ -157,36 +130,6 @@ fn parse_scale(text: &str) -> Result<(&str, u64), ClientError> {
     scale.ok_or_else(|| ClientError::Scale {
         text: text.to_owned(),
     })
-}
-
-async fn update(
-    client: &Client,
-    service: &str,
-    replicas: Option<u64>,
-    image: Option<&str>,
-) -> Result<(), ClientError> {
-    let found = find(client, service).await?;
-    let mut spec = found.get("Spec").cloned().unwrap_or_default();
-    if let Some(replicas) = replicas {
-        let Some(replicated) = spec.pointer_mut("/Mode/Replicated") else {
-            return Err(ClientError::NotReplicated {
-                service: service.to_owned(),
-            });
-        };
-        *replicated = json!({ "Replicas": replicas });
-    }
-    if let Some(image) = image
-        && let Some(field) = spec.pointer_mut("/TaskTemplate/ContainerSpec/Image")
-    {
-        *field = Value::from(image);
-    }
-
-    // With the version, the daemon refuses the update if the service has changed since it was read.
-    let id = text(&found, "/ID");
-    let version = number(&found, "/Version/Index");
-    let path = format!("/services/{id}/update?version={version}&registryAuthFrom=spec");
-    print_warnings(&client.post(&path, &spec).await?);
-    Ok(())
 }
 
 async fn ps(client: &Client, services: &[String], output: OutputArgs) -> Result<(), ClientError> {
@@ -275,13 +218,15 @@ fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> Strin
     let mut previous = String::new();
     for task in tasks {
         let service = name(text(task, "/ServiceID"));
+        let attachment = text(task, "/Labels/attachment");
         let task_name = match number(task, "/Slot") {
+            0 if !attachment.is_empty() => attachment.to_owned(),
             0 => format!("{service}.{}", text(task, "/NodeID")),
             slot => format!("{service}.{slot}"),
         };
 
         // Earlier tasks of the same slot are indented below the newest one.
-        let indented = if task_name == previous {
+        let indented = if task_name == previous && attachment.is_empty() {
             format!(" \\_ {task_name}")
         } else {
             task_name.clone()
@@ -312,6 +257,8 @@ fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> Strin
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

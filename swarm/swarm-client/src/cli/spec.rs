@@ -1,5 +1,8 @@
 //! Conversion of command-line values into API objects.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use serde_json::{Map, Value, json};
 
 use super::ClientError;
@@ -11,6 +14,82 @@ pub(super) fn labels(pairs: &[String]) -> Value {
         (key.to_owned(), Value::from(value))
     });
     Value::Object(pairs.collect::<Map<_, _>>())
+}
+
+/// Sets a field of a specification, and creates the objects on the way to it.
+pub(super) fn set_field(spec: &mut Value, path: &[&str], value: Value) {
+    let Some((name, rest)) = path.split_first() else {
+        *spec = value;
+        return;
+    };
+
+    if !spec.is_object() {
+        *spec = json!({});
+    }
+    if let Some(fields) = spec.as_object_mut() {
+        set_field(fields.entry(*name).or_insert(Value::Null), rest, value);
+    }
+}
+
+/// Removes the labels with the keys `removed` from a specification, and adds `KEY=VALUE` pairs.
+pub(super) fn change_labels(
+    spec: &mut Value,
+    added: &[String],
+    removed: &[String],
+) -> Result<(), ClientError> {
+    for key in removed {
+        let labels = spec.get_mut("Labels").and_then(Value::as_object_mut);
+        if labels.and_then(|labels| labels.remove(key)).is_none() {
+            return Err(ClientError::NoSuchLabel { key: key.clone() });
+        }
+    }
+
+    for pair in added {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        set_field(spec, &["Labels", key], value.into());
+    }
+    Ok(())
+}
+
+/// Parses a duration such as `720h` or `1m30s`.
+pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    let parts = text.split_inclusive(['h', 'm', 's']).map(|part| {
+        let (number, unit) = part.split_at_checked(part.len() - 1)?;
+        let seconds = match unit {
+            "h" => 3600,
+            "m" => 60,
+            "s" => 1,
+            _ => return None,
+        };
+        Some(Duration::from_secs(number.parse::<u32>().ok()?.into()) * seconds)
+    });
+
+    let total: Option<Duration> = parts.sum();
+    total
+        .filter(|total| !total.is_zero())
+        .ok_or("write hours, minutes and seconds, such as 720h or 1m30s")
+}
+
+/// Parses a port of one node: `8080:80`, `127.0.0.1:53:53/udp` or `[::1]:8080:80`.
+pub(super) fn parse_host_port(text: &str) -> Result<Value, ClientError> {
+    host_port_object(text).ok_or_else(|| ClientError::HostPort {
+        text: text.to_owned(),
+    })
+}
+
+fn host_port_object(text: &str) -> Option<Value> {
+    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let mut parts = ports.rsplitn(3, ':');
+    let target: u16 = parts.next()?.parse().ok()?;
+    let port: u16 = parts.next()?.parse().ok()?;
+    let addr: Option<IpAddr> = match parts.next() {
+        Some(addr) => Some(addr.trim_matches(['[', ']']).parse().ok()?),
+        None => None,
+    };
+
+    matches!(protocol, "tcp" | "udp" | "sctp").then(
+        || json!({"Protocol": protocol, "HostPort": port, "TargetPort": target, "HostAddr": addr}),
+    )
 }
 
 /// Combines the subnets, gateways and ranges of the same index. A gateway without a subnet gets its
@@ -115,6 +194,24 @@ mod tests {
             "published=1",
         ] {
             assert!(parse_port(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn durations_need_units() {
+        assert_eq!(parse_duration("1h1m30s"), Ok(Duration::from_secs(3690)));
+        for bad in ["", "5", "h", "5ms", "-1s", "1é", "0s"] {
+            assert!(parse_duration(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn ports_of_a_node_may_have_an_address() {
+        let expected =
+            json!({"Protocol": "udp", "HostPort": 53, "TargetPort": 54, "HostAddr": "::1"});
+        assert_eq!(parse_host_port("[::1]:53:54/udp").unwrap(), expected);
+        for bad in ["80", "a:80:80", "80:80/icmp", "70000:80"] {
+            assert!(parse_host_port(bad).is_err(), "{bad}");
         }
     }
 

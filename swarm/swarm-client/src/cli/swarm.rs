@@ -1,12 +1,16 @@
 //! `swarm-bin swarm …`
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::ClientError;
-use crate::api::{Client, number, text};
+use super::security::{self, update_swarm};
+use super::spec::parse_duration;
+use crate::api::{Client, text};
 use crate::out;
 
-/// Creates, joins and leaves swarms
+/// Creates, joins and leaves swarms, and manages their tokens, keys and certificates
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum SwarmCommand {
     /// Creates a swarm with this node as its first manager
@@ -35,6 +39,12 @@ Examples:
         /// good
         #[arg(long)]
         force_new_cluster: bool,
+        /// UDP port of VXLAN [default: 4789]
+        #[arg(long, value_name = "PORT")]
+        data_path_port: Option<u16>,
+        /// Encrypts the managers' keys; after a restart, a manager needs `swarm unlock`
+        #[arg(long)]
+        autolock: bool,
     },
     /// Joins a swarm; `swarm join-token` on a manager prints the command
     #[command(after_help = "\
@@ -69,6 +79,39 @@ Example:
         #[arg(long)]
         rotate: bool,
     },
+    /// Changes settings of the swarm
+    #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
+    Update {
+        /// Whether a manager needs `swarm unlock` after a restart
+        #[arg(long, group = "settings", num_args = 0..=1, default_missing_value = "true")]
+        autolock: Option<bool>,
+        /// Validity of new certificates of nodes, such as 720h
+        #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_duration)]
+        cert_expiry: Option<Duration>,
+        /// Time between two heartbeats of a node, such as 5s
+        #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_duration)]
+        dispatcher_heartbeat: Option<Duration>,
+    },
+    /// Unlocks this manager with the key on standard input
+    Unlock,
+    /// Prints the key that unlocks managers
+    UnlockKey {
+        /// Prints the key only
+        #[arg(short, long)]
+        quiet: bool,
+        /// Replaces the key first; a manager that is off now still needs the old one
+        #[arg(long)]
+        rotate: bool,
+    },
+    /// Prints the certificate of the swarm's certificate authority
+    Ca {
+        /// First replaces the authority, the certificates of all nodes and the join tokens
+        #[arg(long)]
+        rotate: bool,
+        /// Returns without waiting for the nodes, and prints nothing
+        #[arg(short, long, requires = "rotate")]
+        detach: bool,
+    },
     /// Leaves the swarm
     Leave {
         /// Leaves even if this node is a manager; the swarm is lost with its last manager
@@ -87,7 +130,7 @@ pub enum Role {
 }
 
 impl Role {
-    const fn name(self) -> &'static str {
+    pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Worker => "worker",
             Self::Manager => "manager",
@@ -117,14 +160,20 @@ impl SwarmCommand {
                 default_addr_pool,
                 default_addr_pool_mask_length,
                 force_new_cluster,
+                data_path_port,
+                autolock,
             } => {
                 let body = json!({
                     "ListenAddr": listen_addr, "AdvertiseAddr": advertise_addr, "DataPathAddr": data_path_addr,
-                    "DataPathPort": 0, "DefaultAddrPool": default_addr_pool,
+                    "DataPathPort": data_path_port, "DefaultAddrPool": default_addr_pool,
                     "SubnetSize": default_addr_pool_mask_length, "ForceNewCluster": force_new_cluster,
-                    "AutoLockManagers": false, "Availability": "", "Spec": default_spec(),
+                    "AutoLockManagers": autolock, "Availability": "", "Spec": default_spec(),
                 });
-                init(&client, &body).await
+                init(&client, &body).await?;
+                if autolock {
+                    security::unlock_key(&client, false, false).await?;
+                }
+                Ok(())
             }
             Self::Join {
                 token,
@@ -144,6 +193,14 @@ impl SwarmCommand {
                 quiet,
                 rotate,
             } => join_token(&client, role, quiet, rotate).await,
+            Self::Update {
+                autolock,
+                cert_expiry,
+                dispatcher_heartbeat,
+            } => security::update(&client, autolock, cert_expiry, dispatcher_heartbeat).await,
+            Self::Unlock => security::unlock(&client).await,
+            Self::UnlockKey { quiet, rotate } => security::unlock_key(&client, quiet, rotate).await,
+            Self::Ca { rotate, detach } => security::ca(&client, rotate, detach).await,
             Self::Leave { force } => {
                 let path = format!("/swarm/leave?force={}", u8::from(force));
                 client.post(&path, &Value::Null).await?;
@@ -203,20 +260,15 @@ async fn join_token(
     quiet: bool,
     rotate: bool,
 ) -> Result<(), ClientError> {
-    let mut swarm = client.get("/swarm").await?;
-    if rotate {
-        let parameter = match role {
-            Role::Worker => "rotateWorkerToken",
-            Role::Manager => "rotateManagerToken",
+    let swarm = if rotate {
+        let query = match role {
+            Role::Worker => "&rotateWorkerToken=true",
+            Role::Manager => "&rotateManagerToken=true",
         };
-        let version = number(&swarm, "/Version/Index");
-        let path = format!("/swarm/update?version={version}&{parameter}=true");
-
-        // An update replaces the specification, so the current one is sent back.
-        let spec = swarm.get("Spec").cloned().unwrap_or_default();
-        client.post(&path, &spec).await?;
-        swarm = client.get("/swarm").await?;
-    }
+        update_swarm(client, query, |_| {}).await?
+    } else {
+        client.get("/swarm").await?
+    };
 
     let token = text(&swarm, role.token_pointer());
     if quiet {

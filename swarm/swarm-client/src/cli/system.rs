@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{ClientError, OutputArgs, print_warnings};
-use crate::api::{Client, items, number, text};
+use crate::api::{Client, items, number, text, with_own_commands};
 
 /// Shows the daemon's settings and its role in the swarm
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -82,7 +82,10 @@ fn format_info(info: &Value) -> String {
         format!("Swarm: {}", text(&swarm, "/LocalNodeState")),
     ];
     if !text(&swarm, "/Error").is_empty() {
-        lines.push(format!(" Error: {}", text(&swarm, "/Error")));
+        lines.push(format!(
+            " Error: {}",
+            with_own_commands(text(&swarm, "/Error"))
+        ));
     }
     if !text(&swarm, "/NodeID").is_empty() {
         lines.extend(membership_lines(&swarm));

@@ -1,0 +1,279 @@
+//! `swarm-bin attachment …`
+
+use std::net::IpAddr;
+use std::path::{self, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::spec::parse_host_port;
+use super::{ClientError, OutputArgs};
+use crate::api::{Client, encode, items, number, text};
+use crate::out;
+use crate::table::Table;
+
+/// Connects network namespaces and TAP devices of this node to attachable networks
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum AttachmentCommand {
+    /// Lists the attachments of this node, also those of containers
+    Ls {
+        /// The format of the output.
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Attaches a network namespace or a TAP device, and prints its settings
+    Add(AddArgs),
+    /// Removes attachments; works also without a leader
+    Rm {
+        /// The attachments.
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Lets members of services get new connections, or with --not stops that
+    Ready {
+        /// Marks them as not ready, for example after a failed health check
+        #[arg(long)]
+        not: bool,
+        /// The attachments.
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Waits until no node sends new connections to attachments
+    Drain {
+        /// Longest time to wait for the other nodes
+        #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+        timeout: u16,
+        /// The attachments.
+        #[command(flatten)]
+        selection: Selection,
+    },
+}
+
+/// The arguments of `attachment add`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "\
+The command can be repeated; with other options it replaces the attachment. An attachment ends with its namespace.
+
+Examples:
+  ip netns add db && swarm-bin attachment add --network app --netns /run/netns/db db
+  swarm-bin attachment add --network app --netns /proc/1234/ns/net --service web web-1
+  swarm-bin attachment add --network app --tap tap0 --json vm-1")]
+#[command(group = clap::ArgGroup::new("device").required(true))]
+pub struct AddArgs {
+    /// Name in DNS
+    name: String,
+    /// ID or name of an attachable network
+    #[arg(long)]
+    network: String,
+    /// Path of a network namespace
+    #[arg(long, value_name = "PATH", group = "device")]
+    netns: Option<PathBuf>,
+    /// TAP device of a virtual machine
+    #[arg(long, value_name = "DEVICE", group = "device")]
+    tap: Option<String>,
+    /// Name of the interface in the namespace [default: the first free ethN]
+    #[arg(long, conflicts_with = "tap")]
+    interface: Option<String>,
+    /// Another name in DNS; may be repeated
+    #[arg(long = "alias", value_name = "NAME")]
+    aliases: Vec<String>,
+    /// IPv4 or IPv6 address; one of each may be given [default: a free one]
+    #[arg(long = "ip", value_name = "IP")]
+    addresses: Vec<IpAddr>,
+    /// MAC address
+    #[arg(long)]
+    mac: Option<String>,
+    /// Makes it a member of this attachable service
+    #[arg(long)]
+    service: Option<String>,
+    /// Gives it no connections of its service before `attachment ready`
+    #[arg(long)]
+    not_ready: bool,
+    /// Publishes a port on this node only
+    #[arg(short, long, value_name = "[IP:]PORT:TARGET[/PROTOCOL]")]
+    publish: Vec<String>,
+    /// DNS server for names outside of the swarm [default: those of the host]
+    #[arg(long = "dns", value_name = "IP")]
+    dns_servers: Vec<IpAddr>,
+    /// Identifies the attachment in its network on this node [default: the name]
+    #[arg(long)]
+    owner: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Attachments of this node.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Selection {
+    /// Names, owners or IDs
+    #[arg(required = true, value_name = "ATTACHMENT")]
+    attachments: Vec<String>,
+    /// Only in this network [default: in all networks]
+    #[arg(long)]
+    network: Option<String>,
+    /// Prints the selected attachments as JSON, as they were before the command
+    #[arg(long)]
+    json: bool,
+}
+
+impl AttachmentCommand {
+    /// Runs the command and prints its result.
+    ///
+    /// # Errors
+    ///
+    /// The daemon does not answer, or the command failed.
+    pub async fn run(self, client: Client) -> Result<(), ClientError> {
+        match self {
+            Self::Ls { output } => output.print(&client.get("/attachments").await?, table),
+            Self::Add(args) => {
+                let attachment = client.post("/attachments", &args.body()?).await?;
+                args.output.print(&attachment, settings);
+            }
+            Self::Rm { selection } => {
+                let selected = selection.find(&client).await?;
+                for attachment in &selected {
+                    let path = format!("/attachments?{}", query(attachment));
+                    client.delete(&path).await?;
+                }
+                selection.print(selected);
+            }
+            Self::Ready { not, selection } => {
+                let action = format!("ready?ready={}", !not);
+                selection.post(&client, &action).await?;
+            }
+            Self::Drain { timeout, selection } => {
+                let action = format!("drain?timeout={timeout}");
+                selection.post(&client, &action).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl AddArgs {
+    fn body(&self) -> Result<Value, ClientError> {
+        // The daemon has another working directory.
+        let device = match &self.netns {
+            Some(netns) => {
+                let path = path::absolute(netns).unwrap_or_else(|_| netns.clone());
+                json!({"Namespace": path.to_string_lossy()})
+            }
+            None => json!({"Tap": self.tap}),
+        };
+        let host_ports = self
+            .publish
+            .iter()
+            .map(|text| parse_host_port(text))
+            .collect::<Result<Vec<_>, _>>()?;
+
+        Ok(json!({
+            "Name": self.name, "Device": device, "Network": self.network, "Owner": self.owner,
+            "Interface": self.interface, "Aliases": self.aliases, "Addresses": self.addresses, "Mac": self.mac,
+            "Service": self.service, "HostPorts": host_ports, "DnsServers": self.dns_servers,
+            "Ready": !self.not_ready,
+        }))
+    }
+}
+
+impl Selection {
+    async fn post(&self, client: &Client, action: &str) -> Result<(), ClientError> {
+        let selected = self.find(client).await?;
+        for attachment in &selected {
+            let path = format!("/attachments/{action}&{}", query(attachment));
+            client.post(&path, &Value::Null).await?;
+        }
+        self.print(selected);
+        Ok(())
+    }
+
+    /// Fails if one of the arguments matches nothing, so that a mistyped command changes nothing.
+    async fn find(&self, client: &Client) -> Result<Vec<Value>, ClientError> {
+        let all = client.get("/attachments").await?;
+        let mut candidates = items(&all, "").to_vec();
+        if let Some(network) = &self.network {
+            candidates.retain(|found| has_value(found, &["/Network", "/NetworkId"], network));
+        }
+
+        for term in &self.attachments {
+            if !candidates.iter().any(|found| has_value(found, KEYS, term)) {
+                return Err(ClientError::NoSuchAttachment {
+                    attachment: term.clone(),
+                });
+            }
+        }
+
+        candidates.retain(|found| {
+            let mut terms = self.attachments.iter();
+            terms.any(|term| has_value(found, KEYS, term))
+        });
+        Ok(candidates)
+    }
+
+    fn print(&self, selected: Vec<Value>) {
+        if self.json {
+            out::line(Value::Array(selected));
+        } else {
+            out::line(self.attachments.join("\n"));
+        }
+    }
+}
+
+fn has_value(attachment: &Value, pointers: &[&str], value: &str) -> bool {
+    pointers
+        .iter()
+        .any(|pointer| text(attachment, pointer) == value)
+}
+
+/// The query parameters that identify an attachment.
+fn query(attachment: &Value) -> String {
+    let network = encode(text(attachment, "/Network"));
+    let owner = encode(text(attachment, "/Owner"));
+    format!("network={network}&owner={owner}")
+}
+
+fn table(attachments: &Value) -> String {
+    let mut attachments = items(attachments, "").to_vec();
+    attachments.sort_by_key(|attachment| text(attachment, "/Options/Name").to_owned());
+
+    let mut table = Table::new(["NAME", "NETWORK", "ADDRESSES", "SERVICE", "READY", "DEVICE"]);
+    for attachment in &attachments {
+        let is_ready = attachment.get("IsReady") == Some(&Value::Bool(true));
+        let device = match text(attachment, "/Options/Device/Namespace") {
+            "" => text(attachment, "/Options/Device/Tap").to_owned(),
+            namespace => format!("{} in {namespace}", text(attachment, "/Interface")),
+        };
+        table.row([
+            text(attachment, "/Options/Name").to_owned(),
+            text(attachment, "/Network").to_owned(),
+            list(attachment, "/Addresses"),
+            text(attachment, "/Options/Service").to_owned(),
+            if is_ready { "yes" } else { "no" }.to_owned(),
+            device,
+        ]);
+    }
+    table.render()
+}
+
+/// What the workload needs to know.
+fn settings(attachment: &Value) -> String {
+    let lines = [
+        ("Interface:", text(attachment, "/Interface").to_owned()),
+        ("MAC address:", text(attachment, "/Mac").to_owned()),
+        ("Addresses:", list(attachment, "/Addresses")),
+        ("Gateways:", list(attachment, "/Gateways")),
+        ("MTU:", number(attachment, "/Mtu").to_string()),
+        ("DNS server:", text(attachment, "/DnsServer").to_owned()),
+    ];
+    let lines = lines
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(name, value)| format!("{name:13}{value}"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+fn list(attachment: &Value, pointer: &str) -> String {
+    let texts = items(attachment, pointer).iter().map(|item| text(item, ""));
+    texts.collect::<Vec<_>>().join(", ")
+}
+
+/// The fields by which users name an attachment.
+const KEYS: &[&str] = &["/Options/Name", "/Owner", "/Id"];

@@ -1,0 +1,152 @@
+//! The commands of `swarm-bin swarm` for settings, certificates and the unlock key.
+
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::spec::set_field;
+use super::{ClientError, print_warnings};
+use crate::api::{Client, number, text};
+use crate::{clock, out};
+
+/// Changes the swarm's specification, and returns the swarm as it is afterwards. `query` has
+/// further parameters, each after an `&`.
+pub(super) async fn update_swarm(
+    client: &Client,
+    query: &str,
+    change: impl FnOnce(&mut Value),
+) -> Result<Value, ClientError> {
+    // An update replaces the specification, so the current one is sent back.
+    let swarm = client.get("/swarm").await?;
+    let mut spec = swarm.get("Spec").cloned().unwrap_or_default();
+    change(&mut spec);
+
+    let version = number(&swarm, "/Version/Index");
+    let path = format!("/swarm/update?version={version}{query}");
+    client.post(&path, &spec).await?;
+    Ok(client.get("/swarm").await?)
+}
+
+/// `swarm update`.
+pub(super) async fn update(
+    client: &Client,
+    autolock: Option<bool>,
+    cert_expiry: Option<Duration>,
+    heartbeat: Option<Duration>,
+) -> Result<(), ClientError> {
+    update_swarm(client, "", |spec| {
+        if let Some(autolock) = autolock {
+            let path = ["EncryptionConfig", "AutoLockManagers"];
+            set_field(spec, &path, autolock.into());
+        }
+        if let Some(expiry) = cert_expiry {
+            set_field(spec, &["CAConfig", "NodeCertExpiry"], nanos(expiry));
+        }
+        if let Some(period) = heartbeat {
+            set_field(spec, &["Dispatcher", "HeartbeatPeriod"], nanos(period));
+        }
+    })
+    .await?;
+
+    out::line("Swarm updated.");
+    if autolock == Some(true) {
+        unlock_key(client, false, false).await?;
+    }
+    Ok(())
+}
+
+/// `swarm unlock-key`.
+pub(super) async fn unlock_key(
+    client: &Client,
+    quiet: bool,
+    rotate: bool,
+) -> Result<(), ClientError> {
+    if rotate {
+        update_swarm(client, "&rotateManagerUnlockKey=true", |_| {}).await?;
+    }
+
+    let answer = client.get("/swarm/unlockkey").await?;
+    match text(&answer, "/UnlockKey") {
+        "" => return Err(ClientError::NoUnlockKey),
+        key if quiet => out::line(key),
+        key => out::line(format_args!(
+            "To unlock a manager after it restarts, run `swarm-bin swarm unlock` and enter this key:\n\n    \
+             {key}\n\n\
+             Store the key outside of the swarm. Without it, no manager can restart."
+        )),
+    }
+    Ok(())
+}
+
+/// `swarm unlock`. The key is not an argument, because other users can read those.
+pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
+    // Nobody should type a key that is not needed.
+    let info = client.get("/info").await?;
+    if text(&info, "/Swarm/LocalNodeState") != "locked" {
+        return Err(ClientError::NotLocked);
+    }
+
+    if io::stdin().is_terminal() {
+        out::stderr_line("Enter the unlock key:");
+    }
+
+    // Another thread reads, so that Ctrl-C still ends the command.
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || sender.send(read_line()));
+    let key = receiver.await.unwrap_or_else(|_| Ok(String::new()));
+    let key = key.map_err(|source| ClientError::File {
+        path: "standard input".to_owned(),
+        source,
+    })?;
+
+    let body = json!({"UnlockKey": key.trim()});
+    client.post("/swarm/unlock", &body).await?;
+    out::line("Manager unlocked.");
+    Ok(())
+}
+
+/// `swarm ca`.
+pub(super) async fn ca(client: &Client, rotate: bool, detach: bool) -> Result<(), ClientError> {
+    let mut swarm = if rotate {
+        update_swarm(client, "", |spec| {
+            let next = number(spec, "/CAConfig/ForceRotate").wrapping_add(1);
+            set_field(spec, &["CAConfig", "ForceRotate"], next.into());
+        })
+        .await?
+    } else {
+        client.get("/swarm").await?
+    };
+    if detach {
+        return Ok(());
+    }
+
+    let begin = clock::now();
+    while rotate && swarm.get("RootRotationInProgress") == Some(&Value::Bool(true)) {
+        if begin.elapsed() > ROTATION_TIMEOUT {
+            // A warning names the nodes that are down.
+            print_warnings(&client.get("/info").await?);
+            return Err(ClientError::StillRotating);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        swarm = client.get("/swarm").await?;
+    }
+
+    out::line(text(&swarm, "/TLSInfo/TrustRoot").trim_end());
+    Ok(())
+}
+
+fn read_line() -> io::Result<String> {
+    let mut line = String::new();
+    io::stdin().lock().take(1024).read_line(&mut line)?;
+    Ok(line)
+}
+
+fn nanos(duration: Duration) -> Value {
+    i64::try_from(duration.as_nanos())
+        .unwrap_or(i64::MAX)
+        .into()
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(30);
