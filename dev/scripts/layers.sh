@@ -16,9 +16,10 @@ declare -A may=(
   [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-lb overlay-raft overlay-linux overlay-dataplane swarm-state swarm-runtime"
   [swarm-docker]="overlay-core overlay-ipam swarm-state swarm-runtime swarm-node"
   [swarm-client]=""
+  [swarm-plugins]="swarm-client"
   [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-runtime swarm-node swarm-client"
 
-  [swarm-bin]="swarm-runtime swarm-node swarm-docker swarm-client swarm-demo"
+  [swarm-bin]="swarm-runtime swarm-node swarm-docker swarm-client swarm-plugins swarm-demo"
 )
 
 crates=$(dev/scripts/crates)

@@ -13,12 +13,17 @@ use swarm_client::system_error::{Context as _, SystemError};
 use swarm_demo::doctor::{DoctorArgs, ProbeArgs};
 use swarm_demo::{DemoError, signals};
 use swarm_node::ReadLogError;
+use swarm_plugins::{InstallError, PluginsCommand};
 
 use crate::daemon::{DaemonArgs, DaemonError};
 use crate::raft_log::RaftLogArgs;
 
 /// Runs the command line of this process. Call it before there are threads.
 pub fn main() -> ExitCode {
+    if swarm_plugins::is_plugin() {
+        return swarm_plugins::main();
+    }
+
     // A task's helper processes are this program with an internal command; there it does not
     // return.
     swarm_node::runtime::run_helper_process();
@@ -46,7 +51,11 @@ Keep it running, and control one of its nodes with docker or with this program:
 
 Run a node on this computer:
   swarm-bin daemon --host unix:///run/swarm-bin.sock --data-dir /var/lib/swarm-bin
-  swarm-bin swarm init --advertise-addr eth0"
+  swarm-bin swarm init --advertise-addr eth0
+
+Connect containers of Podman, Nomad or containerd on all nodes:
+  swarm-bin network create --attachable app
+  swarm-bin plugins install app"
 )]
 pub(crate) struct Cli {
     /// Socket of the daemon, as unix:///path/to/socket [default: for clients $DOCKER_HOST, else
@@ -72,6 +81,10 @@ enum Command {
     Network(cli::NetworkCommand),
     #[command(subcommand)]
     Service(cli::ServiceCommand),
+    #[command(subcommand)]
+    Attachment(cli::AttachmentCommand),
+    #[command(subcommand)]
+    Plugins(PluginsCommand),
     #[command(subcommand)]
     Ipam(cli::IpamCommand),
     Backup(cli::BackupArgs),
@@ -104,6 +117,8 @@ pub(crate) enum CommandError {
     System(#[from] SystemError),
     #[error("swarm-bin raft-log: {0}")]
     RaftLog(#[from] ReadLogError),
+    #[error("swarm-bin plugins: {0}")]
+    Plugins(#[from] InstallError),
 }
 
 impl From<ApiError> for CommandError {
@@ -153,6 +168,8 @@ impl Cli {
             Command::Node(command) => run_client(host, |client| command.run(client))?,
             Command::Network(command) => run_client(host, |client| command.run(client))?,
             Command::Service(command) => run_client(host, |client| command.run(client))?,
+            Command::Attachment(command) => run_client(host, |client| command.run(client))?,
+            Command::Plugins(command) => command.run(DaemonAddress::from_argument_or_env(host)?)?,
             Command::Ipam(command) => run_client(host, |client| command.run(client))?,
             Command::Backup(args) => run_client(host, |client| args.run(client))?,
             Command::Restore(args) => run_client(host, |client| args.run(client))?,
@@ -189,8 +206,9 @@ fn advice_for_unknown_command(name: &str) -> Option<&'static str> {
         "stack" | "config" | "secret" => {
             "use the docker command with this daemon, for example `DOCKER_HOST=unix:///run/swarm-bin.sock docker stack deploy`"
         }
-        "exec" | "attach" | "build" | "pull" | "images" => {
-            "there are no containers outside of services, and no images"
+        "attach" => "`swarm-bin attachment add` connects a network namespace to a network",
+        "exec" | "build" | "pull" | "images" => {
+            "use your container runtime; `swarm-bin plugins install` connects it to the swarm's networks"
         }
         _ => return None,
     })

@@ -5,6 +5,8 @@
 //! |---|---|
 //! | `daemon` | runs one node and serves its Engine API |
 //! | `swarm`, `node`, `network`, `service`, `info` | client commands, as in `docker` |
+//! | `attachment` | connects network namespaces and TAP devices to networks |
+//! | `plugins` | installs this program as the CNI and netavark plugin `overlay` |
 //! | `ipam` | checks that no address is used twice, explains one address |
 //! | `backup`, `restore` | saves and restores the state of the swarm |
 //! | `raft-log` | prints the Raft log of a stopped manager |

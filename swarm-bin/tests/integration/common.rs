@@ -155,21 +155,8 @@ impl UserSession {
 
     /// Starts a program in all namespaces of a node without waiting for its end.
     pub fn start_on_node(&self, pid: u32, args: &[&str]) -> BackgroundCommand {
-        let [stdout, stderr] = [tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap()];
         let mut command = self.nsenter(pid, ALL_NAMESPACES);
-        command.args(args).stdin(Stdio::null()).process_group(0);
-        command
-            .stdout(stdout.try_clone().unwrap())
-            .stderr(stderr.try_clone().unwrap());
-        let child = command
-            .spawn()
-            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        BackgroundCommand {
-            command: format!("{command:?}"),
-            child,
-            stdout,
-            stderr,
-        }
+        BackgroundCommand::start(command.args(args).stdin(Stdio::null()))
     }
 
     /// Runs a program in the network namespace of a node or the client.
@@ -182,7 +169,8 @@ impl UserSession {
         CommandOutput::run(self.nsenter(pid, ALL_NAMESPACES).args(args))
     }
 
-    fn nsenter(&self, pid: u32, namespaces: &[&str]) -> Command {
+    /// Returns a command whose further arguments are a program for these namespaces of a process.
+    pub fn nsenter(&self, pid: u32, namespaces: &[&str]) -> Command {
         let mut command = self.command("nsenter");
         command.args(["-t", &pid.to_string()]).args(namespaces);
         if self.user == User::Ordinary {
@@ -582,21 +570,7 @@ pub fn terminate_process(pid: u32) {
 impl CommandOutput {
     /// Runs a command. Panics if it does not end in time.
     pub fn run(command: &mut Command) -> Self {
-        let [stdout, stderr] = [tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap()];
-        command.stdin(Stdio::null()).process_group(0);
-        command
-            .stdout(stdout.try_clone().unwrap())
-            .stderr(stderr.try_clone().unwrap());
-        let child = command
-            .spawn()
-            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        BackgroundCommand {
-            command: format!("{command:?}"),
-            child,
-            stdout,
-            stderr,
-        }
-        .finish()
+        BackgroundCommand::start(command.stdin(Stdio::null())).finish()
     }
 
     /// Returns the standard output. Panics if the command failed.
@@ -633,6 +607,30 @@ pub struct BackgroundCommand {
 }
 
 impl BackgroundCommand {
+    /// Starts a command with the standard input that it has.
+    pub fn start(command: &mut Command) -> Self {
+        let [stdout, stderr] = [tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap()];
+        command
+            .process_group(0)
+            .stdout(stdout.try_clone().unwrap())
+            .stderr(stderr.try_clone().unwrap());
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        Self {
+            command: format!("{command:?}"),
+            child,
+            stdout,
+            stderr,
+        }
+    }
+
+    /// Kills the process that was started, if it still runs.
+    pub fn kill(mut self) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+    }
+
     /// The process of a program that runs on a node: the child of `nsenter`.
     pub fn program_pid(&self) -> u32 {
         let pid = self.child.id();

@@ -17,6 +17,7 @@ mod commands;
 mod common;
 mod demo;
 mod failures;
+mod plugins;
 mod readme;
 mod recovery;
 mod tutorial;

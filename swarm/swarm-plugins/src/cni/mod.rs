@@ -1,0 +1,226 @@
+//! The Container Network Interface, [versions 0.4.0 to 1.1.0](https://www.cni.dev/docs/spec/).
+
+mod args;
+mod config;
+mod result;
+mod variables;
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use serde_json::{Value, json};
+use swarm_client::api::text;
+use swarm_client::out;
+
+pub(crate) use self::config::CAPABILITIES;
+
+use self::args::Args;
+use self::config::{Config, Target};
+use self::variables::{Command, Container};
+use crate::daemon::Daemon;
+use crate::error::{PluginError, truncated};
+use crate::process::{decode, read_input};
+use crate::request::{AttachRequest, Device, Key};
+
+/// Serves the request in the variables and on standard input.
+pub(crate) fn main() -> ExitCode {
+    let command = match Command::from_env() {
+        Ok(command) => command,
+        Err(error) => {
+            out::stderr_line(ABOUT);
+            return fail(NEWEST, code(&error), &error);
+        }
+    };
+
+    let input = read_input();
+    let version = match &input {
+        Ok(input) if !text(input, "/cniVersion").is_empty() => text(input, "/cniVersion"),
+        Ok(_) | Err(_) => NEWEST,
+    };
+    let version = truncated(version);
+
+    // Runtimes ask for the versions with any input, or none.
+    if command == Command::Version {
+        out::line(json!({"cniVersion": version, "supportedVersions": VERSIONS}));
+        return ExitCode::SUCCESS;
+    }
+
+    match input.and_then(|input| run(command, &input)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if command == Command::Status => fail(&version, status_code(&error), &error),
+        Err(error) => fail(&version, code(&error), &error),
+    }
+}
+
+fn run(command: Command, input: &Value) -> Result<(), PluginError> {
+    check_version(command, text(input, "/cniVersion"))?;
+
+    // DEL and GC need no more than this, so they also work after an ADD with wrong options.
+    let target = Target::new(input)?;
+    let daemon = Daemon::new(target.socket.as_deref())?;
+    match command {
+        Command::Add => add(&daemon, &target, input).map(out::line),
+        Command::Del => daemon.detach(&target.key(&Container::from_env()?)),
+        Command::Check => check(&daemon, &target, input),
+        Command::Status => {
+            Config::new(input)?;
+            daemon.network(target.network()).map(drop)
+        }
+        Command::Gc => collect_garbage(&daemon, &target, input),
+        Command::Version => Ok(()),
+    }
+}
+
+fn check_version(command: Command, version: &str) -> Result<(), PluginError> {
+    let is_new_command = matches!(command, Command::Status | Command::Gc);
+    let (supported, needed_by) = if is_new_command {
+        (&[NEWEST][..], " for STATUS and GC")
+    } else {
+        (&VERSIONS[..], "")
+    };
+    if supported.contains(&version) {
+        return Ok(());
+    }
+
+    Err(PluginError::Version {
+        version: truncated(version),
+        needed_by: needed_by.to_owned(),
+        supported: supported.join(" or "),
+    })
+}
+
+fn add(daemon: &Daemon, target: &Target, input: &Value) -> Result<Value, PluginError> {
+    let container = Container::from_env()?;
+    let namespace = variables::namespace()?;
+    let config = Config::new(input)?;
+    let args = Args::parse(&variables::args()?)?;
+    let previous = result::previous(input)?.unwrap_or_default();
+
+    let mut aliases = config.aliases(&target.name);
+    aliases.extend(args.aliases());
+    let request = AttachRequest {
+        key: target.key(&container),
+        name: args.name(&container.id),
+        device: Device::Namespace(namespace.clone()),
+        interface: container.interface,
+        aliases,
+        addresses: config.addresses(&args)?,
+        mac: config.mac(&args),
+        service: args.service().or_else(|| config.service()),
+        host_ports: config.host_ports()?,
+        dns_servers: config.dns_servers()?,
+        ready: true,
+    };
+
+    check_exists(&namespace)?;
+    let attachment = daemon.attach(request)?;
+    let version = text(input, "/cniVersion");
+    Ok(previous.extended(version, &attachment, &namespace, &config.resolver()))
+}
+
+fn check(daemon: &Daemon, target: &Target, input: &Value) -> Result<(), PluginError> {
+    let container = Container::from_env()?;
+    let namespace = variables::namespace()?;
+    let previous = result::previous(input)?.ok_or(PluginError::Missing { key: "prevResult" })?;
+    check_exists(&namespace)?;
+
+    match daemon.check(&target.key(&container)) {
+        Ok(attachment) => previous.compare(&attachment),
+        // Runtimes destroy the container after an error, but its network survives the daemon.
+        Err(error) if error.is_temporary() => {
+            out::stderr_line(format_args!("not checked: {error}"));
+            Ok(())
+        }
+        Err(PluginError::Refused { message, .. }) => Err(PluginError::Broken { reason: message }),
+        Err(error) => Err(error),
+    }
+}
+
+fn check_exists(namespace: &str) -> Result<(), PluginError> {
+    if Path::new(namespace).try_exists().unwrap_or(true) {
+        return Ok(());
+    }
+    Err(PluginError::NoNamespace {
+        path: truncated(namespace),
+    })
+}
+
+/// Removes the attachments of this configuration that the runtime does not list.
+fn collect_garbage(daemon: &Daemon, target: &Target, input: &Value) -> Result<(), PluginError> {
+    // `cnitool gc` sends no list at all. That does not say that no container runs.
+    let Some(list) = GC_KEYS.iter().find_map(|key| input.get(key)) else {
+        return Ok(());
+    };
+    let valid: Option<Vec<Container>> = decode(list)?;
+    let valid: Vec<String> = valid
+        .iter()
+        .flatten()
+        .map(|container| target.key(container).owner)
+        .collect();
+
+    // One failure must not keep the other attachments.
+    let prefix = target.owner_prefix();
+    let mut result = Ok(());
+    for attachment in daemon.attachments()? {
+        if attachment.owner.starts_with(&prefix) && !valid.contains(&attachment.owner) {
+            result = result.and(daemon.detach(&Key {
+                network: attachment.network,
+                owner: attachment.owner,
+            }));
+        }
+    }
+    result
+}
+
+fn fail(version: &str, code: u32, error: &PluginError) -> ExitCode {
+    out::line(json!({"cniVersion": version, "code": code, "msg": error.to_string()}));
+    ExitCode::FAILURE
+}
+
+/// The codes below 100 are those of the specification.
+const fn code(error: &PluginError) -> u32 {
+    match error {
+        PluginError::Version { .. } => 1,
+        PluginError::Unsupported { .. } => 2,
+        PluginError::NoNamespace { .. } => 3,
+        PluginError::Variable { .. } => 4,
+        PluginError::Io(_) => 5,
+        PluginError::TooLong { .. } | PluginError::Decode(_) => 6,
+        PluginError::Invalid { .. }
+        | PluginError::Missing { .. }
+        | PluginError::SeveralServices { .. }
+        | PluginError::NetworkDiffers { .. }
+        | PluginError::Refused {
+            status: 403 | 404, ..
+        } => 7,
+        PluginError::Unreachable { .. }
+        | PluginError::NoAnswer { .. }
+        | PluginError::Refused { status: 503, .. } => 11,
+        PluginError::Refused { .. } => 100,
+        PluginError::Broken { .. } => 101,
+        PluginError::Rootless => 102,
+    }
+}
+
+/// STATUS has its own codes for a plugin that cannot serve ADD.
+const fn status_code(error: &PluginError) -> u32 {
+    if matches!(
+        error,
+        PluginError::Unreachable { .. } | PluginError::NoAnswer { .. }
+    ) {
+        // Running containers are affected: the daemon is their DNS server.
+        51
+    } else if matches!(error, PluginError::Refused { .. } | PluginError::Rootless) {
+        50
+    } else {
+        code(error)
+    }
+}
+
+const NEWEST: &str = "1.1.0";
+const VERSIONS: [&str; 3] = ["0.4.0", "1.0.0", NEWEST];
+
+/// The second key is that of the first release of version 1.1.0.
+const GC_KEYS: [&str; 2] = ["cni.dev/valid-attachments", "cni.dev/attachments"];
+
+const ABOUT: &str = "This is the CNI and netavark plugin of swarm-bin. Container runtimes start it; see `swarm-bin plugins --help`.";

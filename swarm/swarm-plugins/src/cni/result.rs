@@ -1,0 +1,142 @@
+//! The result of ADD, which later plugins and calls get as `prevResult`.
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::error::PluginError;
+use crate::process::decode;
+use crate::request::Attachment;
+
+/// A result. It keeps all fields of earlier plugins, also unknown ones.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct AddResult {
+    cni_version: String,
+    interfaces: Vec<Interface>,
+    ips: Vec<Address>,
+    dns: Dns,
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+/// The content of a `resolv.conf`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Dns {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) nameservers: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) domain: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) search: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) options: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Interface {
+    name: String,
+    /// Path of the namespace; empty for an interface of the host.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    sandbox: String,
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Address {
+    address: IpNet,
+    /// Index in the list of interfaces. Old plugins write -1 for none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    interface: Option<i64>,
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+/// Returns the `prevResult` of a configuration.
+pub(super) fn previous(input: &Value) -> Result<Option<AddResult>, PluginError> {
+    input.get("prevResult").map_or(Ok(None), decode)
+}
+
+impl AddResult {
+    /// Adds an attachment, and returns the result in the format of this version.
+    pub(super) fn extended(
+        mut self,
+        version: &str,
+        attachment: &Attachment,
+        namespace: &str,
+        resolver: &Dns,
+    ) -> Value {
+        version.clone_into(&mut self.cni_version);
+
+        let index = i64::try_from(self.interfaces.len()).ok();
+        let mut other = Map::new();
+        other.insert("mac".to_owned(), json!(attachment.mac));
+        if version == "1.1.0" {
+            other.insert("mtu".to_owned(), json!(attachment.mtu));
+        }
+        self.interfaces.push(Interface {
+            name: attachment.interface.clone(),
+            sandbox: namespace.to_owned(),
+            other,
+        });
+
+        for &address in &attachment.addresses {
+            let mut other = Map::new();
+            if let Some(gateway) = attachment.gateway_of(address) {
+                other.insert("gateway".to_owned(), json!(gateway));
+            }
+            if version == "0.4.0" {
+                let family = if address.addr().is_ipv4() { "4" } else { "6" };
+                other.insert("version".to_owned(), json!(family));
+            }
+            self.ips.push(Address {
+                address,
+                interface: index,
+                other,
+            });
+        }
+
+        // Ours comes first: other servers would deny that the swarm's names exist.
+        let server = attachment.dns_server.to_string();
+        self.dns.nameservers.retain(|other| *other != server);
+        self.dns.nameservers.insert(0, server);
+        self.dns.domain = resolver.domain.clone().or(self.dns.domain);
+        append_new(&mut self.dns.search, &resolver.search);
+        append_new(&mut self.dns.options, &resolver.options);
+        json!(self)
+    }
+
+    /// Fails unless this result has the interface and the addresses of the attachment. Later
+    /// plugins may have added addresses, and the prefix gets shorter when a network grows.
+    pub(super) fn compare(&self, attachment: &Attachment) -> Result<(), PluginError> {
+        let name = &attachment.interface;
+        let position = self
+            .interfaces
+            .iter()
+            .position(|interface| interface.name == *name && !interface.sandbox.is_empty());
+        let Some(position) = position else {
+            let reason = format!("prevResult has no interface {name}");
+            return Err(PluginError::Broken { reason });
+        };
+
+        let index = i64::try_from(position).ok();
+        for address in attachment.addresses.iter().map(IpNet::addr) {
+            let mut listed = self.ips.iter();
+            if !listed.any(|ip| ip.interface == index && ip.address.addr() == address) {
+                let reason = format!("{name} has the address {address}, which prevResult lacks");
+                return Err(PluginError::Broken { reason });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn append_new(list: &mut Vec<String>, items: &[String]) {
+    for item in items {
+        if !list.contains(item) {
+            list.push(item.clone());
+        }
+    }
+}

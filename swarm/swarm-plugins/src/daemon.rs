@@ -1,0 +1,267 @@
+//! Calls of the daemon's API. Each has a timeout, because some runtimes have one lock for all
+//! containers.
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, symlink};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use swarm_client::api::{ApiError, Client, encode};
+use swarm_client::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
+use swarm_client::out;
+use tokio::runtime::Runtime;
+
+use crate::error::PluginError;
+use crate::process::is_rootless;
+use crate::request::{AttachRequest, Attachment, Key};
+
+/// The daemon of this host.
+#[derive(Debug)]
+pub(crate) struct Daemon {
+    socket: PathBuf,
+    client: Client,
+    runtime: Runtime,
+}
+
+impl Daemon {
+    /// `socket` is the value of the network's option: a path, with or without `unix://`.
+    pub(crate) fn new(socket: Option<&str>) -> Result<Self, PluginError> {
+        let socket = socket.unwrap_or(DEFAULT_SOCKET);
+        let socket = socket.strip_prefix("unix://").unwrap_or(socket);
+        if !socket.starts_with('/') {
+            return Err(PluginError::invalid(
+                socket,
+                "the absolute path of a socket",
+            ));
+        }
+
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .enable_time()
+            .build()
+            .map_err(PluginError::Io)?;
+        Ok(Self {
+            socket: socket.into(),
+            client: Client::new(DaemonAddress::Unix(socket.into())),
+            runtime,
+        })
+    }
+
+    /// Attaches a container. It becomes a member of the service that one of its aliases names,
+    /// unless the request has a service.
+    pub(crate) fn attach(&self, mut request: AttachRequest) -> Result<Attachment, PluginError> {
+        if request.service.is_none() {
+            request.service = self.service_among_aliases(&request)?;
+        }
+
+        // The service's name must resolve to its virtual IP only.
+        request
+            .aliases
+            .retain(|alias| Some(alias) != request.service.as_ref() && *alias != request.name);
+
+        let mut result = self.post(&request);
+        if matches!(result, Err(PluginError::Refused { status: 409, .. }))
+            && self.remove_published_ports(&mut request)?
+        {
+            result = self.post(&request);
+        }
+
+        // The runtime will take this attachment for failed, and netavark sends no teardown then.
+        if matches!(result, Err(PluginError::NoAnswer { .. })) {
+            self.detach_later(&request.key);
+        }
+        result
+    }
+
+    /// Removes an attachment if it exists. If the daemon cannot do that now, it will do it later.
+    pub(crate) fn detach(&self, key: &Key) -> Result<(), PluginError> {
+        match self.call(LOCAL_TIMEOUT, self.client.delete(&path("", key))) {
+            Err(error) if error.is_temporary() => {
+                self.detach_later(key);
+                Ok(())
+            }
+            // This user cannot have attached anything.
+            Err(PluginError::Rootless) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Returns an attachment, or fails if it is missing or broken.
+    pub(crate) fn check(&self, key: &Key) -> Result<Attachment, PluginError> {
+        let path = path("/check", key);
+        self.decode(self.call(LOCAL_TIMEOUT, self.client.get(&path))?)
+    }
+
+    /// Returns all attachments of this node.
+    pub(crate) fn attachments(&self) -> Result<Vec<Attachment>, PluginError> {
+        self.decode(self.call(LOCAL_TIMEOUT, self.client.get("/attachments"))?)
+    }
+
+    /// Returns the properties of an attachable network.
+    pub(crate) fn network(&self, name: &str) -> Result<Value, PluginError> {
+        let path = format!("/attachments/networks/{}", encode(name));
+        self.call(LEADER_TIMEOUT, self.client.get(&path))
+    }
+
+    /// Creates an attachable network unless it exists, and returns it like [`Self::network`].
+    pub(crate) fn ensure_network(&self, options: &Value) -> Result<Value, PluginError> {
+        let request = self.client.post("/attachments/networks", options);
+        self.call(LEADER_TIMEOUT, request)
+    }
+
+    fn post(&self, request: &AttachRequest) -> Result<Attachment, PluginError> {
+        let body = json!(request);
+        self.call_patiently(|| self.client.post("/attachments", &body))
+    }
+
+    /// Removes the ports that the container already has through another network, and returns
+    /// whether there were any. Runtimes pass all ports of a container to each of its networks.
+    fn remove_published_ports(&self, request: &mut AttachRequest) -> Result<bool, PluginError> {
+        let count = request.host_ports.len();
+        for other in self.attachments()? {
+            if other.options.device == request.device && other.network != request.key.network {
+                let published = other.options.host_ports;
+                request.host_ports.retain(|port| !published.contains(port));
+            }
+        }
+        Ok(request.host_ports.len() < count)
+    }
+
+    fn service_among_aliases(
+        &self,
+        request: &AttachRequest,
+    ) -> Result<Option<String>, PluginError> {
+        let network = encode(&request.key.network);
+        let mut found: Option<&String> = None;
+        for alias in &request.aliases {
+            // Podman adds the short ID of every container. That is not worth a call of the leader.
+            if alias.len() == SHORT_ID_LEN && request.key.owner.contains(&format!(":{alias}")) {
+                continue;
+            }
+
+            let path = format!("/attachments/networks/{network}/services/{}", encode(alias));
+            match self.call_patiently::<Value, _>(|| self.client.get(&path)) {
+                Ok(_) => {}
+                Err(error) if error.is_not_found() => continue,
+                Err(error) => return Err(error),
+            }
+
+            if let Some(first) = found.replace(alias).filter(|first| *first != alias) {
+                return Err(PluginError::SeveralServices {
+                    first: first.clone(),
+                    second: alias.clone(),
+                });
+            }
+        }
+        Ok(found.cloned())
+    }
+
+    /// Leaves a note for the daemon. Without it the attachment would still end with its namespace,
+    /// so a failure is only reported.
+    fn detach_later(&self, key: &Key) {
+        match self.write_note(key) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                out::stderr_line(format_args!(
+                    "cannot leave a note next to {}: {error}; the attachment stays until its namespace is removed",
+                    self.socket.display()
+                ));
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+
+    /// A note is a symbolic link, because one system call creates it with its content. The README
+    /// of `swarm-docker` has the format.
+    fn write_note(&self, key: &Key) -> io::Result<()> {
+        let mut directory = self.socket.clone().into_os_string();
+        directory.push(".detach");
+        if let Err(error) = DirBuilder::new().mode(0o700).create(&directory)
+            && error.kind() != io::ErrorKind::AlreadyExists
+        {
+            return Err(error);
+        }
+
+        let note = format!("{}/{}", key.network, key.owner);
+        let name = format!("{:x}", Sha256::digest(&note));
+        symlink(note, PathBuf::from(directory).join(name))
+    }
+
+    /// Makes a call that needs the leader, and waits a moment for a daemon that restarts.
+    fn call_patiently<T, F>(&self, request: impl Fn() -> F) -> Result<T, PluginError>
+    where
+        T: DeserializeOwned,
+        F: Future<Output = Result<Value, ApiError>>,
+    {
+        for _ in 0..RECONNECTS {
+            match self.call(LEADER_TIMEOUT, request()) {
+                Err(PluginError::Unreachable { .. }) => std::thread::sleep(RECONNECT_INTERVAL),
+                result => return self.decode(result?),
+            }
+        }
+        self.decode(self.call(LEADER_TIMEOUT, request())?)
+    }
+
+    fn call<T>(
+        &self,
+        timeout: Duration,
+        request: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, PluginError> {
+        if is_rootless() {
+            return Err(PluginError::Rootless);
+        }
+
+        let result = self
+            .runtime
+            .block_on(async { tokio::time::timeout(timeout, request).await });
+        match result {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(ApiError::Refused { status, message })) => {
+                Err(PluginError::Refused { status, message })
+            }
+            Ok(Err(ApiError::Unreachable { source, .. })) => Err(self.unreachable(source)),
+            Ok(Err(error)) => Err(self.no_answer(error)),
+            Err(_) => Err(self.no_answer(format_args!("timeout after {timeout:?}"))),
+        }
+    }
+
+    fn decode<T: DeserializeOwned>(&self, answer: Value) -> Result<T, PluginError> {
+        serde_json::from_value(answer).map_err(|error| self.no_answer(error))
+    }
+
+    fn unreachable(&self, source: io::Error) -> PluginError {
+        if source.kind() == io::ErrorKind::PermissionDenied {
+            return PluginError::Rootless;
+        }
+        PluginError::Unreachable {
+            socket: self.socket.clone(),
+            source,
+        }
+    }
+
+    fn no_answer(&self, reason: impl ToString) -> PluginError {
+        PluginError::NoAnswer {
+            socket: self.socket.clone(),
+            reason: reason.to_string(),
+        }
+    }
+}
+
+fn path(action: &str, key: &Key) -> String {
+    format!(
+        "/attachments{action}?network={}&owner={}",
+        encode(&key.network),
+        encode(&key.owner)
+    )
+}
+
+/// For calls that the daemon answers by itself.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// For calls in which the daemon waits for a leader, which it does for 10 s.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+const RECONNECTS: u32 = 20;
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
+const SHORT_ID_LEN: usize = 12;

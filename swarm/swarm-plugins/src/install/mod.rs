@@ -1,0 +1,258 @@
+//! `swarm-bin plugins install` and `uninstall`.
+
+mod files;
+mod runtime;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use swarm_client::daemon_address::{DEFAULT_SOCKET, DaemonAddress};
+use swarm_client::out;
+
+use self::files::{Action, Change};
+use self::runtime::{NetworkConfig, Runtime};
+use crate::PLUGIN_NAME;
+use crate::daemon::Daemon;
+use crate::request::is_identifier;
+
+/// Installs the plugins with which Podman, Nomad and containerd use overlay networks
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum PluginsCommand {
+    /// Installs the plugin for the container runtimes of this host, and makes networks known to them
+    Install(InstallArgs),
+    /// Removes what `install` has created
+    Uninstall(UninstallArgs),
+}
+
+/// The arguments of `plugins install`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "\
+The plugin is a link named `overlay` to this program. Run the command as root on every host. It can be repeated, and it
+replaces no file that it has not written. The networks use the daemon of -H or DOCKER_HOST.
+
+Examples:
+  swarm-bin network create --attachable --opt encrypted app      # once, on a manager
+  swarm-bin plugins install app
+  podman run --network app --name db IMAGE
+  swarm-bin plugins install app --service web                    # containers in `app-web` are members of `web`")]
+pub struct InstallArgs {
+    /// Attachable networks of the swarm [default: only the plugin is installed]
+    #[arg(value_name = "NETWORK", value_parser = parse_name)]
+    networks: Vec<String>,
+    /// Names each configuration NETWORK-SERVICE, and makes its containers members of this service
+    #[arg(long, requires = "networks", value_parser = parse_name)]
+    service: Option<String>,
+    /// Installs for this runtime; may be repeated [default: those that are found in PATH]
+    #[arg(long = "runtime", value_enum, value_name = "RUNTIME")]
+    runtimes: Vec<Runtime>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// The arguments of `plugins uninstall`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "\
+Stop the containers first: without the plugin, their runtime cannot disconnect them. The swarm keeps its networks.")]
+pub struct UninstallArgs {
+    /// Removes only the configurations with these names [default: all, and the plugin]
+    #[arg(value_name = "NETWORK", value_parser = parse_name)]
+    networks: Vec<String>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct CommonArgs {
+    /// Changes the files below this directory, for example in the image of a host
+    #[arg(long, value_name = "DIR", default_value = "/")]
+    root: PathBuf,
+    /// Prints the report as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Why the plugins were not installed or removed completely.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+#[non_exhaustive]
+pub enum InstallError {
+    #[error(
+        "found none of podman, nomad, containerd, ctr and nerdctl in PATH; install one first, or name it with --runtime"
+    )]
+    NoRuntime,
+    #[error(
+        "`podman info` does not name a network backend: {reason}\nuse --runtime podman-netavark or --runtime podman-cni"
+    )]
+    Podman { reason: String },
+    #[error("plugins cannot use the daemon at {host}; name a unix socket with -H")]
+    NotUnix { host: DaemonAddress },
+    #[error(
+        "{}: {source}{}",
+        path.display(),
+        if source.kind() == io::ErrorKind::PermissionDenied { "; run the command with sudo" } else { "" }
+    )]
+    File { path: PathBuf, source: io::Error },
+    #[error(
+        "{} belongs to another program or network and was not changed; remove it, or use another name for the network",
+        path.display()
+    )]
+    Foreign { path: PathBuf },
+}
+
+impl PluginsCommand {
+    /// Runs the command and prints what it did. `host` is the daemon that the plugins will use.
+    ///
+    /// # Errors
+    ///
+    /// No runtime was found, or a file cannot be written. Earlier changes stay.
+    pub fn run(self, host: DaemonAddress) -> Result<(), InstallError> {
+        let mut report = Report::default();
+        let (result, common) = match &self {
+            Self::Install(args) => (args.run(host, &mut report), &args.common),
+            Self::Uninstall(args) => (args.run(&mut report), &args.common),
+        };
+        report.print(common.json);
+        result?;
+
+        let mut changes = report.changes.into_iter();
+        match changes.find(|change| change.action == Action::Conflict) {
+            Some(change) => Err(InstallError::Foreign { path: change.path }),
+            None => Ok(()),
+        }
+    }
+}
+
+impl InstallArgs {
+    fn run(&self, host: DaemonAddress, report: &mut Report) -> Result<(), InstallError> {
+        let DaemonAddress::Unix(socket) = host else {
+            return Err(InstallError::NotUnix { host });
+        };
+        let socket = socket.to_string_lossy().into_owned();
+        let socket = (socket != DEFAULT_SOCKET).then_some(socket);
+
+        report.runtimes = self.runtimes.iter().copied().collect();
+        if report.runtimes.is_empty() {
+            report.runtimes = runtime::detect()?;
+        }
+
+        let configs: Vec<NetworkConfig> = self
+            .networks
+            .iter()
+            .map(|network| NetworkConfig {
+                network: network.clone(),
+                service: self.service.clone(),
+                socket: socket.clone(),
+            })
+            .collect();
+
+        let root = &self.common.root;
+        for runtime in report.runtimes.clone() {
+            for directory in runtime.plugin_directories(root) {
+                report.add(files::link(&directory.join(PLUGIN_NAME))?);
+            }
+            for config in &configs {
+                let path = runtime.config_path(root, &config.name());
+                report.add(files::write_config(&path, &runtime.config(config))?);
+            }
+            let name = configs.first().map(NetworkConfig::name);
+            let usage = runtime.usage(name.as_deref(), socket.as_deref());
+            report.hints.push(usage);
+        }
+
+        // The files of another root are for another daemon.
+        if root == Path::new("/") {
+            report
+                .hints
+                .extend(self.unusable_network(socket.as_deref()));
+        }
+        Ok(())
+    }
+
+    /// Why containers could not be attached now. That is no error: the swarm may be created later.
+    fn unusable_network(&self, socket: Option<&str>) -> Option<String> {
+        let daemon = Daemon::new(socket).ok()?;
+        let mut networks = self.networks.iter();
+        let error = networks.find_map(|network| daemon.network(network).err())?;
+        Some(format!("Containers cannot be attached yet: {error}"))
+    }
+}
+
+impl UninstallArgs {
+    fn run(&self, report: &mut Report) -> Result<(), InstallError> {
+        let root = &self.common.root;
+
+        // A runtime may have been removed since the installation, so all places are searched.
+        for runtime in Runtime::ALL {
+            for path in files::own_configs(&runtime.config_directory(root))? {
+                let mut selected = self.networks.iter();
+                if self.networks.is_empty()
+                    || selected.any(|name| runtime.config_path(root, name) == path)
+                {
+                    report.add(files::remove(&path)?);
+                }
+            }
+        }
+
+        if self.networks.is_empty() {
+            for directory in runtime::all_plugin_directories(root) {
+                let path = directory.join(PLUGIN_NAME);
+                if files::is_own_link(&path) {
+                    report.add(files::remove(&path)?);
+                }
+            }
+        }
+
+        if report.changes.is_empty() {
+            report.hints.push("Nothing was installed.".to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// What a command did.
+#[derive(Debug, Default)]
+struct Report {
+    runtimes: BTreeSet<Runtime>,
+    changes: Vec<Change>,
+    /// What the user can do next.
+    hints: Vec<String>,
+}
+
+impl Report {
+    /// Several runtimes share files; the first change of a file is the one that counts.
+    fn add(&mut self, change: Change) {
+        if self.changes.iter().all(|other| other.path != change.path) {
+            self.changes.push(change);
+        }
+    }
+
+    fn print(&self, as_json: bool) {
+        if as_json {
+            let files: Vec<_> = self
+                .changes
+                .iter()
+                .map(|change| {
+                    json!({"path": change.path.to_string_lossy(), "action": change.action.as_str()})
+                })
+                .collect();
+            out::line(json!({"runtimes": self.runtimes, "files": files, "hints": self.hints}));
+            return;
+        }
+
+        for Change { action, path } in &self.changes {
+            out::line(format_args!("{:9} {}", action.as_str(), path.display()));
+        }
+        for hint in &self.hints {
+            out::line(hint);
+        }
+    }
+}
+
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    if is_identifier(text) {
+        return Ok(text.to_owned());
+    }
+    Err("a name has only letters, digits, `_`, `.` and `-`")
+}

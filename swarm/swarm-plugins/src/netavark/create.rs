@@ -1,0 +1,108 @@
+//! `podman network create -d overlay`.
+
+use ipnet::IpNet;
+use serde_json::{Value, json};
+use swarm_client::api::{items, text};
+
+use super::network::Network;
+use crate::daemon::Daemon;
+use crate::error::PluginError;
+use crate::process::decode;
+
+/// Finds or creates the swarm's network, and returns the definition that Podman stores.
+pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
+    let wanted: Network = decode(&definition)?;
+    wanted.check_supported()?;
+    let name = wanted.swarm_name()?;
+    let is_encrypted = wants_encryption(&wanted)?;
+    let subnets: Vec<IpNet> = wanted.subnets.iter().map(|s| s.subnet.trunc()).collect();
+
+    // Options that are left out match every network, so they need not be repeated on each host.
+    let daemon = Daemon::new(wanted.option("socket"))?;
+    let found = match daemon.network(name) {
+        Err(error) if error.is_not_found() => daemon.ensure_network(&json!({
+            "Name": name,
+            "Encrypted": is_encrypted == Some(true),
+            "Internal": wanted.internal,
+            "Ipv6": wanted.ipv6_enabled,
+            "Subnets": subnets,
+        }))?,
+        found => found?,
+    };
+    if let Some(difference) = difference(&wanted, is_encrypted, &subnets, &found) {
+        return Err(PluginError::NetworkDiffers {
+            network: name.to_owned(),
+            difference,
+        });
+    }
+
+    if let Some(fields) = definition.as_object_mut() {
+        // If Podman knew the subnets, each host would assign the same addresses from them.
+        fields.remove("subnets");
+        fields.insert("internal".to_owned(), is_set(&found, "Internal").into());
+        fields.insert("ipv6_enabled".to_owned(), has_ipv6(&found).into());
+    }
+    Ok(definition)
+}
+
+/// The value of `-o encrypted`; `None` without that option.
+fn wants_encryption(network: &Network) -> Result<Option<bool>, PluginError> {
+    match network.option("encrypted") {
+        None => Ok(None),
+        Some("" | "true" | "1") => Ok(Some(true)),
+        Some("false" | "0") => Ok(Some(false)),
+        Some(other) => Err(PluginError::invalid(
+            other,
+            "true or false; `swarm-bin network create --attachable --opt encrypted=CIPHER` selects a cipher",
+        )),
+    }
+}
+
+/// Names a requested property that the swarm's network lacks.
+fn difference(
+    wanted: &Network,
+    wants_encryption: Option<bool>,
+    subnets: &[IpNet],
+    found: &Value,
+) -> Option<String> {
+    let is_encrypted = is_set(found, "Encrypted");
+    for (differs, difference) in [
+        (
+            wants_encryption == Some(true) && !is_encrypted,
+            "it is not encrypted",
+        ),
+        (
+            wants_encryption == Some(false) && is_encrypted,
+            "it is encrypted",
+        ),
+        (
+            wanted.internal && !is_set(found, "Internal"),
+            "it is not internal",
+        ),
+        (wanted.ipv6_enabled && !has_ipv6(found), "it has no IPv6"),
+    ] {
+        if differs {
+            return Some(difference.to_owned());
+        }
+    }
+
+    let existing = subnets_of(found);
+    let missing = subnets.iter().find(|subnet| !existing.contains(subnet))?;
+    let existing: Vec<String> = existing.iter().map(ToString::to_string).collect();
+    Some(format!("it has {}, not {missing}", existing.join(" and ")))
+}
+
+fn is_set(network: &Value, flag: &str) -> bool {
+    network.get(flag) == Some(&Value::Bool(true))
+}
+
+fn has_ipv6(network: &Value) -> bool {
+    subnets_of(network).iter().any(|net| net.addr().is_ipv6())
+}
+
+fn subnets_of(network: &Value) -> Vec<IpNet> {
+    let subnets = items(network, "/Subnets").iter();
+    subnets
+        .filter_map(|net| text(net, "").parse().ok())
+        .collect()
+}

@@ -1,0 +1,151 @@
+//! An attachment in the terms of the daemon's API, and the rules for values that both plugins have.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::error::PluginError;
+
+/// What identifies an attachment on a node.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Key {
+    /// Name of the swarm's network.
+    pub(crate) network: String,
+    /// Starts with `cni:` or `netavark:`, and ends with the container's ID and the interface.
+    pub(crate) owner: String,
+}
+
+/// The body of `POST /attachments`.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct AttachRequest {
+    #[serde(flatten)]
+    pub(crate) key: Key,
+    pub(crate) name: String,
+    pub(crate) device: Device,
+    pub(crate) interface: String,
+    pub(crate) aliases: Vec<String>,
+    pub(crate) addresses: BTreeSet<IpAddr>,
+    pub(crate) mac: Option<String>,
+    pub(crate) service: Option<String>,
+    pub(crate) host_ports: BTreeSet<HostPort>,
+    pub(crate) dns_servers: Vec<IpAddr>,
+    /// Always true: runtimes do not tell plugins about health checks.
+    pub(crate) ready: bool,
+}
+
+/// What is attached.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Device {
+    Namespace(String),
+    Tap(String),
+}
+
+/// A port of the host that is forwarded to the container.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct HostPort {
+    protocol: String,
+    host_port: u16,
+    target_port: u16,
+    host_addr: Option<IpAddr>,
+}
+
+/// The parts of the daemon's description of an attachment that plugins need.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Attachment {
+    pub(crate) owner: String,
+    pub(crate) network: String,
+    pub(crate) interface: String,
+    pub(crate) mac: String,
+    pub(crate) addresses: Vec<IpNet>,
+    pub(crate) gateways: Vec<IpAddr>,
+    pub(crate) mtu: u16,
+    pub(crate) dns_server: IpAddr,
+    pub(crate) options: Options,
+}
+
+/// A part of the request that has created an attachment.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Options {
+    pub(crate) device: Device,
+    pub(crate) host_ports: BTreeSet<HostPort>,
+}
+
+impl HostPort {
+    /// An empty `protocol` is TCP. An empty or unspecified `host_addr` means all addresses.
+    pub(crate) fn new(
+        protocol: &str,
+        host_addr: &str,
+        host_port: u16,
+        target_port: u16,
+    ) -> Result<Self, PluginError> {
+        let protocol = match protocol.to_ascii_lowercase().as_str() {
+            "" | "tcp" => "tcp",
+            "udp" => "udp",
+            "sctp" => "sctp",
+            _ => return Err(PluginError::invalid(protocol, "tcp, udp or sctp")),
+        };
+        if host_port == 0 || target_port == 0 {
+            return Err(PluginError::invalid("0", "a port"));
+        }
+        let host_addr = match host_addr {
+            "" => None,
+            text => Some(parse_address(text)?),
+        };
+
+        Ok(Self {
+            protocol: protocol.to_owned(),
+            host_port,
+            target_port,
+            host_addr: host_addr.filter(|addr| !addr.is_unspecified()),
+        })
+    }
+}
+
+impl Attachment {
+    /// The gateway in the subnet of one of the addresses. A container usually has none there,
+    /// because its default route uses another interface.
+    pub(crate) fn gateway_of(&self, address: IpNet) -> Option<IpAddr> {
+        let mut gateways = self.gateways.iter().copied();
+        gateways.find(|gateway| address.contains(gateway))
+    }
+}
+
+/// Parses an address. A prefix length is allowed, but that of the network applies.
+pub(crate) fn parse_address(text: &str) -> Result<IpAddr, PluginError> {
+    text.parse()
+        .or_else(|_| text.parse::<IpNet>().map(|net| net.addr()))
+        .map_err(|_| PluginError::invalid(text, "an IP address"))
+}
+
+/// Whether the text is valid as the ID of a container or the name of a network. The characters are
+/// those that CNI allows.
+pub(crate) fn is_identifier(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.len() <= MAX_IDENTIFIER_LEN
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+}
+
+/// Fails unless the text is valid as the name of a network.
+pub(crate) fn check_network_name(name: &str) -> Result<(), PluginError> {
+    if is_identifier(name) {
+        return Ok(());
+    }
+    Err(PluginError::invalid(name, "the name of a network"))
+}
+
+/// Whether Linux accepts the text as the name of an interface.
+pub(crate) fn is_interface_name(text: &str) -> bool {
+    let has_bad_character = text.contains(|c: char| c.is_whitespace() || "/:\0".contains(c));
+    !has_bad_character && !matches!(text, "" | "." | "..") && text.len() < 16
+}
+
+const MAX_IDENTIFIER_LEN: usize = 255;
