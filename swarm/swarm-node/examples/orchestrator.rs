@@ -1,0 +1,77 @@
+//! An orchestrator with its own placement and runtime. `docs/embedding.md` says how to run it.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::{collections::BTreeSet, env, error::Error, fs, net::IpAddr, process, time::Duration};
+
+use swarm_node::{AttachOptions, Event, NetworkOptions, Node, NodeConfig, ServiceOptions};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let node = Node::start(NodeConfig::new("data")).await?;
+    if let [_, manager, token] = &env::args().collect::<Vec<_>>()[..] {
+        node.join(manager, token).await?;
+    } else {
+        node.init().await?;
+        for network in ["app", "batch"].map(NetworkOptions::new) {
+            node.ensure_network(network.encrypted()).await?;
+        }
+        let web = ServiceOptions::new("web", "app").publish_tcp(8080, 80);
+        node.ensure_service(web.publish_udp(8080, 80)).await?;
+        fs::write("token", node.join_token(swarm_node::NodeRole::Worker)?)?;
+    }
+
+    let mut events = node.events();
+    let mut hosts = BTreeSet::new();
+    loop {
+        match tokio::time::timeout(Duration::from_millis(200), events.next()).await {
+            Ok(Some(Event::NodeUp(peer))) => hosts.extend(peer.addr),
+            Ok(Some(Event::NodeDown(peer))) => hosts.retain(|it| Some(*it) != peer.addr),
+            Err(_) if !hosts.is_empty() => {
+                let outcome = run_jobs(&node, &hosts).await;
+                fs::write("status", format!("{} hosts: {outcome:?}\n", hosts.len()))?;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Each job runs on the living host with the highest hash, so only the jobs of a lost host move.
+async fn run_jobs(node: &Node, hosts: &BTreeSet<IpAddr>) -> Result<(), Box<dyn Error>> {
+    let hasher = BuildHasherDefault::<DefaultHasher>::new();
+    let mut unwanted = node.attachments();
+
+    for job in fs::read_to_string("jobs")?.lines() {
+        let (name, network) = job.split_once(' ').ok_or("a job is: NAME NETWORK")?;
+        let host = hosts.iter().max_by_key(|it| hasher.hash_one((it, name)));
+        if host.copied() != node.local_status().addr {
+            continue;
+        }
+        unwanted.retain(|it| it.owner != name || it.network != network);
+
+        // All steps may be repeated, so this also continues after a crash.
+        let mut options = match runtime(&["create", name])?.trim() {
+            path if path.starts_with('/') => AttachOptions::namespace(name, path, network),
+            tap => AttachOptions::tap(name, tap, network),
+        };
+        options.service = name.starts_with("web-").then(|| "web".to_owned());
+        let attachment = node.attach(options).await?;
+        runtime(&["start", name, &serde_json::to_string(attachment.status())?])?;
+        attachment.set_ready(true).await?;
+    }
+
+    for attachment in unwanted {
+        attachment.drain(Duration::from_secs(10)).await?;
+        runtime(&["remove", &attachment.owner])?;
+        attachment.detach().await?;
+    }
+    Ok(())
+}
+
+/// Calls the program that runs containers and virtual machines, and returns its output.
+fn runtime(args: &[&str]) -> Result<String, Box<dyn Error>> {
+    let output = process::Command::new("./runtime").args(args).output()?;
+    if !output.status.success() {
+        return Err(String::from_utf8(output.stderr)?.into());
+    }
+    Ok(String::from_utf8(output.stdout)?)
+}

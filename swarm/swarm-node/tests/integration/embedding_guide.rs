@@ -1,0 +1,173 @@
+//! The code of `docs/embedding.md` works.
+
+use std::{
+    error::Error,
+    fs,
+    net::{TcpListener, TcpStream},
+    path::Path,
+    process::Command,
+    sync::mpsc,
+    time::Duration,
+};
+
+use overlay_lab::{Guest, Lab};
+use overlay_linux::{mount, netns::NetNs};
+use swarm_node::{
+    AttachOptions, Attachment, Event, NetworkOptions, Node, NodeConfig, RequestError, Service,
+    ServiceOptions,
+};
+use test_harness::{require_tun, scaled, wait_until};
+use tokio::runtime::Runtime;
+
+use crate::cluster::TIMEOUT;
+
+#[test]
+fn all_code_of_the_guide_is_in_this_file() {
+    let guide = include_str!("../../../../docs/embedding.md");
+    let blocks: Vec<&str> = guide.split("```rust\n").skip(1).collect();
+    assert!(!blocks.is_empty());
+
+    for block in blocks {
+        let (code, _) = block.split_once("```").unwrap();
+        assert!(include_str!("embedding_guide.rs").contains(code), "{code}");
+    }
+}
+
+#[test(namespaces, programs("ip"))]
+fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
+    require_tun();
+    let mut lab = Lab::new().unwrap();
+    let host = lab.add_host("host", &["192.0.2.1/24".parse().unwrap()]);
+    let host = host.unwrap();
+    host.netns().enter().unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data");
+    let tokio = Runtime::new().unwrap();
+    let node = tokio.block_on(start(&data_dir, None)).unwrap();
+    let web = tokio.block_on(declare(&node)).unwrap();
+    let (log, lines) = mpsc::channel();
+    tokio.spawn(watch(node.clone(), move |line| drop(log.send(line))));
+
+    let container = NetNs::create().unwrap();
+    let netns = dir.path().join("netns");
+    container.pin(&netns).unwrap();
+    fs::create_dir(dir.path().join("etc")).unwrap();
+    let attachment = tokio.block_on(connect(&node, &netns, dir.path())).unwrap();
+    let server = container.run(|| TcpListener::bind("0.0.0.0:80"));
+    tokio.block_on(report_health(&attachment, true)).unwrap();
+    assert_eq!(
+        lines.recv_timeout(scaled(TIMEOUT)).unwrap(),
+        "web-1 serves web"
+    );
+
+    let guest = Guest::start(host.netns(), "tap0").unwrap();
+    let script = tokio.block_on(connect_vm(&node)).unwrap();
+    boot(&guest, &script, &dir.path().join("etc/resolv.conf"));
+    wait_until("the guest reaches the VIP by name", TIMEOUT, || {
+        let connected = guest.netns().run(|| TcpStream::connect("web:80"));
+        let peer = connected.unwrap().and_then(|stream| stream.peer_addr());
+        peer.is_ok_and(|peer| web.virtual_ips.contains(&peer.ip()))
+    });
+
+    tokio.block_on(stop(attachment, || drop(server))).unwrap();
+    assert_eq!(
+        lines.recv_timeout(scaled(TIMEOUT)).unwrap(),
+        "web-1 has left"
+    );
+
+    tokio.block_on(node.shutdown());
+    let node = tokio.block_on(start(&data_dir, None)).unwrap();
+    assert_eq!(node.attachments().len(), 1);
+    tokio.block_on(clean_up(&node, |_| false)).unwrap();
+    assert_eq!(node.attachments().len(), 0);
+
+    tokio.block_on(node.leave(true)).unwrap();
+    NetNs::unpin(&netns).unwrap();
+}
+
+/// Runs the script in the guest. From then on, this test has the guest's `/etc/resolv.conf`.
+fn boot(guest: &Guest, script: &str, resolv_conf: &Path) {
+    mount::bind(resolv_conf, Path::new("/etc/resolv.conf")).unwrap();
+
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", script]);
+    let status = guest.netns().run(|| shell.status()).unwrap().unwrap();
+    assert!(status.success(), "{script}");
+}
+
+async fn start(data_dir: &Path, seed: Option<(&str, &str)>) -> Result<Node, Box<dyn Error>> {
+    let node = Node::start(NodeConfig::new(data_dir)).await?;
+    match seed {
+        Some((manager, token)) => node.join(manager, token).await?,
+        None => node.init().await?,
+    }
+    Ok(node)
+}
+
+async fn declare(node: &Node) -> Result<Service, RequestError> {
+    let app = NetworkOptions::new("app").encrypted();
+    let app = node.ensure_network(app).await?;
+
+    let web = ServiceOptions::new("web", &app).publish_tcp(8080, 80);
+    node.ensure_service(web).await
+}
+
+async fn connect(node: &Node, netns: &Path, root: &Path) -> Result<Attachment, Box<dyn Error>> {
+    let options = AttachOptions::namespace("web-1", netns, "app").member_of("web");
+    let attachment = node.attach(options).await?;
+
+    fs::write(root.join("etc/resolv.conf"), attachment.resolv_conf())?;
+    Ok(attachment)
+}
+
+async fn connect_vm(node: &Node) -> Result<String, RequestError> {
+    let vm = node.attach(AttachOptions::tap("db", "tap0", "app")).await?;
+
+    // The guest runs this script when it boots.
+    let mut script = format!("ip link set eth0 address {} mtu {} up\n", vm.mac, vm.mtu);
+    for address in &vm.addresses {
+        script += &format!("ip address add {address} dev eth0\n");
+    }
+    for gateway in &vm.gateways {
+        script += &format!("ip route add default via {gateway} dev eth0\n");
+    }
+    script += &format!("echo nameserver {} > /etc/resolv.conf\n", vm.dns_server);
+    Ok(script)
+}
+
+async fn report_health(attachment: &Attachment, is_healthy: bool) -> Result<(), RequestError> {
+    attachment.set_ready(is_healthy).await
+}
+
+async fn stop(attachment: Attachment, stop_program: impl FnOnce()) -> Result<(), RequestError> {
+    // A node that has not confirmed may still send connections. That must not block the stop.
+    if let Err(error) = attachment.drain(Duration::from_secs(10)).await {
+        eprintln!("{}: {error}", attachment.owner);
+    }
+
+    stop_program();
+    attachment.detach().await
+}
+
+async fn clean_up(node: &Node, is_running: impl Fn(&str) -> bool) -> Result<(), RequestError> {
+    for attachment in node.attachments() {
+        if !is_running(&attachment.owner) {
+            attachment.detach().await?;
+        }
+    }
+    Ok(())
+}
+
+async fn watch(node: Node, log: impl Fn(String)) {
+    let mut events = node.events();
+    while let Some(event) = events.next().await {
+        match event {
+            Event::NodeDown(peer) => log(format!("{} is down", peer.hostname)),
+            Event::MemberReady(member) => log(format!("{} serves {}", member.name, member.service)),
+            Event::MemberLeft(member) => log(format!("{} has left", member.name)),
+            Event::DataPlaneFailed(failure) => log(failure.to_string()),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Three hosts that run the example, and its jobs.
+
+use std::{
+    fs,
+    net::IpAddr,
+    os::unix::fs::{PermissionsExt, symlink},
+    path::PathBuf,
+    process::Command,
+    sync::Arc,
+};
+
+use overlay_lab::{Host, Lab, Process};
+use overlay_linux::netns::NetNs;
+use swarm_node::AttachmentStatus;
+use tempfile::TempDir;
+use test_harness::{example, wait_for, wait_until};
+
+use crate::cluster::TIMEOUT;
+
+/// Hosts at 192.0.2.1 to 192.0.2.3, of which the first is the manager, and a client at 192.0.2.99.
+pub struct Fleet {
+    pub hosts: Vec<Host>,
+    pub client: Host,
+    orchestrators: Vec<Process>,
+    program: PathBuf,
+    dir: TempDir,
+    _lab: Lab,
+}
+
+/// A job that the orchestrator has started.
+pub struct Job {
+    pub host: usize,
+    pub status: AttachmentStatus,
+    dir: PathBuf,
+}
+
+impl Fleet {
+    /// The hosts, on which nothing runs yet.
+    pub fn new() -> Self {
+        let mut lab = Lab::new().unwrap();
+        let hosts = [1, 2, 3].map(|number| add_host(&mut lab, number)).into();
+        let client = add_host(&mut lab, 99);
+
+        // One unmount then removes the namespaces that are mounted in the directory.
+        let dir = tempfile::tempdir().unwrap();
+        overlay_linux::mount::tmpfs(dir.path(), 1 << 28).unwrap();
+
+        let fleet = Self {
+            hosts,
+            client,
+            orchestrators: Vec::new(),
+            program: example("swarm-node", "orchestrator"),
+            dir,
+            _lab: lab,
+        };
+        fleet.set_jobs(&[]);
+        for host in 0..fleet.hosts.len() {
+            fleet.install(host);
+        }
+        fleet
+    }
+
+    /// The test's threads are the servers and clients of the jobs, so their program only waits.
+    fn install(&self, host: usize) {
+        let dir = self.dir_of(host);
+        fs::create_dir(&dir).unwrap();
+        symlink("../jobs", dir.join("jobs")).unwrap();
+
+        for (name, script) in [
+            ("runtime", include_str!("../../../examples/runtime")),
+            ("program", "#!/bin/sh\nexec sleep 600\n"),
+        ] {
+            fs::write(dir.join(name), script).unwrap();
+            fs::set_permissions(dir.join(name), PermissionsExt::from_mode(0o755)).unwrap();
+        }
+    }
+
+    /// Starts the orchestrator on all hosts, and waits until they know each other.
+    pub fn start(&mut self) {
+        for host in 0..self.hosts.len() {
+            let _ = fs::remove_file(self.dir_of(host).join("status"));
+            let process = self.spawn(host);
+            self.orchestrators.push(process);
+        }
+
+        for host in 0..self.hosts.len() {
+            wait_until("the hosts know each other", TIMEOUT, || {
+                self.read(host, "status").as_deref() == Some("3 hosts: Ok(())\n")
+            });
+        }
+    }
+
+    fn spawn(&self, host: usize) -> Process {
+        let mut command = Command::new(&self.program);
+        command.current_dir(self.dir_of(host));
+        if host > 0 {
+            let token = wait_for("the first host has a token", TIMEOUT, || {
+                self.read(0, "token")
+            });
+            command.arg("192.0.2.1:2377").arg(token);
+        }
+        self.hosts[host].spawn(command).unwrap()
+    }
+
+    /// Ends all orchestrators with `SIGKILL`.
+    pub fn kill(&mut self) {
+        self.orchestrators.clear();
+        fs::remove_file(self.dir_of(0).join("token")).unwrap();
+    }
+
+    /// Replaces the jobs of all hosts at once.
+    pub fn set_jobs(&self, jobs: &[&str]) {
+        let next = self.dir.path().join("jobs.next");
+        fs::write(&next, jobs.join("\n")).unwrap();
+        fs::rename(next, self.dir.path().join("jobs")).unwrap();
+    }
+
+    /// Waits until a host has started the job.
+    pub fn job(&self, name: &str) -> Job {
+        wait_for(&format!("{name} starts"), TIMEOUT, || self.find_job(name))
+    }
+
+    pub fn find_job(&self, name: &str) -> Option<Job> {
+        (0..self.hosts.len()).find_map(|host| {
+            let status = serde_json::from_str(&self.read(host, &format!("{name}.json"))?).ok()?;
+            let dir = self.dir_of(host);
+            Some(Job { host, status, dir })
+        })
+    }
+
+    fn read(&self, host: usize, file: &str) -> Option<String> {
+        let text = fs::read_to_string(self.dir_of(host).join(file)).ok()?;
+        (!text.is_empty()).then_some(text)
+    }
+
+    fn dir_of(&self, host: usize) -> PathBuf {
+        self.dir.path().join(host.to_string())
+    }
+}
+
+impl Drop for Fleet {
+    fn drop(&mut self) {
+        self.orchestrators.clear();
+
+        for host in 0..self.hosts.len() {
+            println!("status of host {host}: {:?}", self.read(host, "status"));
+
+            let mut stop = Command::new("sh");
+            stop.args(["-c", "cat *.pid | xargs -r kill"]);
+            let _ = stop.current_dir(self.dir_of(host)).output();
+        }
+        let _ = Command::new("umount")
+            .arg("--lazy")
+            .arg(self.dir.path())
+            .output();
+    }
+}
+
+impl Job {
+    pub fn addr(&self) -> IpAddr {
+        self.status.addresses[0].addr()
+    }
+
+    pub fn netns(&self) -> Arc<NetNs> {
+        let path = self.dir.join(format!("{}.netns", self.status.owner));
+        Arc::new(NetNs::open(path).unwrap())
+    }
+}
+
+fn add_host(lab: &mut Lab, number: u8) -> Host {
+    let address = format!("192.0.2.{number}/24").parse().unwrap();
+    lab.add_host(&format!("host{number}"), &[address]).unwrap()
+}
