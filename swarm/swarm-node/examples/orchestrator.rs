@@ -23,7 +23,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut events = node.events();
     let mut hosts = BTreeSet::new();
     loop {
-        match tokio::time::timeout(Duration::from_millis(200), events.next()).await {
+        match tokio::time::timeout(Duration::from_millis(500), events.next()).await {
             Ok(Some(Event::NodeUp(peer))) => hosts.extend(peer.addr),
             Ok(Some(Event::NodeDown(peer))) => hosts.retain(|it| Some(*it) != peer.addr),
             Err(_) if !hosts.is_empty() => {

@@ -15,7 +15,7 @@ use swarm_node::AttachmentStatus;
 use tempfile::TempDir;
 use test_harness::{example, wait_for, wait_until};
 
-use crate::cluster::TIMEOUT;
+use super::TIMEOUT;
 
 /// Hosts at 192.0.2.1 to 192.0.2.3, of which the first is the manager, and a client at 192.0.2.99.
 pub struct Fleet {

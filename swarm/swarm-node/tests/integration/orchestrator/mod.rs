@@ -10,6 +10,7 @@ use std::{
     io::{Read, Write},
     net::IpAddr,
     os::fd::AsFd,
+    time::Duration,
 };
 
 use overlay_dataplane::host::link_index;
@@ -22,8 +23,10 @@ use self::{
     programs::{ask, connect, resolve, serve},
     qemu::Qemu,
 };
-use crate::{client::UdpClient, cluster::TIMEOUT};
+use crate::client::UdpClient;
 
+/// A host starts its jobs one after the other, with several programs for each.
+const TIMEOUT: Duration = Duration::from_secs(30);
 const JOBS: [&str; 7] = [
     "web-1 app",
     "web-2 app",
