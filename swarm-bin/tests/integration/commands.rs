@@ -274,7 +274,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
 fn swarm_bin_creates_a_swarm(cluster: &Cluster) {
     let swarm_bin = |node, line: &str| cluster.swarm_bin(node, line);
     let docker = |line: &str| cluster.docker(0, line);
-    let not_a_manager = docker("node ls").expect_error();
+    let not_a_manager = with_own_commands(&docker("node ls").expect_error());
     assert!(
         swarm_bin(0, "node ls")
             .expect_error()
@@ -303,8 +303,13 @@ fn swarm_bin_creates_a_swarm(cluster: &Cluster) {
         swarm_bin(1, line).expect_success().trim(),
         "This node joined a swarm as a worker."
     );
-    let twice = cluster.docker(1, line).expect_error();
+    let twice = with_own_commands(&cluster.docker(1, line).expect_error());
     assert!(swarm_bin(1, line).expect_error().contains(&twice));
+}
+
+/// The daemon's messages advise commands of `docker`; `swarm-bin` advises its own.
+fn with_own_commands(message: &str) -> String {
+    message.replace("\"docker ", "\"swarm-bin ")
 }
 
 fn swarm_bin_creates_networks_and_a_service(cluster: &Cluster) {

@@ -625,6 +625,13 @@ impl BackgroundCommand {
         }
     }
 
+    /// Panics with the command's errors if it has ended.
+    pub fn expect_running(&mut self) {
+        if let Some(status) = self.child.try_wait().unwrap() {
+            panic!("{}: {status}\n{}", self.command, read_all(&mut self.stderr));
+        }
+    }
+
     /// Kills the process that was started, if it still runs.
     pub fn kill(mut self) {
         self.child.kill().unwrap();

@@ -153,13 +153,19 @@ impl<'a> Host<'a> {
     /// Kills the daemon with this process ID.
     pub fn kill_daemon(&self, pid: u32) {
         kill_process(pid);
-        wait_until("the daemon has ended", TIMEOUT, || !is_running(pid));
+
+        // The process is a zombie before its other threads have ended and released the data directory.
+        wait_until("the daemon has ended", TIMEOUT, || {
+            fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count) <= 1
+                && !is_running(pid)
+        });
     }
 
     /// Starts the daemon again, and returns its process ID as soon as it answers.
     pub fn start_daemon(&self) -> u32 {
-        let daemon = self.cluster.start_daemon(self.node);
+        let mut daemon = self.cluster.start_daemon(self.node);
         wait_until("the daemon answers", TIMEOUT, || {
+            daemon.expect_running();
             self.cluster.swarm_bin(self.node, "version").succeeded
         });
         daemon.program_pid()
