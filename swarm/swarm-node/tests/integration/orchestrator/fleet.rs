@@ -24,7 +24,8 @@ pub struct Fleet {
     orchestrators: Vec<Process>,
     program: PathBuf,
     dir: TempDir,
-    _lab: Lab,
+    lost_host: Option<usize>,
+    lab: Lab,
 }
 
 /// A job that the orchestrator has started.
@@ -51,7 +52,8 @@ impl Fleet {
             orchestrators: Vec::new(),
             program: example("swarm-node", "orchestrator"),
             dir,
-            _lab: lab,
+            lost_host: None,
+            lab,
         };
         fleet.set_jobs(&[]);
         for host in 0..fleet.hosts.len() {
@@ -108,6 +110,12 @@ impl Fleet {
         fs::remove_file(self.dir_of(0).join("token")).unwrap();
     }
 
+    /// Disconnects a host, and forgets its jobs.
+    pub fn lose_host(&mut self, host: usize) {
+        self.lab.disconnect(self.hosts[host].name()).unwrap();
+        self.lost_host = Some(host);
+    }
+
     /// Replaces the jobs of all hosts at once.
     pub fn set_jobs(&self, jobs: &[&str]) {
         let next = self.dir.path().join("jobs.next");
@@ -121,7 +129,8 @@ impl Fleet {
     }
 
     pub fn find_job(&self, name: &str) -> Option<Job> {
-        (0..self.hosts.len()).find_map(|host| {
+        let mut hosts = (0..self.hosts.len()).filter(|host| Some(*host) != self.lost_host);
+        hosts.find_map(|host| {
             let status = serde_json::from_str(&self.read(host, &format!("{name}.json"))?).ok()?;
             let dir = self.dir_of(host);
             Some(Job { host, status, dir })

@@ -113,6 +113,29 @@ fn the_clients_of_a_removed_container_move_to_the_others() {
 }
 
 #[test(namespaces, programs("ip", "unshare", "nsenter"))]
+fn the_jobs_of_a_lost_host_start_on_the_others() {
+    let mut fleet = Fleet::new();
+    fleet.start();
+    start_containers(&fleet);
+    let before = SERVERS.map(|name| fleet.job(name));
+
+    let lost = before.iter().map(|job| job.host).find(|host| *host != 0);
+    let lost = lost.expect("a worker has a job");
+    fleet.lose_host(lost);
+
+    for (name, former) in SERVERS.into_iter().zip(before) {
+        if former.host == lost {
+            serve(&fleet.job(name).netns(), name);
+        } else {
+            assert_eq!(fleet.job(name).status.id, former.status.id);
+        }
+    }
+    let client = &fleet.client;
+    let to = (fleet.hosts[0].addr(), 8080);
+    expect_members(client.netns(), to, client.addr(), &SERVERS);
+}
+
+#[test(namespaces, programs("ip", "unshare", "nsenter"))]
 fn containers_and_a_guest_keep_their_network_when_all_orchestrators_are_killed() {
     require_tun();
     let mut fleet = Fleet::new();
