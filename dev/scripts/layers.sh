@@ -12,7 +12,7 @@ declare -A may=(
   [overlay-lab]="overlay-linux"
 
   [swarm-state]="overlay-core overlay-ipam"
-  [swarm-runtime]="overlay-linux"
+  [swarm-runtime]="overlay-linux swarm-state"
   [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-lb overlay-raft overlay-linux overlay-dataplane swarm-state swarm-runtime"
   [swarm-docker]="overlay-core overlay-ipam swarm-state swarm-runtime swarm-node"
   [swarm-client]=""

@@ -40,7 +40,7 @@ impl TaskRuntime for EchoRuntime {
     }
 
     fn wait<'a>(&'a self, _: &'a str) -> BoxFuture<'a, TaskExit> {
-        async { TaskExit { code: 0 } }.boxed()
+        async { TaskExit::new(0) }.boxed()
     }
 
     fn stop<'a>(&'a self, task: &'a str, _: &'a str, _: Duration) -> BoxFuture<'a, TaskExit> {

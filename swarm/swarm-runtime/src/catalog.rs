@@ -2,10 +2,9 @@
 
 use std::{os::unix::fs::PermissionsExt, path::Path};
 
-use crate::{
-    hello,
-    task_runtime::{LaunchSpec, RuntimeError},
-};
+use swarm_state::spec::BuiltInImage;
+
+use crate::{hello, launch::LaunchSpec, task_runtime::RuntimeError};
 
 /// The program of an image.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -35,14 +34,6 @@ pub struct Program {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Catalog;
 
-/// Names of the built-in HTTP program, without tag and digest.
-const HELLO_IMAGES: [&str; 4] = [
-    "huyinghuan/helloworld",
-    "hello",
-    "swarm/hello",
-    "builtin/hello",
-];
-
 impl Catalog {
     /// The program of a task, with the command and the arguments of its service.
     ///
@@ -50,9 +41,9 @@ impl Catalog {
     /// [`RuntimeError::NoSuchImage`] for unknown names, [`RuntimeError::CannotRun`] if the host's
     /// program is missing.
     pub fn resolve(&self, launch: &LaunchSpec) -> Result<Program, RuntimeError> {
-        let mut program = match host_path(&launch.image) {
-            Some(path) => host_program(&path)?,
-            None if HELLO_IMAGES.contains(&name_of(&launch.image)) => hello_program(launch),
+        let mut program = match BuiltInImage::parse(&launch.image) {
+            Some(BuiltInImage::HostProgram { path }) => host_program(&path)?,
+            Some(BuiltInImage::Hello | BuiltInImage::HelloWorld) => hello_program(launch),
             None => {
                 return Err(RuntimeError::NoSuchImage {
                     image: launch.image.clone(),
@@ -83,37 +74,15 @@ fn hello_program(launch: &LaunchSpec) -> Program {
     }
 }
 
-/// The name without digest and tag: `a/b:latest@sha256:…` is `a/b`.
-fn name_of(image: &str) -> &str {
-    let image = image.split('@').next().unwrap_or(image);
-
-    // A colon before a slash belongs to the port of a registry.
-    let name = match image.rsplit_once(':') {
-        Some((name, tag)) if !tag.contains('/') => name,
-        _ => image,
-    };
-    name.strip_prefix("docker.io/").unwrap_or(name)
-}
-
-/// The path in `host:///bin/sh`, or in `host/bin/sh` for compose files, which accept only valid
-/// image names.
-fn host_path(image: &str) -> Option<String> {
-    if let Some(path) = image.strip_prefix("host://") {
-        return Some(path.to_owned());
-    }
-    let path = image.strip_prefix("host/")?;
-    Some(format!("/{path}"))
-}
-
 /// Whether the image is a program of the host.
 pub(crate) fn is_host_program(image: &str) -> bool {
-    host_path(image).is_some()
+    matches!(
+        BuiltInImage::parse(image),
+        Some(BuiltInImage::HostProgram { .. })
+    )
 }
 
 fn host_program(path: &str) -> Result<Program, RuntimeError> {
-    // The CLI appends `:latest` to image names without a tag.
-    let path = path.strip_suffix(":latest").unwrap_or(path);
-
     if !Path::new(path).is_absolute() {
         return Err(cannot_run(path, "the path after host:// must be absolute"));
     }
@@ -139,19 +108,6 @@ fn cannot_run(program: &str, reason: impl Into<String>) -> RuntimeError {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn names_lose_tag_digest_and_default_registry_and_keep_a_port() {
-        assert_eq!(
-            name_of("huyinghuan/helloworld:latest"),
-            "huyinghuan/helloworld"
-        );
-        assert_eq!(
-            name_of("docker.io/huyinghuan/helloworld@sha256:00"),
-            "huyinghuan/helloworld"
-        );
-        assert_eq!(name_of("localhost:5000/hello"), "localhost:5000/hello");
-    }
 
     #[test]
     fn the_services_command_replaces_the_program_and_its_args_are_appended() {

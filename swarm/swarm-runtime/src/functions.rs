@@ -17,9 +17,10 @@ use tokio::{
 };
 
 use crate::{
+    launch::LaunchSpec,
     logs::{LogOptions, LogReader},
     process::{KILLED, container_id, parse_signal, system_error},
-    task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime},
+    task_runtime::{AdoptedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
 
 /// Runs tasks as asynchronous functions, each on a thread of its own in the network namespace of
@@ -148,7 +149,7 @@ impl FunctionTask {
             let result = netns.enter().and_then(|()| run(function(launch), stopped));
             let exit = result.unwrap_or_else(|error| {
                 tracing::warn!(%error, "a task has failed");
-                TaskExit { code: 1 }
+                TaskExit::new(1)
             });
             let _ = ended.send(Some(exit));
         })?;
@@ -172,7 +173,7 @@ fn run(
 
     runtime.block_on(async {
         tokio::select! {
-            result = function => result.map(|()| TaskExit { code: 0 }),
+            result = function => result.map(|()| TaskExit::new(0)),
             exit = stopped => Ok(exit.unwrap_or(KILLED)), // an error: the task was removed
         }
     })
@@ -201,9 +202,7 @@ impl TaskRuntime for FunctionRuntime {
         signal: &'a str,
         grace: Duration,
     ) -> BoxFuture<'a, TaskExit> {
-        let stopped = TaskExit {
-            code: 128 + parse_signal(signal) as i32,
-        };
+        let stopped = TaskExit::new(128 + parse_signal(signal) as i32);
         if let Some(stop) = self.tasks().get_mut(task).and_then(|task| task.stop.take()) {
             let _ = stop.send(stopped);
         }
@@ -252,4 +251,4 @@ impl fmt::Debug for FunctionRuntime {
 }
 
 /// The exit code of a Rust program after a panic.
-const PANICKED: TaskExit = TaskExit { code: 101 };
+const PANICKED: TaskExit = TaskExit::new(101);

@@ -23,8 +23,8 @@ use nix::{
 
 use crate::{
     catalog::{Catalog, Program},
+    launch::LaunchSpec,
     task_dir::TaskDir,
-    task_runtime::LaunchSpec,
     user::User,
 };
 

@@ -26,10 +26,12 @@ mod functions;
 mod hello;
 mod helper_process;
 mod init;
+mod launch;
 mod log_file;
 mod logs;
 mod process;
 mod shim;
+mod status;
 mod task_dir;
 mod task_runtime;
 mod user;
@@ -37,11 +39,16 @@ mod user;
 pub use catalog::{Catalog, Program};
 pub use functions::FunctionRuntime;
 pub use helper_process::run_helper_process;
+pub use launch::{LaunchSpec, TaskFile};
 pub use logs::{LogEntry, LogOptions, LogReader, Stream};
 pub use overlay_linux::netns::NetNs;
 pub use process::ProcessRuntime;
+pub use status::EngineStatus;
+pub use swarm_state::object::ExitCause;
 pub use task_dir::remove_task_files;
-pub use task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime};
+pub use task_runtime::{
+    AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime,
+};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

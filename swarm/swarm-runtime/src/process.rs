@@ -26,11 +26,12 @@ use tokio::{
 
 use crate::{
     catalog::Catalog,
+    launch::LaunchSpec,
     log_file,
     logs::{LogOptions, LogReader},
     shim::{self, Report},
     task_dir::{Processes, TaskDir, is_running, start_time},
-    task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime},
+    task_runtime::{AdoptedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
 
 /// Runs tasks as processes, each with a shim and a directory below `<data dir>/tasks`.
@@ -45,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the shim to report that the program runs.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit of a program that was killed: 128 + SIGKILL.
-pub(crate) const KILLED: TaskExit = TaskExit { code: 137 };
+pub(crate) const KILLED: TaskExit = TaskExit::new(137);
 
 impl ProcessRuntime {
     /// A runtime that stores its tasks below `root`.
@@ -173,7 +174,7 @@ async fn wait_for_exit(dir: &TaskDir, shim: Option<Child>) -> TaskExit {
     }
 
     // The shim may also have stored the exit between the two checks above.
-    let shim_exit = shim_code.map(|code| TaskExit { code });
+    let shim_exit = shim_code.map(TaskExit::new);
     dir.exit().or(shim_exit).unwrap_or(KILLED)
 }
 

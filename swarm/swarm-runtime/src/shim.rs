@@ -54,7 +54,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
             run_until_exit(&dir, child, log)
         }
         Err(error) => {
-            let _ = dir.save_exit(TaskExit { code: 127 });
+            let _ = dir.save_exit(TaskExit::new(127));
             report(&Report::Failed {
                 reason: error.to_string(),
             });
@@ -144,7 +144,7 @@ fn run_until_exit(dir: &TaskDir, mut child: Child, mut log: LogWriter) -> i32 {
 
     // If the disk is full, the daemon gets the code as that of the shim.
     let code = child.wait().map_or(255, exit_code);
-    let _ = dir.save_exit(TaskExit { code });
+    let _ = dir.save_exit(TaskExit::new(code));
     code
 }
 

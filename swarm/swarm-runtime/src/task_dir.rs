@@ -10,10 +10,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
-use crate::{
-    task_runtime::{LaunchSpec, TaskExit},
-    user::User,
-};
+use crate::{launch::LaunchSpec, task_runtime::TaskExit, user::User};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -1,40 +1,38 @@
 use std::{fmt, io, sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt, pending, ready};
 use overlay_linux::netns::NetNs;
 use serde::{Deserialize, Serialize};
+use swarm_state::{object::ExitCause, spec::HealthCheck};
 
-use crate::logs::{LogOptions, LogReader};
+use crate::{
+    launch::LaunchSpec,
+    logs::{LogOptions, LogReader},
+    status::EngineStatus,
+};
 
-/// How to start a task. It is stored in the task's directory for a restart of the daemon.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub struct LaunchSpec {
-    /// The task's id.
-    pub task: String,
-    /// The task's name for users: `helloworld.1`.
-    pub name: String,
-    /// The host name of the node.
-    pub node: String,
-    /// The image in the service's specification, see [`Catalog`](crate::Catalog).
-    pub image: String,
-    /// Replaces the image's program.
-    pub command: Vec<String>,
-    /// Appended to the program's own arguments.
-    pub args: Vec<String>,
-    /// Environment variables, `KEY=value`.
-    pub env: Vec<String>,
-    /// The task's host name; at most 64 bytes.
-    pub hostname: String,
-    /// `UID`, `UID:GID` or `root`. Empty: `nobody`, or the daemon's user for the built-in program.
-    pub user: String,
-    /// Working directory; by default an empty one that is removed with the task.
-    pub dir: Option<String>,
-    /// Further lines for `/etc/hosts`.
-    pub hosts: Vec<String>,
-    /// Whether the task uses the node's own network namespace.
-    pub host_network: bool,
-    /// Contents of the task's `/etc/resolv.conf`.
-    pub resolv_conf: String,
+/// What [`TaskRuntime::prepare`] has found out.
+#[derive(Clone, Debug, Default)]
+pub struct PreparedTask {
+    /// The health check of the image.
+    pub health_check: Option<HealthCheck>,
+    /// What the user should know, for example that a stand-in replaces the image. It becomes the
+    /// message of the running task.
+    pub note: Option<String>,
+}
+
+/// The result of [`TaskRuntime::exec`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ExecOutput {
+    /// The exit code; `None` if the command has not ended in time.
+    pub code: Option<i32>,
+    /// The beginning of its standard output and error, at most [`Self::MAX_LEN`] bytes.
+    pub output: String,
+}
+
+impl ExecOutput {
+    /// As in Docker's log of health checks.
+    pub const MAX_LEN: usize = 4096;
 }
 
 /// A started task.
@@ -62,6 +60,20 @@ pub struct AdoptedTask {
 pub struct TaskExit {
     /// Exit code; 128 + signal if a signal ended the program, as in shells.
     pub code: i32,
+    /// What has ended it.
+    #[serde(default)]
+    pub cause: ExitCause,
+}
+
+impl TaskExit {
+    /// The end of a program by itself, or by its stop signal.
+    #[must_use]
+    pub const fn new(code: i32) -> Self {
+        Self {
+            code,
+            cause: ExitCause::Program,
+        }
+    }
 }
 
 /// Why a task could not be prepared or started.
@@ -75,6 +87,9 @@ pub enum RuntimeError {
     /// The program of a `host://` image does not exist or cannot be executed.
     #[error("cannot run {program}: {reason}")]
     CannotRun { program: String, reason: String },
+    /// The runtime does not support these options of the service.
+    #[error("{reason}")]
+    Unsupported { reason: String },
     /// The operating system refused an operation.
     #[error("{what}: {source}")]
     System {
@@ -85,7 +100,7 @@ pub enum RuntimeError {
 
 /// Runs tasks.
 ///
-/// For each new task, the node's worker calls `check`, `start` and `wait`; `stop` during `wait`,
+/// For each new task, the node's worker calls `check`, `prepare`, `start` and `wait`; `stop` during `wait`,
 /// unless the program ends by itself; and `remove` when the log is not kept any longer. When the
 /// node leaves the swarm, it calls `stop` for all tasks, also for ended ones and those that never
 /// started: then `stop` returns at once.
@@ -101,6 +116,19 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The image or its program does not exist. The task is rejected with this error.
     fn check(&self, launch: &LaunchSpec) -> Result<(), RuntimeError>;
+
+    /// Gets the image. The task's predecessor may still run, and its network does not exist yet.
+    /// The future is dropped if the task is not needed any more.
+    ///
+    /// `progress` takes a short text for users, such as `pulling nginx: 12 of 70 MB`. It may be
+    /// called often. After an error, the task is rejected.
+    fn prepare<'a>(
+        &'a self,
+        _launch: &'a LaunchSpec,
+        _progress: &'a (dyn Fn(String) + Sync),
+    ) -> BoxFuture<'a, Result<PreparedTask, RuntimeError>> {
+        ready(Ok(PreparedTask::default())).boxed()
+    }
 
     /// Starts the program in the network namespace `netns`, and returns when it runs.
     fn start<'a>(
@@ -120,6 +148,24 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         grace: Duration,
     ) -> BoxFuture<'a, TaskExit>;
 
+    /// Runs a health check in a running task, with the task's user, environment and directory. It
+    /// is given up after `timeout`.
+    ///
+    /// A command that cannot be found or executed has the exit code 127 or 126. An error means that
+    /// the runtime itself has failed, so it does not count against the task.
+    fn exec<'a>(
+        &'a self,
+        _task: &'a str,
+        _command: &'a [String],
+        _timeout: Duration,
+    ) -> BoxFuture<'a, Result<ExecOutput, RuntimeError>> {
+        let output = ExecOutput {
+            code: Some(126),
+            output: "the runtime of this node cannot run health checks".to_owned(),
+        };
+        ready(Ok(output)).boxed()
+    }
+
     /// The recorded end of the task, also under an earlier daemon. `None`: it never ran here, still
     /// runs, or its record was lost in a power cut.
     fn past_exit(&self, _task: &str) -> Option<TaskExit> {
@@ -137,6 +183,28 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// The ended tasks that are not removed, the oldest first, also those of an earlier daemon.
     fn ended(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// The container engine that runs its images; `None` if it has none. In a swarm with engines,
+    /// only the nodes with a working one get tasks that need it.
+    fn engine(&self) -> Option<EngineStatus> {
+        None
+    }
+
+    /// Waits until [`engine`](Self::engine) differs from `known`.
+    fn engine_changed<'a>(&'a self, _known: Option<&'a EngineStatus>) -> BoxFuture<'a, ()> {
+        pending().boxed()
+    }
+
+    /// The images that this runtime has pulled and that no task here uses, as their services name
+    /// them. The node removes those that no present or previous specification contains.
+    fn unused_images(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Removes one of the [`unused_images`](Self::unused_images), unless somebody else uses it.
+    fn remove_image<'a>(&'a self, _image: &'a str) -> BoxFuture<'a, ()> {
+        ready(()).boxed()
     }
 
     /// Reads the part of the task's output that `options` select.

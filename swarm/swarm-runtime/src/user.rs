@@ -2,7 +2,7 @@
 
 use std::{fs, io, ops::Range};
 
-use crate::{catalog, task_runtime::LaunchSpec};
+use crate::{catalog, launch::LaunchSpec};
 
 /// User id and group id of a program.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -17,6 +17,7 @@ use crate::{
     config::NodeConfig,
     manager::MemberContext,
     rpc::{LogOptions, TaskLine},
+    runtime::EngineStatus,
 };
 
 impl Node {
@@ -30,6 +31,12 @@ impl Node {
     #[must_use]
     pub fn description(&self) -> NodeDescription {
         self.inner.config.description()
+    }
+
+    /// The container engine of this node's runtime; `None` if it has none.
+    #[must_use]
+    pub fn engine(&self) -> Option<EngineStatus> {
+        self.inner.config.runtime.as_ref()?.engine()
     }
 
     /// Whether the node is in a swarm, and its identity there.

@@ -5,7 +5,7 @@ use std::{fs, net::IpAddr};
 use overlay_dataplane::dns;
 use swarm_state::{
     AssignedTask, Assignment,
-    spec::{ContainerSpec, NetworkTarget, NodeDescription, Placeholders},
+    spec::{ContainerSpec, Labels, NetworkTarget, NodeDescription, Placeholders, TaskSpec},
 };
 
 use super::shared::Worker;
@@ -16,6 +16,11 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
     let task = &assigned.task;
     let mut spec = task.spec.container_spec.clone().unwrap_or_default();
     expand_placeholders(&mut spec, assigned, &worker.config.node.description());
+
+    let expanded = TaskSpec {
+        container_spec: Some(spec.clone()),
+        ..TaskSpec::clone(&task.spec)
+    };
 
     let short_id: String = task.id.as_str().chars().take(12).collect();
     let hostname = if spec.hostname.is_empty() {
@@ -33,6 +38,12 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
     };
 
     LaunchSpec {
+        labels: container_labels(assigned),
+        spec: expanded,
+        health_check: None,
+        host_ports: Vec::new(),
+        files: Vec::new(),
+        registry_auth: None,
         task: task.id.to_string(),
         name: task.name.clone(),
         node: worker.config.node.hostname.clone(),
@@ -47,6 +58,26 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
         resolv_conf,
         host_network,
     }
+}
+
+/// The labels of the specification, and those by which Docker's clients recognise a task.
+fn container_labels(assigned: &AssignedTask) -> Labels {
+    let task = &assigned.task;
+    let container = task.spec.container_spec.as_ref();
+    let mut labels = container.map(|it| it.labels.clone()).unwrap_or_default();
+
+    let node = task.node_id.map(|id| id.to_string()).unwrap_or_default();
+    for (key, value) in [
+        ("node.id", node),
+        ("service.id", task.service_id.to_string()),
+        ("service.name", assigned.service_name.clone()),
+        ("task", String::new()),
+        ("task.id", task.id.to_string()),
+        ("task.name", task.container_name()),
+    ] {
+        labels.insert(format!("com.docker.swarm.{key}"), value);
+    }
+    labels
 }
 
 /// Lets the task's host name resolve to its first address, also if it has no overlay network. The

@@ -104,7 +104,7 @@ impl TaskRuntime for ScriptedRuntime {
     }
 
     fn stop<'a>(&'a self, _: &'a str, _: &'a str, _: Duration) -> BoxFuture<'a, TaskExit> {
-        async { TaskExit { code: 0 } }.boxed()
+        async { TaskExit::new(0) }.boxed()
     }
 
     fn remove(&self, _: &str) {}

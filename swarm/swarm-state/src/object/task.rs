@@ -142,6 +142,18 @@ pub struct NetworkAttachment {
 }
 
 keywords! {
+    /// What has ended the program of a task.
+    ExitCause {
+        /// The program itself, or a signal.
+        Program = "program",
+        /// The kernel, because the task has exceeded its memory limit or the node had no memory.
+        OutOfMemory = "out-of-memory",
+        /// SIGKILL, because it has not stopped within its grace period.
+        StopTimeout = "stop-timeout",
+        /// The container engine has stopped, or has lost the container.
+        Engine = "engine",
+    }
+
     /// The state of a task. It only increases.
     TaskState {
         /// Created, without addresses.

@@ -6,6 +6,7 @@
 mod attachable;
 mod container;
 mod endpoint;
+mod health_check;
 mod keyword;
 mod lb_policy;
 mod lenient;
@@ -14,6 +15,7 @@ mod node;
 mod placeholders;
 mod platform;
 mod publish_on;
+mod requirements;
 mod secret;
 mod service;
 mod swarm;
@@ -21,6 +23,7 @@ mod task;
 
 pub use container::{ConfigReference, ContainerSpec, DnsConfig, FileTarget, SecretReference};
 pub use endpoint::{EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode};
+pub use health_check::HealthCheck;
 pub use keyword::KeywordError;
 pub(crate) use keyword::keywords;
 pub use lb_policy::{LbPolicy, LbPolicyError};
@@ -33,7 +36,8 @@ pub use node::{
 pub use placeholders::{PlaceholderError, Placeholders};
 pub use platform::Platform;
 pub use publish_on::{PublishOn, PublishOnError};
-pub use secret::{ConfigSpec, SecretSpec};
+pub use requirements::BuiltInImage;
+pub use secret::{ConfigSpec, RegistryAuth, SecretSpec};
 pub use service::{
     FailureAction, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode, ServiceSpec,
     UpdateConfig, UpdateOrder,

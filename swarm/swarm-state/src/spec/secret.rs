@@ -36,6 +36,17 @@ impl fmt::Debug for SecretSpec {
     }
 }
 
+/// Credentials for a registry: the value of the header `X-Registry-Auth`. `Debug` hides it.
+#[derive(Clone, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RegistryAuth(pub String);
+
+impl fmt::Debug for RegistryAuth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RegistryAuth").finish_non_exhaustive()
+    }
+}
+
 /// The body of `POST /configs/create`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

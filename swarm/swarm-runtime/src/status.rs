@@ -1,0 +1,18 @@
+//! What a runtime can do at present.
+
+use std::path::PathBuf;
+
+/// The container engine of a runtime: see [`TaskRuntime::engine`](crate::TaskRuntime::engine).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct EngineStatus {
+    /// The unix socket of its Engine API.
+    pub socket: PathBuf,
+    /// Such as `Docker` or `Podman`; empty if it has never answered.
+    pub name: String,
+    /// Its version; empty if it has never answered.
+    pub version: String,
+    /// The newest version of the Engine API that it speaks, such as `1.41`.
+    pub api_version: String,
+    /// Why it cannot be used at present, with the remedy. The node then gets no tasks that need it.
+    pub failure: Option<String>,
+}

@@ -1,0 +1,179 @@
+//! What a task needs from its node: which images and options work only with a container engine.
+
+use serde_json::Value;
+
+use super::{ContainerSpec, Extra, TaskSpec};
+
+/// An image that every node has, also without a container engine.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum BuiltInImage {
+    /// A small HTTP server.
+    Hello,
+    /// The image of Docker's tutorials. Without an engine that can get it, [`Hello`](Self::Hello)
+    /// runs in its place.
+    HelloWorld,
+    /// `host:///bin/sh`, or `host/bin/sh` for compose files, which accept only valid image names.
+    HostProgram {
+        /// The path of the program on the node.
+        path: String,
+    },
+}
+
+impl BuiltInImage {
+    /// `None` for the images of registries. Tags and digests are ignored.
+    ///
+    /// ```
+    /// use swarm_state::spec::BuiltInImage;
+    ///
+    /// assert_eq!(BuiltInImage::parse("docker.io/hello:1@sha256:00"), Some(BuiltInImage::Hello));
+    /// assert_eq!(BuiltInImage::parse("localhost:5000/hello"), None);
+    /// let path = "/bin/sh".to_owned();
+    /// assert_eq!(BuiltInImage::parse("host/bin/sh:latest"), Some(BuiltInImage::HostProgram { path }));
+    /// ```
+    pub fn parse(image: &str) -> Option<Self> {
+        let image = image.split_once("@sha256:").map_or(image, |(name, _)| name);
+
+        // The CLI appends `:latest` to image names without a tag.
+        let untagged = image.strip_suffix(":latest").unwrap_or(image);
+        if let Some(path) = untagged.strip_prefix("host://") {
+            let path = path.to_owned();
+            return Some(Self::HostProgram { path });
+        }
+        if let Some(path) = untagged.strip_prefix("host/") {
+            let path = format!("/{path}");
+            return Some(Self::HostProgram { path });
+        }
+
+        // A colon before a slash belongs to the port of a registry.
+        let name = match image.rsplit_once(':') {
+            Some((name, tag)) if !tag.contains('/') => name,
+            Some(_) | None => image,
+        };
+        match name.strip_prefix("docker.io/").unwrap_or(name) {
+            "hello" | "swarm/hello" | "builtin/hello" => Some(Self::Hello),
+            "huyinghuan/helloworld" => Some(Self::HelloWorld),
+            _ => None,
+        }
+    }
+}
+
+impl TaskSpec {
+    /// Whether only a node with a container engine can run the task.
+    pub fn needs_engine(&self) -> bool {
+        let Some(container) = &self.container_spec else {
+            return false;
+        };
+        BuiltInImage::parse(&container.image).is_none() || !self.engine_options().is_empty()
+    }
+
+    /// The options of this task that only a container engine supports, by their names in the API.
+    pub fn engine_options(&self) -> Vec<&'static str> {
+        let Some(container) = &self.container_spec else {
+            return Vec::new();
+        };
+
+        let typed = [
+            ("TTY", container.tty),
+            ("Init", container.init == Some(true)),
+            ("Resources.Limits", self.has_limits()),
+            ("LogDriver", self.has_other_log_driver()),
+        ];
+        let typed = typed.into_iter().filter(|it| it.1).map(|it| it.0);
+
+        let others = ENGINE_FIELDS.into_iter();
+        typed
+            .chain(others.filter(|name| container.has_extra(name)))
+            .collect()
+    }
+
+    /// Whether the task reserves generic resources, such as GPUs. No node has any.
+    pub fn has_generic_resources(&self) -> bool {
+        has_set_field(&self.reservations().extra)
+    }
+
+    fn has_limits(&self) -> bool {
+        let Some(resources) = &self.resources else {
+            return false;
+        };
+
+        let limits = resources.limits.clone().unwrap_or_default();
+        limits.nano_cpus != 0
+            || limits.memory_bytes != 0
+            || has_set_field(&limits.extra)
+            || has_set_field(&resources.extra)
+    }
+
+    /// Whether the service requests a driver that does more than keep the log on the node.
+    fn has_other_log_driver(&self) -> bool {
+        let driver = self.extra.get("LogDriver");
+        let name = driver.and_then(|driver| driver.get("Name")?.as_str());
+        !matches!(name, None | Some("" | "json-file" | "local"))
+    }
+}
+
+impl ContainerSpec {
+    fn has_extra(&self, name: &str) -> bool {
+        self.extra.get(name).is_some_and(is_set)
+    }
+}
+
+fn has_set_field(fields: &Extra) -> bool {
+    fields.values().any(is_set)
+}
+
+/// Whether a value differs from null, false, zero and empty, which the Docker CLI sends for options
+/// that are not set.
+fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Bool(value) => *value,
+        Value::Number(number) => number.as_f64() != Some(0.0),
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => has_set_field(fields),
+    }
+}
+
+/// The fields in [`ContainerSpec::extra`] that only a container engine supports.
+const ENGINE_FIELDS: [&str; 9] = [
+    "Mounts",
+    "Privileges",
+    "ReadOnly",
+    "CapabilityAdd",
+    "CapabilityDrop",
+    "Ulimits",
+    "Sysctls",
+    "Groups",
+    "OomScoreAdj",
+];
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_defaults_of_the_docker_cli_need_no_engine() {
+        let privileges = json!({"CredentialSpec": null, "SELinuxContext": null});
+        let plain =
+            json!({"Image": "hello", "Init": false, "Mounts": null, "Privileges": privileges});
+        let mount = json!({"Image": "hello", "Mounts": [{"Type": "volume", "Target": "/data"}]});
+
+        for (spec, options) in [
+            (
+                json!({"ContainerSpec": plain, "LogDriver": {"Name": "local"}}),
+                vec![],
+            ),
+            (
+                json!({"ContainerSpec": plain, "LogDriver": {"Name": "gelf"}}),
+                vec!["LogDriver"],
+            ),
+            (json!({"ContainerSpec": mount}), vec!["Mounts"]),
+        ] {
+            let spec: TaskSpec = serde_json::from_value(spec).unwrap();
+            assert_eq!(spec.engine_options(), options);
+            assert_eq!(spec.needs_engine(), !options.is_empty());
+        }
+    }
+}
