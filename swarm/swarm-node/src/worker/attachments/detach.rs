@@ -41,7 +41,15 @@ pub(super) async fn disconnect(worker: &Worker, entry: &Entry) {
     // The record goes first: a daemon that adopted it later would ask the managers for it again.
     let records = worker.attachments.records.clone();
     let id = entry.id;
-    let _ = spawn_blocking(move || records.remove(id)).await;
+    let is_enabled = worker.network.is_enabled();
+    let _ = spawn_blocking(move || {
+        if is_enabled {
+            records.remove(id);
+        } else {
+            records.abandon(|status| status.id == id);
+        }
+    })
+    .await;
 
     entry.state.send_modify(|state| state.is_removed = true);
     worker.network.detach(id);

@@ -22,6 +22,7 @@ mod table;
 
 use std::sync::Arc;
 
+use self::table::Entry;
 pub(crate) use self::{
     attach::{LEADER_TIMEOUT, attach},
     detach::detach,
@@ -29,7 +30,6 @@ pub(crate) use self::{
     records::Records,
     table::Attachments,
 };
-use self::{device::OpenDevice, table::Entry};
 use super::shared::Worker;
 
 /// Takes over the attachments of an earlier daemon whose devices still exist. Must be called before
@@ -40,8 +40,7 @@ pub(super) fn adopt(worker: &Arc<Worker>) {
         let id = record.status.id;
         let name = record.status.options.name.clone();
 
-        let device = OpenDevice::open(&record.status.options.device).ok();
-        let Some(device) = device.filter(|it| it.identity() == &record.device) else {
+        let Some(device) = record.open_device() else {
             tracing::info!(
                 attachment = name,
                 "removing an attachment whose device is gone"

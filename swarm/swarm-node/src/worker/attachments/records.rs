@@ -10,7 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use swarm_state::TaskId;
 
-use super::device::DeviceIdentity;
+use super::device::{DeviceIdentity, OpenDevice};
 use crate::{AttachmentStatus, durable_file};
 
 /// The directory with the files.
@@ -23,6 +23,14 @@ pub(super) struct Record {
     pub(super) device: DeviceIdentity,
 }
 
+impl Record {
+    /// `None` if the device is gone, even if another one has its path or name.
+    pub(super) fn open_device(&self) -> Option<OpenDevice> {
+        let device = OpenDevice::open(&self.status.options.device).ok()?;
+        (*device.identity() == self.device).then_some(device)
+    }
+}
+
 impl Records {
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self(data_dir.join("attachments"))
@@ -30,15 +38,32 @@ impl Records {
 
     /// Forgets an attachment while no worker runs. The next one removes its interface.
     pub(crate) fn remove_of(&self, owner: &str, network: &str) {
-        for record in self.load() {
-            if record.status.is_of(owner, network) {
-                self.remove(record.status.id);
-            }
-        }
+        self.abandon(|status| status.is_of(owner, network));
     }
 
     pub(crate) fn remove_all(&self) {
+        self.abandon(|_| true);
         let _ = fs::remove_dir_all(&self.0);
+    }
+
+    /// Removes the records of attachments that the present data plane has never connected, so it
+    /// would not delete the rules in their namespaces.
+    pub(super) fn abandon(&self, is_selected: impl Fn(&AttachmentStatus) -> bool) {
+        let (selected, kept): (Vec<_>, Vec<_>) = self
+            .load()
+            .into_iter()
+            .partition(|it| is_selected(&it.status));
+
+        for record in selected {
+            if !kept.iter().any(|other| other.device == record.device)
+                && let Some(device) = record.open_device()
+                && let Some(netns) = device.netns()
+                && let Err(failure) = overlay_dataplane::clear_namespace(netns)
+            {
+                tracing::warn!(%failure, "cannot remove the rules of a former attachment");
+            }
+            self.remove(record.status.id);
+        }
     }
 
     /// Reads all records, and deletes the files that a crash has left incomplete.

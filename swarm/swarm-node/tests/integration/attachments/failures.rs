@@ -143,3 +143,25 @@ fn an_attachment_that_the_managers_have_lost_gets_its_address_again() {
     client.wait_for("db", "db");
     assert_eq!(client.resolve("db"), Some(db.addresses[0].addr()));
 }
+
+#[test(namespaces, programs("nft"))]
+fn a_detach_directly_after_a_restart_leaves_no_rules() {
+    let mut cluster = Cluster::with_app(0);
+    let db = Container::new("db");
+    cluster.attach(0, db.options("app"));
+    let tables = |container: &Container| {
+        let mut list = std::process::Command::new("nft");
+        let output = container
+            .netns
+            .run(|| list.args(["list", "tables"]).output());
+        String::from_utf8(output.unwrap().unwrap().stdout).unwrap()
+    };
+    assert_ne!(tables(&db), "");
+
+    cluster.stop_daemon(0);
+    cluster.restart_daemon(0);
+    cluster.detach(0, "db", "app");
+
+    assert_eq!(db.links(), set([]));
+    assert_eq!(tables(&db), "");
+}
