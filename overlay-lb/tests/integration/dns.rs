@@ -31,6 +31,17 @@ fn a_service_without_a_ready_task_keeps_its_virtual_ip() {
 }
 
 #[test]
+fn starting_tasks_find_each_other_by_a_name_of_their_own() {
+    let starting = with_phase(Phase::Starting, task("db", 2));
+    let draining = with_phase(Phase::Draining, task("db", 3));
+    let view = View::new([task("db", 1), starting, draining]);
+
+    let both = addresses(&["10.0.1.101", "10.0.1.102"], TASK_TTL_S);
+    assert_eq!(ask(&view, "all-tasks.db"), both);
+    assert_eq!(ask(&view, "all-tasks.web"), Answer::NxDomain);
+}
+
+#[test]
 fn a_service_without_virtual_ip_is_its_ready_tasks() {
     let draining = with_phase(Phase::Draining, without_vip("db", 3));
     let view = View::new([without_vip("db", 1), without_vip("db", 2), draining]);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | service or alias | its virtual IPs; without any, the addresses of its ready tasks |
 //! | `tasks.` and a service or alias | the addresses of its ready tasks |
+//! | `all-tasks.` and a service or alias | those of its starting tasks too, for peers that need each other to become healthy |
 //! | `1.` and a service or alias; task name | the address of the task, if it is ready |
 //! | any of these and `.NETWORK` | the same, in that network only |
 //! | `_http._tcp.` and a service or alias (SRV) | its port of that name, and where it is reached |
@@ -30,7 +31,7 @@ use alloc::{
 };
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{Endpoint, View};
+use super::{Endpoint, Phase, View};
 
 /// A question of a task.
 ///
@@ -197,7 +198,7 @@ fn is_local(views: &[&View], name: &str) -> bool {
     };
 
     // `tasks.web` and `tasks.web.NETWORK` are local; `tasks.example.com` is not.
-    if first_label == "tasks" {
+    if ["tasks", "all-tasks"].contains(&first_label) {
         return match service.split_once('.') {
             Some((_, network)) => views.iter().any(|view| view.network() == Some(network)),
             None => true,
@@ -314,6 +315,11 @@ fn lookup(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
     if let Some(service) = name.strip_prefix("tasks.") {
         return Some(ready_tasks(&tasks_of_service(view, service, stack)?));
     }
+    if let Some(service) = name.strip_prefix("all-tasks.") {
+        return Some(starting_and_ready_tasks(&tasks_of_service(
+            view, service, stack,
+        )?));
+    }
     if let Some(tasks) = tasks_of_service(view, name, stack) {
         return Some(virtual_ips_or_tasks(&tasks));
     }
@@ -365,6 +371,14 @@ fn ready_tasks(tasks: &[&Endpoint]) -> Found {
 
     Found {
         addrs,
+        ttl_s: TASK_TTL_S,
+    }
+}
+
+fn starting_and_ready_tasks(tasks: &[&Endpoint]) -> Found {
+    let tasks = tasks.iter().filter(|task| task.phase <= Phase::Ready);
+    Found {
+        addrs: tasks.flat_map(|task| &task.addresses).copied().collect(),
         ttl_s: TASK_TTL_S,
     }
 }

@@ -181,7 +181,7 @@ fn is_form_of(service: &str, name: &str) -> bool {
     if let Some((first, rest)) = name.split_once('.')
         && rest == service
     {
-        return first == "tasks" || is_number(first);
+        return ["tasks", "all-tasks"].contains(&first) || is_number(first);
     }
 
     // The name of a task has its slot or its node after the name of the service, and then its id.

@@ -195,7 +195,7 @@ impl Endpoints {
         let mut endpoint = Endpoint::new(node.as_str(), describe::interface(network));
         endpoint.aliases.clone_from(&network.aliases);
         endpoint.phase = phase(record);
-        assigned.add_identity(&mut endpoint);
+        assigned.complete(&mut endpoint);
         Some(endpoint)
     }
 }
@@ -218,8 +218,8 @@ impl Assigned {
         }
     }
 
-    /// Sets the endpoint's own name and its service.
-    fn add_identity(&self, endpoint: &mut Endpoint) {
+    /// Sets what differs between tasks and attachments.
+    fn complete(&self, endpoint: &mut Endpoint) {
         match self {
             Self::Task(service, position) => {
                 let task = service.tasks.get(*position);
@@ -234,6 +234,12 @@ impl Assigned {
                     .position(|it| *it == attachment.name);
                 endpoint.name = position.map(|at| endpoint.aliases.remove(at));
                 endpoint.service = attachment.service_id.map(|id| id.as_str().into());
+
+                // A draining task still serves published ports while no other is ready. The owner
+                // of an attachment has said that it gets nothing.
+                if endpoint.phase == Phase::Draining {
+                    endpoint.phase = Phase::Starting;
+                }
             }
         }
     }

@@ -44,6 +44,14 @@ fn members_get_connections_exactly_while_they_are_ready() {
 
         cluster.set_ready(1, &b, true);
     }
+
+    // Also the last member gets nothing.
+    for (node, member) in [(0, a), (1, b)] {
+        cluster
+            .run(node, async move { member.drain(TIMEOUT).await })
+            .unwrap();
+    }
+    assert_eq!(servers_of(&cluster, &client), set(["failed"]));
 }
 
 #[test(namespaces)]
