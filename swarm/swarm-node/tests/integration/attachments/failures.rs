@@ -16,8 +16,10 @@ fn attachments_survive_a_crash_while_there_is_no_leader() {
     let client = Container::new("client");
     cluster.attach(2, client.options("app"));
     let server = Container::serving("a");
-    let member = cluster.attach(1, server.options("app").member_of("web"));
-    cluster.set_ready(1, &member, true);
+    let handle = cluster.attach(1, server.options("app").member_of("web"));
+    cluster.set_ready(1, &handle, true);
+    let member = handle.status().clone();
+    drop(handle); // it would keep the data directory locked
     client.wait_for("web", "a");
     let vanishing = Container::new("vanishing");
     cluster.attach(1, vanishing.options("app"));
