@@ -50,7 +50,7 @@ fn create_makes_a_network_on_a_manager_and_finds_it_on_a_worker() {
     let manager = Host::new(&cluster, 0);
     let worker = Host::new(&cluster, 1);
     let on_worker = create(worker.socket(), "safe");
-    assert_error(worker.call(&on_worker), "manager");
+    assert_error(worker.call(&on_worker), "on a manager first");
 
     let options = json!({"socket": manager.socket(), "encrypted": ""});
     let subnet = json!([{"subnet": "10.7.0.0/24"}]);

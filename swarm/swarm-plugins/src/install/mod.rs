@@ -86,6 +86,10 @@ pub enum InstallError {
         "`podman info` does not name a network backend: {reason}\nuse --runtime podman-netavark or --runtime podman-cni"
     )]
     Podman { reason: String },
+    #[error(
+        "Podman {version} uses netavark, but knows its plugins only from version 4.6\nupdate Podman, or set network_backend = \"cni\" in the table [network] of /etc/containers/containers.conf; --runtime selects other runtimes"
+    )]
+    OldPodman { version: String },
     #[error("plugins cannot use the daemon at {host}; name a unix socket with -H")]
     NotUnix { host: DaemonAddress },
     #[error(

@@ -201,20 +201,35 @@ pub(super) fn all_plugin_directories(root: &Path) -> impl Iterator<Item = PathBu
 /// Asks Podman, because its backend depends on its version, its settings and its history.
 fn podman_backend() -> Result<Runtime, InstallError> {
     let output = Command::new("podman")
-        .args(["info", "--format", "{{.Host.NetworkBackend}}"])
+        .args(["info", "--format"])
+        .arg("{{.Host.NetworkBackend}} {{.Version.Version}}")
         .stdin(Stdio::null())
         .output()
         .map_err(|error| InstallError::Podman {
             reason: error.to_string(),
         })?;
 
-    match output.stdout.trim_ascii() {
-        b"cni" => Ok(Runtime::PodmanCni),
-        b"netavark" => Ok(Runtime::PodmanNetavark),
+    match String::from_utf8_lossy(&output.stdout)
+        .trim()
+        .split_once(' ')
+    {
+        Some(("cni", _)) => Ok(Runtime::PodmanCni),
+        Some(("netavark", version)) if has_netavark_plugins(version) => Ok(Runtime::PodmanNetavark),
+        Some(("netavark", version)) => Err(InstallError::OldPodman {
+            version: version.to_owned(),
+        }),
         _ => Err(InstallError::Podman {
             reason: String::from_utf8_lossy(output.stderr.trim_ascii()).into_owned(),
         }),
     }
+}
+
+/// Whether Podman of this version can use plugins of netavark. Debian 12 has 4.3.
+fn has_netavark_plugins(version: &str) -> bool {
+    let numbers = version
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok());
+    numbers.ge([4, 6])
 }
 
 fn is_in_path(program: &str) -> bool {
@@ -232,3 +247,20 @@ const NERDCTL_PLUGINS: [&str; 4] = [
     "usr/libexec/cni",
     "usr/lib/cni",
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plugins_of_netavark_need_podman_4_6() {
+        for (version, expected) in [
+            ("4.3.1", false),
+            ("4.6.0-rc1", true),
+            ("4.10.0", true),
+            ("5.0.0", true),
+        ] {
+            assert_eq!(has_netavark_plugins(version), expected, "{version}");
+        }
+    }
+}

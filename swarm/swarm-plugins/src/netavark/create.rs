@@ -20,13 +20,16 @@ pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
     // Options that are left out match every network, so they need not be repeated on each host.
     let daemon = Daemon::new(wanted.option("socket"))?;
     let found = match daemon.network(name) {
-        Err(error) if error.is_not_found() => daemon.ensure_network(&json!({
-            "Name": name,
-            "Encrypted": is_encrypted == Some(true),
-            "Internal": wanted.internal,
-            "Ipv6": wanted.ipv6_enabled,
-            "Subnets": subnets,
-        }))?,
+        Err(error) if error.is_not_found() => {
+            let options = json!({
+                "Name": name,
+                "Encrypted": is_encrypted == Some(true),
+                "Internal": wanted.internal,
+                "Ipv6": wanted.ipv6_enabled,
+                "Subnets": subnets,
+            });
+            daemon.ensure_network(&options).map_err(with_advice)?
+        }
         found => found?,
     };
     if let Some(difference) = difference(&wanted, is_encrypted, &subnets, &found) {
@@ -43,6 +46,18 @@ pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
         fields.insert("ipv6_enabled".to_owned(), has_ipv6(&found).into());
     }
     Ok(definition)
+}
+
+/// Adds what to do to the refusal of a worker.
+fn with_advice(mut error: PluginError) -> PluginError {
+    if let PluginError::Refused {
+        status: 403,
+        message,
+    } = &mut error
+    {
+        message.push_str("; run this command on a manager first, or use another name");
+    }
+    error
 }
 
 /// The value of `-o encrypted`; `None` without that option.
