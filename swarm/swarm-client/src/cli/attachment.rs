@@ -21,7 +21,7 @@ pub enum AttachmentCommand {
         output: OutputArgs,
     },
     /// Attaches a network namespace or a TAP device, and prints its settings
-    Add(AddArgs),
+    Add(Box<AddArgs>),
     /// Removes attachments; works also without a leader
     Rm {
         /// The attachments.
