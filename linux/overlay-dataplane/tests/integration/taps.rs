@@ -11,6 +11,7 @@ use overlay_dataplane::{
     Service, Workload, host::link_index,
 };
 use overlay_lab::Guest;
+use overlay_linux::link::Netlink;
 
 use crate::{
     cluster::{Cluster, Kind, block_on},
@@ -210,6 +211,7 @@ fn a_guest_keeps_its_connections_while_no_data_plane_runs_and_is_adopted() {
     let guest = cluster.add_guest(0, 11, 1, None);
     expect("db 10.0.1.11", || ask(guest.netns(), ip("10.0.1.100"), 80));
     let stream = connect(guest.netns(), ip("10.0.1.100"), 80).unwrap();
+    let links = link_indexes(cluster.hosts[0].netns());
 
     // The new data plane gets the description without the open router.
     let old = cluster.planes.remove(0);
@@ -228,6 +230,7 @@ fn a_guest_keeps_its_connections_while_no_data_plane_runs_and_is_adopted() {
     new.resume();
     assert_eq!(block_on(new.sync()).check(), Ok(()));
     expect("db 10.0.1.11", || ask_again(&stream));
+    assert_eq!(link_indexes(cluster.hosts[0].netns()), links);
 }
 
 #[test(namespaces, programs("ip"))]
@@ -327,6 +330,11 @@ fn add_service(cluster: &Cluster, name: &'static str, last: u8) -> &'static str 
 
     cluster.update_all(|state| state.set_service(name, service.clone()));
     name
+}
+
+fn link_indexes(netns: &NetNs) -> Vec<u32> {
+    let interfaces = Netlink::open_in(netns).unwrap().interfaces().unwrap();
+    interfaces.iter().map(|it| it.index).collect()
 }
 
 #[track_caller]
