@@ -40,7 +40,8 @@ impl ReservedPorts {
     /// Reserves the published ports of the state and releases others.
     pub(crate) fn reserve(&mut self, state: &DesiredState) -> &PortConflicts {
         let mut published: BTreeSet<PortKey> = state.tables.ports.keys().copied().collect();
-        for workload in state.topology.workloads.values() {
+        let workloads = state.topology.workloads.values();
+        for workload in workloads.filter(|workload| !workload.runtime_holds_ports) {
             let host_ports = workload.host_ports.iter();
             published.extend(host_ports.map(|port| PortKey::new(port.protocol, port.published)));
         }

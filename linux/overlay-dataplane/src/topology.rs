@@ -115,6 +115,7 @@ pub(crate) struct LocalWorkload {
     /// Its interfaces in overlay networks.
     pub(crate) interfaces: Vec<LocalInterface>,
     pub(crate) host_ports: Vec<PublishedPort>,
+    pub(crate) runtime_holds_ports: bool,
     /// Whether it has networks, and all of them are internal.
     pub(crate) is_internal: bool,
 }

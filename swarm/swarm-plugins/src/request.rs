@@ -32,6 +32,8 @@ pub(crate) struct AttachRequest {
     pub(crate) mac: Option<String>,
     pub(crate) service: Option<String>,
     pub(crate) host_ports: BTreeSet<HostPort>,
+    /// Whether the runtime binds the host ports itself, before or after this request.
+    pub(crate) runtime_holds_ports: bool,
     pub(crate) dns_servers: Vec<IpAddr>,
     /// Always true: runtimes do not tell plugins about health checks.
     pub(crate) ready: bool,

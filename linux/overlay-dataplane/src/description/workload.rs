@@ -48,6 +48,9 @@ pub struct Workload {
     pub service: Option<ServiceId>,
     /// Ports that are open on this host only, and are served by this workload.
     pub host_ports: Vec<PublishedPort>,
+    /// Whether the workload's runtime holds sockets at `host_ports`, as Podman does. Then the data
+    /// plane opens none to reserve them, and takes the ports although a program listens there.
+    pub runtime_holds_ports: bool,
     /// Where each of `host_ports` is open. Without an entry it is open at all addresses.
     pub publish_on: BTreeMap<PortKey, PublishOn>,
     /// Its DNS servers for names outside of the cluster. If the list is empty, it uses those of
@@ -130,6 +133,7 @@ impl Workload {
             dns_addr: dns::SERVER_ADDR,
             service: None,
             host_ports: Vec::new(),
+            runtime_holds_ports: false,
             publish_on: BTreeMap::new(),
             dns_servers: Vec::new(),
         }

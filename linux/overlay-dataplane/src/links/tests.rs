@@ -124,6 +124,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
             mac: "02:42:0a:00:01:05".parse().unwrap(),
         }],
         host_ports: Vec::new(),
+        runtime_holds_ports: false,
         is_internal: false,
     };
 

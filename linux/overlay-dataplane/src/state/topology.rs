@@ -181,6 +181,7 @@ impl State {
             ingress,
             interfaces,
             host_ports: workload.host_ports.clone(),
+            runtime_holds_ports: workload.runtime_holds_ports,
             is_internal: self.is_internal(workload),
         }
     }

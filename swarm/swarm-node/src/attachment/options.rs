@@ -54,6 +54,10 @@ pub struct AttachOptions {
     /// Ports that are open on this node only.
     #[serde(default)]
     pub host_ports: Vec<HostPort>,
+    /// Whether the caller's runtime holds sockets at the host ports, as Podman does. Otherwise the
+    /// node reserves them, and refuses a port that another program uses.
+    #[serde(default)]
+    pub runtime_holds_ports: bool,
     /// Its DNS servers for names outside of the swarm; empty: those of the node.
     #[serde(default)]
     pub dns_servers: Vec<IpAddr>,
@@ -118,6 +122,7 @@ impl AttachOptions {
             mac: None,
             service: None,
             host_ports: Vec::new(),
+            runtime_holds_ports: false,
             dns_servers: Vec::new(),
             ready: None,
         }

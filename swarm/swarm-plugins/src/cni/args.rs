@@ -62,6 +62,13 @@ impl Args {
         aliases
     }
 
+    /// Whether the runtime is Podman, which binds the host ports itself, or nerdctl, whose newer
+    /// versions do.
+    pub(super) fn runtime_holds_ports(&self) -> bool {
+        let mut keys = self.0.keys();
+        keys.any(|key| key == "K8S_POD_NAME" || key.starts_with("NERDCTL_"))
+    }
+
     pub(super) fn service(&self) -> Option<String> {
         self.value("SERVICE").map(str::to_owned)
     }

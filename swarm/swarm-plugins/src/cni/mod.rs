@@ -108,6 +108,7 @@ fn add(daemon: &Daemon, target: &Target, input: &Value) -> Result<Value, PluginE
         mac: config.mac(&args),
         service: args.service().or_else(|| config.service()),
         host_ports: config.host_ports()?,
+        runtime_holds_ports: args.runtime_holds_ports(),
         dns_servers: config.dns_servers()?,
         ready: true,
     };

@@ -115,6 +115,7 @@ fn setup(request: Request, namespace: &str) -> Result<Value, PluginError> {
         mac: options.static_mac.clone(),
         service: service.or(network.option("service")).map(str::to_owned),
         host_ports: host_ports(&request.port_mappings)?,
+        runtime_holds_ports: true,
         dns_servers: network.network_dns_servers.clone(),
         ready: true,
     })?;

@@ -206,6 +206,7 @@ impl Entry {
                 interface: self.slot.interface.clone(),
                 dns_addr: self.slot.dns_addr,
                 host_ports: self.options.host_ports.clone(),
+                runtime_holds_ports: self.options.runtime_holds_ports,
                 dns_servers: self.options.dns_servers.clone(),
             }),
         }

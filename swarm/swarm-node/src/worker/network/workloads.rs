@@ -36,6 +36,7 @@ pub(in crate::worker) struct AttachmentSettings {
     pub(in crate::worker) interface: Option<LinkName>,
     pub(in crate::worker) dns_addr: Ipv4Addr,
     pub(in crate::worker) host_ports: Vec<HostPort>,
+    pub(in crate::worker) runtime_holds_ports: bool,
     pub(in crate::worker) dns_servers: Vec<IpAddr>,
 }
 
@@ -69,6 +70,7 @@ impl LocalWorkload {
 impl AttachmentSettings {
     fn apply(&self, workload: &mut Workload) {
         workload.dns_servers.clone_from(&self.dns_servers);
+        workload.runtime_holds_ports = self.runtime_holds_ports;
 
         if self.interface.is_some() {
             workload.gateway_interface_name = LinkName::new(GATEWAY_INTERFACE).ok();
