@@ -12,7 +12,7 @@ mod wait;
 pub use child::cannot_run;
 #[doc(hidden)]
 pub use inventory;
-pub use programs::{example, require_program, require_tun};
+pub use programs::{example, require_program, require_tun, runtime_layer};
 #[doc(hidden)]
 pub use registry::Test;
 pub use runner::main;

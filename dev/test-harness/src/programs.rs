@@ -26,6 +26,32 @@ pub fn require_tun() {
     }
 }
 
+/// Returns a folder in which `dev/scripts/runtimes` has unpacked programs, such as `podman5`, or
+/// ends the test with [`cannot_run`].
+pub fn runtime_layer(name: &str) -> PathBuf {
+    let layer = runtimes_dir().join(name);
+    if !layer.join("ready").exists() {
+        cannot_run(format!(
+            "needs {}: run dev/scripts/runtimes",
+            layer.display()
+        ));
+    }
+    layer
+}
+
+/// The same folder as in `dev/scripts/runtimes`.
+fn runtimes_dir() -> PathBuf {
+    if let Some(dir) = env::var_os("OVERLAY_RUNTIMES") {
+        return dir.into();
+    }
+
+    let cache = match env::var_os("XDG_CACHE_HOME") {
+        Some(dir) => PathBuf::from(dir),
+        None => env::home_dir().unwrap_or_default().join(".cache"),
+    };
+    cache.join("overlay-runtimes")
+}
+
 /// Returns the path of an example of a package. Builds it if it is missing or older than its
 /// sources, as after `cargo test --test NAME`.
 ///
