@@ -17,9 +17,11 @@ mod commands;
 mod common;
 mod demo;
 mod failures;
+mod machine;
 mod plugins;
 mod readme;
 mod recovery;
+mod runtimes;
 mod tutorial;
 mod upgrade;
 

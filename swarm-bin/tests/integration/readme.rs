@@ -143,14 +143,14 @@ fn links_to_files_are_correct() {
 }
 
 #[derive(Debug)]
-struct DocumentedCommand<'a> {
-    line: &'a str,
-    output: &'a str,
+pub struct DocumentedCommand<'a> {
+    pub line: &'a str,
+    pub output: &'a str,
 }
 
 impl DocumentedCommand<'_> {
     /// Whether the printed output matches, without regard to the width of blanks.
-    fn matches(&self, actual: &str) -> bool {
+    pub fn matches(&self, actual: &str) -> bool {
         let actual = actual.split_whitespace().collect::<Vec<_>>().join(" ");
         let expected = self.output.split_whitespace().collect::<Vec<_>>().join(" ");
         let mut rest = actual.as_str();

@@ -1,0 +1,246 @@
+//! Machines with container runtimes, for tests that need root.
+//!
+//! A machine has its own network, processes and files, so all programs use their default paths,
+//! and nothing changes this computer.
+//!
+//! ```text
+//!   /usr, /etc                     this computer's files, the layers of dev/scripts/runtimes, swarm-bin
+//!   /opt, /root, /var/lib, …       empty at first
+//!   /run                           empty after each boot
+//!   /var/lib/busybox.tar           the image `busybox`; Podman has loaded it
+//!   /var/lib/www                   for `httpd`, also in the image: "$NAME answers CLIENT-ADDRESS"
+//!   /var/log/NAME.log              the output of `Machine::start`; a failed test prints it
+//! ```
+//!
+//! Control groups are read-only, so containers have no limits. Only the machines of one [`Site`]
+//! reach each other.
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::rc::Rc;
+use std::time::Duration;
+
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use overlay_lab::{Lab, Process};
+use tempfile::TempDir;
+use test_harness::{require_program, runtime_layer, wait_for, wait_until};
+
+use crate::common::CommandOutput;
+
+/// A switch for machines, and the memory that holds their disks.
+pub struct Site {
+    lab: RefCell<Lab>,
+    disks: TempDir,
+    machines: Cell<u8>,
+}
+
+/// A running machine with the interface `eth1`. Dropping it ends all its processes.
+pub struct Machine {
+    pub name: String,
+    pub addr: String,
+    layers: Vec<PathBuf>,
+    /// The first process; `None` only during a boot.
+    init: Option<Process>,
+    site: Rc<Site>,
+}
+
+impl Site {
+    /// Needs `#[test(root)]`, which gives the test its own mounts.
+    pub fn new() -> Rc<Self> {
+        require_program("nsenter");
+
+        // Machines hide most other folders. The computer's file system may not support overlays.
+        let disks = tempfile::tempdir_in("/tmp").unwrap();
+        let tmpfs = Some("tmpfs");
+        mount(tmpfs, disks.path(), tmpfs, MsFlags::empty(), None::<&str>).unwrap();
+
+        Rc::new(Self {
+            lab: RefCell::new(Lab::new().unwrap()),
+            disks,
+            machines: Cell::new(0),
+        })
+    }
+
+    /// Boots a machine with these layers of `dev/scripts/runtimes`, besides `base`. The first
+    /// machine has the address 192.168.99.1.
+    pub fn add_machine(self: &Rc<Self>, name: &str, layers: &[&str]) -> Machine {
+        self.machines.set(self.machines.get() + 1);
+        let layers = layers.iter().copied().chain(["base"]);
+        let mut machine = Machine {
+            name: name.to_owned(),
+            addr: format!("192.168.99.{}", self.machines.get()),
+            layers: layers.map(runtime_layer).collect(),
+            init: None,
+            site: Rc::clone(self),
+        };
+
+        machine.boot();
+        machine.run(include_str!("configure.sh")).expect_success();
+        machine
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let _ = umount2(self.disks.path(), MntFlags::MNT_DETACH);
+    }
+}
+
+impl Machine {
+    /// Runs a shell script in `/root`. It ends at the first command that fails.
+    pub fn run(&self, script: &str) -> CommandOutput {
+        let mut nsenter = clean_command("nsenter");
+        nsenter.args(["-t", &self.pid().to_string()]);
+        nsenter.args(["-m", "-n", "-u", "-i", "-p", "sh", "-e", "-c"]);
+        CommandOutput::run(nsenter.arg(format!("cd; {script}")))
+    }
+
+    /// Runs a script that must succeed. Returns its output without the last line break.
+    pub fn sh(&self, script: &str) -> String {
+        println!("{}$ {script}", self.name);
+        self.run(script).expect_success().trim_end().to_owned()
+    }
+
+    /// Runs a script again and again until it succeeds, and returns its output.
+    #[track_caller]
+    pub fn eventually(&self, script: &str) -> String {
+        let mut last_error = String::new();
+        wait_for(&format!("{}$ {script}", self.name), TIMEOUT, || {
+            let output = self.run(script);
+            if output.succeeded {
+                return Some(output.stdout.trim_end().to_owned());
+            }
+
+            let error = output.stdout + &output.stderr;
+            if error != last_error {
+                println!("{}$ {script}\n  not yet: {}", self.name, error.trim_end());
+                last_error = error;
+            }
+            None
+        })
+    }
+
+    /// Starts a command in the background, under a name for [`stop`](Self::stop) and for its log.
+    pub fn start(&self, name: &str, command: &str) {
+        self.sh(&format!(
+            "{command} >> /var/log/{name}.log 2>&1 & echo $! > /run/{name}.started"
+        ));
+    }
+
+    /// Sends a signal, such as `TERM`, to a command of [`start`](Self::start) and waits for its end.
+    pub fn stop(&self, name: &str, signal: &str) {
+        self.sh(&format!("kill -{signal} $(cat /run/{name}.started)"));
+        self.eventually(&format!("test ! -e /proc/$(cat /run/{name}.started)"));
+    }
+
+    /// Starts `swarm-bin daemon` under the name `daemon`, and waits until it answers.
+    pub fn start_daemon(&self) {
+        self.start("daemon", "swarm-bin daemon");
+        self.eventually("swarm-bin info");
+    }
+
+    /// Creates or replaces a file of the machine, and its folders.
+    pub fn write(&self, path: &str, content: &str) {
+        let path = self.path(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    /// The path at which the test finds a file of the machine.
+    pub fn path(&self, path: &str) -> PathBuf {
+        format!("/proc/{}/root{path}", self.pid()).into()
+    }
+
+    /// Cuts the power and boots again: processes, `/run`, the kernel's network configuration and
+    /// the boot ID are lost. Starts no daemon.
+    pub fn reboot(&mut self) {
+        println!("{}: reboot", self.name);
+        self.site.lab.borrow_mut().remove_host(&self.name).unwrap();
+        self.init = None;
+        self.boot();
+    }
+
+    fn boot(&mut self) {
+        let address = format!("{}/24", self.addr).parse().unwrap();
+        let mut lab = self.site.lab.borrow_mut();
+        let host = lab.add_host(&self.name, &[address]).unwrap();
+
+        let layers: Vec<&str> = self.layers.iter().flat_map(|dir| dir.to_str()).collect();
+        let mut shell = clean_command("sh");
+        shell
+            .args(["-c", include_str!("boot.sh")])
+            .env("DISK", self.disk())
+            .env("LAYERS", layers.join(" "))
+            .env("SWARM_BIN", env!("CARGO_BIN_EXE_swarm-bin"))
+            .stdin(Stdio::null());
+        let mut init = host.spawn_isolated(shell).unwrap();
+
+        let booted = format!("/proc/{}/root/run/machine-booted", init.id());
+        wait_until("the machine boots", TIMEOUT, || {
+            assert_eq!(init.try_wait().unwrap(), None, "the boot has failed");
+            Path::new(&booted).exists()
+        });
+        self.init = Some(init);
+    }
+
+    fn pid(&self) -> u32 {
+        self.init.as_ref().unwrap().id()
+    }
+
+    fn disk(&self) -> PathBuf {
+        self.site.disks.path().join(&self.name)
+    }
+
+    fn print_logs(&self) {
+        let Ok(files) = fs::read_dir(self.disk().join("own/var/log")) else {
+            return;
+        };
+        for file in files.flatten() {
+            let log = fs::read_to_string(file.path()).unwrap_or_default();
+            println!("== {}: {}\n{log}", self.name, file.file_name().display());
+        }
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.print_logs();
+        }
+    }
+}
+
+/// A command with the environment of root after a login.
+fn clean_command(program: &str) -> Command {
+    let mut command = Command::new(program);
+    command
+        .env_clear()
+        .env("HOME", "/root")
+        .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin");
+    command
+}
+
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+#[test(root)]
+fn a_machine_keeps_only_its_disk_in_a_reboot_and_shares_no_files() {
+    let site = Site::new();
+    let mut first = site.add_machine("first", &["podman4"]);
+    let second = site.add_machine("second", &[]);
+    let files = "/etc/marker /usr/bin/marker /opt/marker /var/lib/marker";
+    let boot_id = first.sh("cat /proc/sys/kernel/random/boot_id");
+    first.sh(&format!("touch {files} /run/marker"));
+    first.sh("podman run -d --name web -p 80:80 busybox httpd -f -h /bin");
+    second.eventually("timeout 2 busybox wget -q -O /dev/null http://192.168.99.1/sh");
+
+    first.reboot();
+
+    first.sh(&format!("ls {files}; test ! -e /run/marker"));
+    assert_ne!(first.sh("cat /proc/sys/kernel/random/boot_id"), boot_id);
+    assert_eq!(first.sh("podman ps -q; ls /sys/class/net"), "eth1\nlo");
+    for file in files.split(' ') {
+        assert!(!second.path(file).exists() && !Path::new(file).exists());
+    }
+}

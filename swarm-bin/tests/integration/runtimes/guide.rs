@@ -1,0 +1,100 @@
+//! Executes a page of `docs/`.
+//!
+//! A block marked `console` has commands after the prompts `host1# ` and `host2# `. A command with
+//! printed output is repeated until that matches; `…` stands for any text. Any other block is a
+//! file on `host1`, whose first line is a comment with its name.
+
+use std::time::Duration;
+
+use test_harness::wait_until;
+
+use super::Hosts;
+use crate::machine::Machine;
+use crate::readme::DocumentedCommand;
+
+/// The part of a page that has not been executed yet.
+pub struct Guide<'a> {
+    rest: &'a str,
+    hosts: &'a Hosts,
+}
+
+impl<'a> Guide<'a> {
+    /// Executes the section "Set up", which may have three commands for each host.
+    pub fn set_up(page: &'a str, hosts: &'a Hosts) -> Self {
+        let (introduction, sections) = page.split_once("\n## Set up\n").unwrap();
+        let (section, rest) = sections.split_once("\n## ").unwrap();
+        assert!(!introduction.contains("```"));
+        for node in hosts.nodes() {
+            assert!(section.matches(&format!("\n{}# ", node.name)).count() <= 3);
+        }
+
+        let guide = Self { rest, hosts };
+        guide.execute(section);
+        guide
+    }
+
+    /// Executes all other sections.
+    pub fn finish(self) {
+        self.execute(self.rest);
+    }
+
+    fn execute(&self, text: &str) {
+        for block in text.split("\n```").skip(1).step_by(2) {
+            let (language, content) = block.split_once('\n').unwrap();
+            if language == "console" {
+                self.execute_commands(content);
+                continue;
+            }
+
+            let name = content.lines().next().unwrap().strip_prefix("# ").unwrap();
+            self.hosts.host1.write(&format!("/root/{name}"), content);
+        }
+    }
+
+    fn execute_commands(&self, block: &str) {
+        let mut lines = block.lines().peekable();
+        while let Some(line) = lines.next() {
+            let (host, line) = self.split_prompt(line).expect("a prompt");
+
+            let mut output = String::new();
+            while let Some(printed) = lines.next_if(|next| self.split_prompt(next).is_none()) {
+                output += printed;
+                output.push('\n');
+            }
+
+            let line = &self.with_token(line);
+            let output = &output;
+            run(host, &DocumentedCommand { line, output });
+        }
+    }
+
+    fn split_prompt<'l>(&self, line: &'l str) -> Option<(&Machine, &'l str)> {
+        let (name, command) = line.split_once("# ")?;
+        let mut nodes = self.hosts.nodes().into_iter();
+        Some((nodes.find(|node| node.name == name)?, command))
+    }
+
+    fn with_token(&self, line: &str) -> String {
+        if !line.contains(TOKEN) {
+            return line.to_owned();
+        }
+        let token = self.hosts.host1.sh("swarm-bin swarm join-token -q worker");
+        line.replace(TOKEN, &token)
+    }
+}
+
+fn run(host: &Machine, command: &DocumentedCommand<'_>) {
+    if command.line == "swarm-bin daemon &" {
+        host.start_daemon();
+    } else if command.output.is_empty() {
+        host.sh(command.line);
+    } else {
+        wait_until(command.line, Duration::from_secs(40), || {
+            let output = host.eventually(command.line);
+            println!("{}$ {}\n{output}", host.name, command.line);
+            command.matches(&output)
+        });
+    }
+}
+
+const TOKEN: &str = "SWMTKN-1-…";
