@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use swarm_client::out;
 use swarm_client::table::Table;
 
+use crate::attach::AttachArgs;
 use crate::error::BenchError;
 use crate::faults::FaultsArgs;
 use crate::launch::launch;
@@ -21,7 +22,7 @@ use crate::supervisor::DataplaneRun;
 use crate::tuning::Tuning;
 use crate::user_plane::UserPlaneArgs;
 
-/// Measures data planes, the routing mesh, the managers and their faults
+/// Measures data planes, the routing mesh, the managers, their faults, and the CNI plugin
 #[derive(Debug, Parser)]
 pub(crate) struct Cli {
     /// Prints one JSON object
@@ -43,6 +44,7 @@ enum Command {
     Mesh(MeshArgs),
     Managers(ManagersArgs),
     Faults(FaultsArgs),
+    Attach(AttachArgs),
     #[command(hide = true)]
     BenchHost(UserPlaneArgs),
     #[command(hide = true)]
@@ -146,6 +148,7 @@ impl Cli {
             (Command::Mesh(args), Some(dir)) => args.run(dir, json)?,
             (Command::Managers(args), Some(dir)) => args.run(dir, json)?,
             (Command::Faults(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Attach(args), Some(dir)) => args.run(dir, json)?,
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -299,6 +302,7 @@ mod tests {
             "dataplane --only docker,raw --tests pps64 --rounds 9 --seconds 0.3 --json",
             "mesh --services 100 --changes 5 --rounds 9 --swarm-bin /opt/old/swarm-bin",
             "faults --count 1000 --json",
+            "attach --rounds 1 --calls 2 --at-once 5 --present 10 --cni-plugins /opt/cni/bin",
             "managers --objects 1000,100000 --clients 64 --etcd /opt/etcd/bin/etcd",
         ] {
             let words = std::iter::once("swarm-bench").chain(line.split(' '));

@@ -16,8 +16,16 @@ use crate::args::Cli;
 /// The environment variable that passes `--swarm-bin` on to the processes of the nodes.
 pub(crate) const EXECUTABLE_VAR: &str = "SWARM_BENCH_EXECUTABLE";
 
+/// The name of a link through which `swarm-bin` is a CNI plugin.
+pub(crate) const PLUGIN_NAME: &str = "overlay";
+
 /// Whether the command line is one of `swarm-bin`, not of the benchmarks.
 pub(crate) fn is_requested() -> bool {
+    let program = PathBuf::from(env::args_os().next().unwrap_or_default());
+    if program.ends_with(PLUGIN_NAME) {
+        return true;
+    }
+
     let Some(command) = env::args_os().nth(1) else {
         return false;
     };

@@ -47,6 +47,14 @@ impl Goal {
         Self::new("election/silent", 500.0, 250.0),
         Self::new("election/silent/p99", 1000.0, 600.0),
         Self::new("lost_writes", 0.0, 0.0),
+        Self::new("add/alone/vs_bridge", 1.0, 0.3),
+        Self::new("del/alone/vs_bridge", 1.0, 0.3),
+        Self::new("add/at_once/vs_bridge", 1.0, 0.3),
+        Self::new("del/at_once/vs_bridge", 1.0, 0.3),
+        Self::new("add/present/vs_bridge", 1.0, 0.3),
+        Self::new("del/present/vs_bridge", 1.0, 0.3),
+        Self::new("attach/by_name", 200.0, 50.0),
+        Self::new("attach/memory", 100.0, 30.0),
     ];
 
     const fn new(row: &'static str, must: f64, aim: f64) -> Self {

@@ -1,4 +1,4 @@
-//! Benchmarks of the data planes, the routing mesh and the managers.
+//! Benchmarks of the data planes, the routing mesh, the managers and the CNI plugin.
 //!
 //! ```text
 //!  launch        the process that the user started; all others end with it
@@ -15,11 +15,13 @@
 //!  report    median, minimum and maximum; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
-//! Three benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
-//! and `faults` what faults of managers cost. This program contains their daemon (daemon).
+//! Four benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
+//! `faults` what faults of managers cost, and `attach` the CNI plugin. This program contains their
+//! daemon (daemon).
 #![forbid(unsafe_code)]
 
 mod args;
+mod attach;
 mod daemon;
 mod error;
 mod faults;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-use test_harness::wait_until;
+use test_harness::{runtime_layer, wait_until};
 
 fn main() -> ExitCode {
     test_harness::main()
@@ -62,6 +62,24 @@ fn no_acknowledged_write_is_lost_in_any_fault() {
     let recoveries = rows.filter(|row| row["what"].as_str().unwrap().ends_with("/recovery"));
     assert_eq!(recoveries.count(), 6);
     assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
+}
+
+#[test(root, programs("iptables"))]
+fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
+    let reference = runtime_layer("base").join("usr/lib/cni");
+    let report = report(&format!(
+        "attach --rounds 1 --calls 1 --at-once 3 --present 3 --cni-plugins {}",
+        reference.display()
+    ));
+
+    for situation in ["first", "alone", "at_once", "present"] {
+        for operation in ["add", "del"] {
+            let row = row(&report, &format!("{operation}/{situation}/vs_bridge"));
+            assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
+        }
+    }
+    assert!(row(&report, "attach/by_name")["median"].as_f64().unwrap() > 0.0);
+    assert_eq!(row(&report, "attach/memory")["must"], 100.0);
 }
 
 #[test(root)]

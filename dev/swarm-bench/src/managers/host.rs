@@ -132,14 +132,24 @@ impl ManagerHost {
     ///
     /// A request failed.
     pub(crate) async fn join_swarm(&self, first: &Self) -> Result<(), BenchError> {
+        self.join_swarm_as(first, "Manager").await
+    }
+
+    /// Joins the swarm of another host with this role: `Manager` or `Worker`.
+    ///
+    /// # Errors
+    ///
+    /// A request failed.
+    pub(crate) async fn join_swarm_as(&self, first: &Self, role: &str) -> Result<(), BenchError> {
         let swarm = first
             .client()
             .get("/swarm")
             .await
             .map_err(api_error("swarm join-token"))?;
+        let token = text(&swarm, &format!("/JoinTokens/{role}"));
         let body = json!({
             "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "", "DataPathAddr": "", "Availability": "",
-            "RemoteAddrs": [format!("{}:2377", first.host.addr())], "JoinToken": text(&swarm, "/JoinTokens/Manager"),
+            "RemoteAddrs": [format!("{}:2377", first.host.addr())], "JoinToken": token,
         });
         self.client()
             .post("/swarm/join", &body)
