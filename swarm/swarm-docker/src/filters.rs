@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+use swarm_state::Timestamp;
 
+use crate::clock;
 use crate::error::{ApiError, truncated};
+use crate::json::Fields as _;
 
 /// Values by key. An object must match every key, by any of its values. Labels are the exception:
 /// all of them must match.
@@ -46,6 +49,37 @@ impl Filters {
             }
         }
         Ok(Self(filters))
+    }
+
+    /// The parameter for these filters, without some keys.
+    pub(crate) fn to_json_without(&self, keys: &[&str]) -> String {
+        let mut json = serde_json::json!({});
+        for (key, values) in self.0.iter().filter(|it| !keys.contains(&it.0.as_str())) {
+            for value in values {
+                json.set(&[key, value], true);
+            }
+        }
+        json.to_string()
+    }
+
+    /// Whether the key has a value.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// The value of `until`: `prune` removes only what is older.
+    pub(crate) fn until(&self) -> Result<Option<Timestamp>, ApiError> {
+        let Some(text) = self.values("until").last() else {
+            return Ok(None);
+        };
+        let time = clock::parse_time_or_age(text).ok_or_else(|| invalid_value("until", text))?;
+        Ok(Some(time))
+    }
+
+    /// Whether the labels match all values of `label`, and none of `label!`.
+    pub(crate) fn selects_for_prune(&self, labels: &BTreeMap<String, String>) -> bool {
+        let is_excluded = self.values("label!").any(|it| has_label(labels, it));
+        self.labels("label", labels) && !is_excluded
     }
 
     /// Returns the values of a key.
@@ -119,7 +153,7 @@ impl Filters {
 }
 
 /// Whether the labels match a filter in the format `label` or `label=value`.
-pub(crate) fn has_label(labels: &BTreeMap<String, String>, filter: &str) -> bool {
+fn has_label(labels: &BTreeMap<String, String>, filter: &str) -> bool {
     match filter.split_once('=') {
         None => labels.contains_key(filter),
         Some((key, value)) => labels.get(key).is_some_and(|found| found == value),

@@ -4,7 +4,46 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Map, Value};
+
+/// Access to JSON of which only some fields are known, such as the engine's answers. Places are
+/// JSON pointers (RFC 6901). What is absent or has another type counts as empty.
+pub(crate) trait Fields {
+    fn at(&self, place: &str) -> &Value;
+
+    /// Sets a field, and creates the objects that lead to it.
+    fn set(&mut self, names: &[&str], value: impl Into<Value>);
+
+    fn text(&self, place: &str) -> &str {
+        self.at(place).as_str().unwrap_or_default()
+    }
+
+    fn items(&self, place: &str) -> &[Value] {
+        self.at(place).as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn entries(&self, place: &str) -> impl Iterator<Item = (&String, &Value)> {
+        self.at(place).as_object().into_iter().flatten()
+    }
+}
+
+impl Fields for Value {
+    fn at(&self, place: &str) -> &Value {
+        self.pointer(place).unwrap_or(&Self::Null)
+    }
+
+    fn set(&mut self, names: &[&str], value: impl Into<Value>) {
+        let mut place = self;
+        for name in names {
+            if !place.is_object() {
+                *place = Map::new().into();
+            }
+            let fields = place.as_object_mut().expect("it was made an object above");
+            place = fields.entry(*name).or_insert(Self::Null);
+        }
+        *place = value.into();
+    }
+}
 
 /// Parses a request body. Field names may have any case: docker-py sends
 /// `{"replicated": {"Replicas": 5}}`.
@@ -15,7 +54,7 @@ pub(crate) fn from_slice<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_js
 }
 
 /// Changes field names to their documented case. Keys of maps such as `Labels` stay unchanged.
-fn restore_case(value: &mut Value) {
+pub(crate) fn restore_case(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (name, mut value) in std::mem::take(fields) {

@@ -4,8 +4,8 @@
 //!   docker ── unix socket ──▶ server ──▶ version ──▶ routes
 //!                            (serve)   (/v1.NN, headers) │
 //!        ┌────────┬──────────┬──────────┬────────┬───────┴┬─────────┬──────────┐
-//!     system    swarm      nodes    networks  services  tasks    secrets   unsupported
-//!     events                                    logs             configs   (containers, images)
+//!     system    swarm      nodes    networks  services  tasks    secrets   containers
+//!     events                                    logs             configs   engine
 //!        └────────┴──────────┴──────────┴────────┴────────┴─────────┘
 //!                    │ read, propose                   │ State → JSON
 //!              swarm_node::Node                      view
@@ -13,7 +13,7 @@
 //!
 //! A handler converts a request into an operation, which the node proposes to the swarm, or into a
 //! query of the state, whose result [`view`] converts into JSON. Requests for containers, images
-//! and volumes get an error.
+//! and volumes go to the node's container engine.
 #![forbid(unsafe_code)]
 
 mod app;
@@ -21,6 +21,9 @@ mod attachments;
 mod backup;
 mod clock;
 mod configs;
+mod containers;
+mod distribution;
+mod engine;
 mod error;
 mod events;
 mod extract;

@@ -8,9 +8,9 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use swarm_node::{LogOptions, Node, TaskLine};
-use swarm_state::object::TaskState;
+use swarm_state::object::{Task, TaskState};
 use swarm_state::spec::TaskSpec;
 use swarm_state::{ServiceId, TaskId};
 use tokio::sync::broadcast::error::RecvError;
@@ -56,6 +56,56 @@ pub(crate) async fn task_logs(
     let task = app.find(|state| state.find_task(&term).cloned())?;
     let lines = app.node.logs(vec![task.id], options(&params)?).await?;
     let format = LogFormat::new(&params, task.service_id, &task.spec);
+    Ok(respond(lines, format))
+}
+
+/// `docker logs` of a process of this node. With `follow` it ends with the process.
+pub(crate) fn own_task_logs(
+    app: &AppState,
+    task: &Task,
+    params: &Params,
+) -> Result<Response, ApiError> {
+    let options = options(params)?;
+    let until = params.time("until")?.map(|time| time.as_nanos());
+    let until_ns = until.and_then(|it| u64::try_from(it).ok().filter(|it| *it > 0));
+    let mut reader = app.node.own_task_logs(task.id, options)?;
+
+    let (sender, lines) = mpsc::channel(FOLLOW_BUFFER_LINES);
+    let node = app.node.clone();
+    let node_id = task.node_id;
+    let task_id = task.id;
+    tokio::spawn(async move {
+        let mut ended = std::pin::pin!(async {
+            node.wait_for_own_task(task_id).await;
+            sleep(LAST_LINES_DELAY).await;
+        });
+        loop {
+            let entry = tokio::select! {
+                biased;
+                entry = reader.next() => entry,
+                () = &mut ended => None,
+                () = sender.closed() => None,
+            };
+            let entry = entry?
+                .ok()
+                .filter(|it| until_ns.is_none_or(|until| it.at_ns <= until))?;
+            let line = TaskLine {
+                task: task_id,
+                node: node_id?,
+                stream: entry.stream,
+                at_ns: entry.at_ns,
+                line: entry.line,
+            };
+            if sender.send(line).await.is_err() {
+                return Some(());
+            }
+        }
+    });
+
+    let format = LogFormat {
+        details: false,
+        ..LogFormat::new(params, task.service_id, &task.spec)
+    };
     Ok(respond(lines, format))
 }
 
@@ -251,6 +301,8 @@ fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
 
 /// Pause before lost output is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for a reader to notice the last lines of a process.
+const LAST_LINES_DELAY: Duration = Duration::from_millis(500);
 /// Lines that wait for a slow client before the tasks' streams are paused.
 const FOLLOW_BUFFER_LINES: usize = 256;
 const MULTIPLEXED: &str = "application/vnd.docker.multiplexed-stream";

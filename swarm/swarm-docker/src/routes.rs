@@ -9,26 +9,27 @@ use axum::routing::{any, get, post};
 use crate::app::AppState;
 use crate::error::ApiError;
 use crate::{
-    attachments, backup, configs, events, ipam, logs, networks, nodes, secrets, services, swarm,
-    system, tasks, unsupported,
+    attachments, backup, configs, containers, distribution, engine, events, ipam, logs, networks,
+    nodes, secrets, services, swarm, system, tasks, unsupported,
 };
 
 /// Returns all routes, without the prefix `/v1.NN`.
 pub(crate) fn routes(app: AppState) -> Router {
     Router::new()
         .merge(swarm_routes())
-        .merge(network_routes())
         .merge(service_routes())
         .merge(secret_routes())
         .route_layer(from_fn_with_state(app.clone(), read_barrier))
-        // The barrier only applies to the routes above. The following ones do not read the swarm's
-        // state, or must answer without a quorum.
-        .merge(system_routes())
+        // The barrier only applies to the routes above. The following ones have their own, do not
+        // read the swarm's state, or must answer without a quorum.
+        .merge(network_routes(&app))
+        .merge(system_routes(&app))
         .merge(membership_routes())
         .merge(attachment_routes())
         .route("/configs/create", post(configs::create))
         .route("/secrets/create", post(secrets::create))
-        .merge(unsupported_routes())
+        .merge(container_routes())
+        .merge(engine_routes(&app))
         .fallback(unsupported::page_not_found)
         .method_not_allowed_fallback(unsupported::page_not_found)
         .with_state(app)
@@ -48,13 +49,14 @@ async fn read_barrier(
     Ok(next.run(request).await)
 }
 
-fn system_routes() -> Router<AppState> {
+fn system_routes(app: &AppState) -> Router<AppState> {
+    let with_engine = from_fn_with_state(app.clone(), engine::events::combine);
     Router::new()
         .route("/_ping", get(system::ping).head(system::ping_head))
         .route("/version", get(system::version))
         .route("/info", get(system::info))
         .route("/counters", get(system::counters)) // extension
-        .route("/events", get(events::events))
+        .route("/events", get(events::events).route_layer(with_engine))
 }
 
 fn membership_routes() -> Router<AppState> {
@@ -97,7 +99,7 @@ fn swarm_routes() -> Router<AppState> {
         .route("/nodes/{id}/update", post(nodes::update))
 }
 
-fn network_routes() -> Router<AppState> {
+fn network_routes(app: &AppState) -> Router<AppState> {
     Router::new()
         .route("/networks", get(networks::list))
         .route("/networks/create", post(networks::create))
@@ -112,6 +114,8 @@ fn network_routes() -> Router<AppState> {
         .route("/networks/{id}/rotate-keys", post(networks::rotate_keys)) // extension
         .route("/ipam/audit", get(ipam::audit)) // extension
         .route("/ipam/explain", get(ipam::explain)) // extension
+        .route_layer(from_fn_with_state(app.clone(), read_barrier))
+        .route_layer(from_fn_with_state(app.clone(), engine::networks::combine))
 }
 
 fn service_routes() -> Router<AppState> {
@@ -145,23 +149,36 @@ fn secret_routes() -> Router<AppState> {
         .route("/configs/{id}/update", post(configs::update))
 }
 
-fn unsupported_routes() -> Router<AppState> {
+fn container_routes() -> Router<AppState> {
     Router::new()
-        .route("/containers/json", get(unsupported::empty_list))
-        .route("/containers/{*rest}", any(unsupported::container))
+        .route("/containers/json", get(containers::list))
+        .route("/containers/prune", post(containers::prune))
+        .route("/containers/{*rest}", any(containers::request))
+        .route("/system/df", get(containers::disk_usage))
+        .route("/distribution/{*rest}", get(distribution::inspect))
+}
+
+/// The requests that the engine answers. These handlers are for nodes without one.
+fn engine_routes(app: &AppState) -> Router<AppState> {
+    Router::new()
+        .route("/containers/create", post(unsupported::other))
         .route("/images/json", get(unsupported::empty_list))
         .route("/images/search", get(unsupported::other))
+        .route("/images/prune", post(unsupported::prune))
         .route("/images/{*rest}", any(unsupported::image))
         .route("/volumes", get(unsupported::volume_list))
+        .route("/volumes/prune", post(unsupported::prune))
         .route("/volumes/{*rest}", any(unsupported::volume))
         .route("/plugins", get(unsupported::empty_list))
         .route("/plugins/{*rest}", any(unsupported::plugin))
-        .route("/distribution/{*rest}", any(unsupported::distribution))
-        .route("/system/df", get(unsupported::disk_usage))
         .route("/auth", post(unsupported::other))
         .route("/build", post(unsupported::other))
+        .route("/build/prune", post(unsupported::prune))
+        .route("/build/cancel", post(unsupported::other))
         .route("/commit", post(unsupported::other))
         .route("/session", post(unsupported::other))
+        .route("/grpc", post(unsupported::other))
         .route("/exec/{*rest}", any(unsupported::other))
-        .layer(from_fn(unsupported::drain_body))
+        .route_layer(from_fn(unsupported::drain_body))
+        .route_layer(from_fn_with_state(app.clone(), engine::forward_or))
 }

@@ -167,6 +167,7 @@ fn warnings(reply: Reply, rejection: Option<String>) -> Option<Vec<String>> {
 /// [`ServiceView`] adds to every specification.
 fn normalise(app: &AppState, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
     let mut spec = without_fixed_values(spec);
+    crate::distribution::remove_built_in_digest(&mut spec);
     check_service(&spec)?;
 
     // Older clients put the networks beside the task template, not into it.

@@ -1,5 +1,5 @@
-//! Handlers for containers, images, volumes and plugins, which this daemon does not have: lists are
-//! empty, other requests get an error.
+//! Handlers for what needs a container engine, on a node without one: lists are empty, other requests
+//! get an error.
 
 use std::time::Duration;
 
@@ -18,12 +18,17 @@ use crate::extract::BODY_LIMIT;
 /// connection is closed does not read the answer.
 pub(crate) async fn drain_body(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
-    // `docker build -` may send an endless body.
-    let _ = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_LIMIT)).await;
+    drain(body).await;
     next.run(Request::from_parts(parts, Body::empty())).await
 }
 
-/// `docker ps`, `docker images`, `docker plugin ls`.
+/// Reads a body that is not needed.
+pub(crate) async fn drain(body: Body) {
+    // `docker build -` may send an endless body.
+    let _ = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_LIMIT)).await;
+}
+
+/// `docker images`, `docker plugin ls`.
 pub(crate) async fn empty_list() -> Json<[Value; 0]> {
     Json([])
 }
@@ -33,23 +38,11 @@ pub(crate) async fn volume_list() -> Json<Value> {
     Json(json!({"Volumes": [], "Warnings": null}))
 }
 
-/// `docker system df`.
-pub(crate) async fn disk_usage() -> Json<Value> {
-    Json(json!({"LayersSize": 0, "Images": [], "Containers": [], "Volumes": [], "BuildCache": []}))
-}
-
-/// Requests below `/containers`.
-pub(crate) async fn container(method: Method, Path(rest): Path<String>) -> ApiError {
-    let is_command = matches!(rest.as_str(), "create" | "prune");
-    match rest.split_once('/') {
-        Some((name, _)) => ApiError::not_found(format!("No such container: {}", truncated(name))),
-        None if method == Method::DELETE && !is_command => {
-            ApiError::not_found(format!("No such container: {}", truncated(&rest)))
-        }
-        None => {
-            ApiError::unimplemented(format!("containers are not provided here; {SERVICE_HINT}"))
-        }
-    }
+/// `docker image prune`, `volume prune` and `builder prune`. Each reads its own list.
+pub(crate) async fn prune() -> Json<Value> {
+    Json(
+        json!({"ImagesDeleted": [], "VolumesDeleted": [], "CachesDeleted": [], "SpaceReclaimed": 0}),
+    )
 }
 
 /// Requests below `/images`.
@@ -58,7 +51,7 @@ pub(crate) async fn image(method: Method, Path(rest): Path<String>) -> ApiError 
         Some(name) if method == Method::GET => {
             ApiError::not_found(format!("No such image: {}", truncated(name)))
         }
-        _ => ApiError::unimplemented(format!("images are not provided here; {SERVICE_HINT}")),
+        _ => ApiError::unimplemented(NO_ENGINE),
     }
 }
 
@@ -67,7 +60,7 @@ pub(crate) async fn volume(method: Method, Path(rest): Path<String>) -> ApiError
     if method == Method::GET || method == Method::DELETE {
         return ApiError::not_found(format!("get {}: no such volume", truncated(&rest)));
     }
-    ApiError::unimplemented("volumes are not provided here")
+    ApiError::unimplemented(NO_ENGINE)
 }
 
 /// Requests below `/plugins`.
@@ -76,25 +69,13 @@ pub(crate) async fn plugin(method: Method, Path(rest): Path<String>) -> ApiError
         Some(name) if method == Method::GET => {
             ApiError::not_found(format!("plugin \"{}\" not found", truncated(name)))
         }
-        _ => ApiError::unimplemented("plugins are not provided here"),
+        _ => ApiError::unimplemented(NO_ENGINE),
     }
 }
 
-/// `GET /distribution/{name}/json`. The `docker` command asks for the digest of an image before it
-/// creates a service, and continues without one after this error.
-pub(crate) async fn distribution(Path(rest): Path<String>) -> ApiError {
-    let name = rest.strip_suffix("/json").unwrap_or(&rest);
-    ApiError::not_found(format!(
-        "{}: image digests are not provided here",
-        truncated(name)
-    ))
-}
-
-/// Other requests that need containers or images, such as `docker build`.
+/// Other requests that need an engine, such as `docker run` and `docker build`.
 pub(crate) async fn other() -> ApiError {
-    ApiError::unimplemented(format!(
-        "containers and images are not provided here; {SERVICE_HINT}"
-    ))
+    ApiError::unimplemented(NO_ENGINE)
 }
 
 /// Unknown paths.
@@ -102,6 +83,7 @@ pub(crate) async fn page_not_found() -> ApiError {
     ApiError::not_found("page not found")
 }
 
-const SERVICE_HINT: &str = "use `docker service create` to run a program";
+const NO_ENGINE: &str = "this node has no container engine. Install Docker or Podman and restart the \
+    daemon, or use `docker service create` with a built-in image";
 /// Timeout for reading the body of a request that gets an error.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -60,6 +60,7 @@ fn strip_version(mut request: Request) -> Result<Request, ApiError> {
     check_version(version)?;
     let uri = Uri::try_from(rest).map_err(|_| ApiError::not_found("page not found"))?;
     *request.uri_mut() = uri;
+    request.extensions_mut().insert(version);
     Ok(request)
 }
 
@@ -90,7 +91,7 @@ fn check_version(version: ApiVersion) -> Result<(), ApiError> {
 
 /// Major and minor number.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-struct ApiVersion(u32, u32);
+pub(crate) struct ApiVersion(u32, u32);
 
 impl FromStr for ApiVersion {
     type Err = std::num::ParseIntError;

@@ -47,7 +47,7 @@ pub use attachment::{
 pub use config::{InitRequest, JoinRequest, NodeConfig};
 pub use node::{
     Attachment, Event, Events, GatewayEndpoint, LocalState, LocalStatus, ManagerHealth, Member,
-    NetworkPeer, Node, Peer, ReadLogError, StartError, read_log,
+    NetworkPeer, Node, OwnTask, Peer, ReadLogError, StartError, read_log,
 };
 pub use overlay_core::MacAddr;
 pub use overlay_dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};

@@ -42,7 +42,7 @@ pub use helper_process::run_helper_process;
 pub use launch::{LaunchSpec, TaskFile};
 pub use logs::{LogEntry, LogOptions, LogReader, Stream};
 pub use overlay_linux::netns::NetNs;
-pub use process::ProcessRuntime;
+pub use process::{ProcessRuntime, container_id as process_container_id};
 pub use status::EngineStatus;
 pub use swarm_state::object::ExitCause;
 pub use task_dir::remove_task_files;

@@ -323,8 +323,8 @@ pub(crate) fn parse_signal(name: &str) -> Signal {
     format!("SIG{short}").parse().unwrap_or(Signal::SIGTERM)
 }
 
-/// The container id in the API: 64 hexadecimal digits that depend on the task only.
-pub(crate) fn container_id(task: &str) -> String {
+/// The container id of a task that needs no engine: 64 hexadecimal digits that depend on the task only.
+pub fn container_id(task: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, task.as_bytes());
     digest
         .as_ref()

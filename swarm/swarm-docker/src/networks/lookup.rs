@@ -33,6 +33,11 @@ pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
     networks
 }
 
+/// Finds a network that is not the engine's.
+pub(crate) fn find_own(app: &AppState, term: &str) -> Option<NetworkView> {
+    find(all(app), term, "").ok()
+}
+
 /// Finds a network by ID, or else by name, or else by the beginning of its ID. An empty `scope`
 /// means all scopes.
 pub(super) fn find(
@@ -97,7 +102,7 @@ pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiE
 }
 
 /// Whether the network exists on every node, and cannot be created or removed.
-pub(super) fn is_predefined(name: &str) -> bool {
+pub(crate) fn is_predefined(name: &str) -> bool {
     PREDEFINED.iter().any(|(predefined, _)| *predefined == name)
 }
 
@@ -134,7 +139,7 @@ pub(super) fn gateway_options() -> Labels {
 }
 
 /// Name of the bridge that connects tasks with networks outside of the swarm.
-pub(super) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
+pub(crate) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
 /// Names and drivers.
 const PREDEFINED: [(&str, &str); 3] = [("none", "null"), ("host", "host"), ("bridge", "bridge")];

@@ -2,7 +2,7 @@
 //! every Docker host.
 
 mod gateway;
-mod lookup;
+pub(crate) mod lookup;
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::app::{AppState, warning};
 use crate::clock;
 use crate::error::{ApiError, truncated};
 use crate::extract::{Body, Params};
-use crate::filters::{Filters, has_label};
+use crate::filters::Filters;
 use crate::swarm::nullable;
 use crate::view::{NetworkStatusView, NetworkView, PeerView, network_services};
 
@@ -378,23 +378,12 @@ fn check_mtu(spec: &NetworkSpec) -> Result<(), String> {
 
 /// Removes the unused networks that match the filters, and returns their names.
 async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<String>>, ApiError> {
-    let mut until = None;
-    for text in filters.values("until") {
-        let Some(time) = clock::parse_time_or_age(text) else {
-            let message = format!("invalid filter 'until={}'", truncated(text));
-            return Err(ApiError::bad_request(message));
-        };
-        until = Some(time);
-    }
+    let until = filters.until()?;
 
     let mut unused = lookup::all(app);
     unused.retain(|network| {
         let is_old_enough = until.is_none_or(|until| network.created < until);
-        let is_excluded = filters
-            .values("label!")
-            .any(|label| has_label(&network.labels, label));
-        let matches_labels = filters.labels("label", &network.labels) && !is_excluded;
-        is_old_enough && matches_labels && is_dangling(app, network)
+        is_old_enough && filters.selects_for_prune(&network.labels) && is_dangling(app, network)
     });
 
     let mut deleted = Vec::new();

@@ -347,7 +347,7 @@ async fn requests_for_containers_and_images_have_empty_lists_or_errors() {
         ("/volumes/v", "get v: no such volume"),
         (
             "/distribution/a/b:c/json",
-            "a/b:c: image digests are not provided here",
+            "a/b:c: this node has no container engine that could ask a registry",
         ),
         ("/nope", "page not found"),
         ("/v1.41/nope/", "page not found"),

@@ -66,7 +66,7 @@ async fn the_docker_command_works_outside_of_a_swarm() {
     );
     let ran = docker(&socket, &["run", "busybox"]).await;
     assert!(
-        text(&ran.stderr).contains("containers are not provided here"),
+        text(&ran.stderr).contains("this node has no container engine"),
         "{ran:?}"
     );
     for list in [
@@ -75,6 +75,7 @@ async fn the_docker_command_works_outside_of_a_swarm() {
         &["volume", "ls"],
         &["plugin", "ls"],
         &["system", "df"],
+        &["system", "prune", "--force", "--all", "--volumes"],
     ] {
         let listed = docker(&socket, list).await;
         assert!(listed.status.success(), "{listed:?}");

@@ -15,6 +15,7 @@ extern crate test_harness;
 
 mod api;
 mod command_line;
+mod containers;
 mod nodes;
 mod scenario;
 mod shapes;

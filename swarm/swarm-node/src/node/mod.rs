@@ -16,6 +16,7 @@ mod gateway;
 mod init;
 mod join;
 mod manager;
+mod own_tasks;
 mod queries;
 mod role;
 mod state_file;
@@ -55,6 +56,7 @@ use errors::{
 pub use events::{Event, Events, Member, Peer};
 pub use gateway::GatewayEndpoint;
 use join::JoinError;
+pub use own_tasks::OwnTask;
 use state_file::StateFile;
 pub use status::{LocalState, LocalStatus, ManagerHealth, NetworkPeer};
 pub use stored_log::{ReadLogError, read_log};

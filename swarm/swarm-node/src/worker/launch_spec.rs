@@ -61,7 +61,7 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
 }
 
 /// The labels of the specification, and those by which Docker's clients recognise a task.
-fn container_labels(assigned: &AssignedTask) -> Labels {
+pub(crate) fn container_labels(assigned: &AssignedTask) -> Labels {
     let task = &assigned.task;
     let container = task.spec.container_spec.as_ref();
     let mut labels = container.map(|it| it.labels.clone()).unwrap_or_default();

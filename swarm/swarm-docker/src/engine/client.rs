@@ -1,0 +1,165 @@
+//! HTTP requests to the engine. Each has its own connection, so none waits for another.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::Response;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use swarm_node::Node;
+use swarm_node::runtime::EngineStatus;
+use tokio::net::UnixStream;
+use tokio::time::{sleep, timeout};
+
+use crate::error::{ApiError, truncated};
+use crate::version::ApiVersion;
+
+/// A container engine.
+#[derive(Clone, Debug)]
+pub(crate) struct Engine {
+    status: EngineStatus,
+}
+
+impl Engine {
+    /// The engine of a node, also if it does not work at present.
+    pub(crate) fn of(node: &Node) -> Option<Self> {
+        node.engine().map(|status| Self { status })
+    }
+
+    /// The engine of a node, unless it is known to fail.
+    pub(crate) fn working(node: &Node) -> Option<Self> {
+        Self::of(node).filter(|engine| engine.status.failure.is_none())
+    }
+
+    /// Its newest API version; `None` if it has never answered.
+    pub(crate) fn api_version(&self) -> Option<ApiVersion> {
+        self.status.api_version.parse().ok()
+    }
+
+    /// Requests a JSON object. Any other status than success is an error.
+    pub(crate) async fn get(&self, path: &str) -> Result<Value, ApiError> {
+        self.call(Method::GET, path, None).await
+    }
+
+    /// Sends a request of our own, in the engine's newest API version. Any other status than
+    /// success is an error.
+    pub(crate) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, ApiError> {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(body.map_or_else(Body::empty, |json| json.to_string().into()))
+            .map_err(|_| ApiError::bad_request(format!("invalid path {}", truncated(path))))?;
+
+        let response = self.send(self.connect().await?, request).await?;
+        read_json(response).await
+    }
+
+    pub(super) async fn connect(&self) -> Result<SendRequest<Body>, ApiError> {
+        let stream = UnixStream::connect(&self.status.socket).await;
+        let stream = stream.map_err(|error| self.unavailable(error))?;
+
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = handshake.map_err(|error| self.unavailable(error))?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(sender)
+    }
+
+    /// Returns when the head of the answer has arrived.
+    ///
+    /// No timeout suits all requests: `docker stop` or `prune` may take hours. So this waits as
+    /// long as the engine answers pings.
+    pub(super) async fn send(
+        &self,
+        mut connection: SendRequest<Body>,
+        mut request: Request,
+    ) -> Result<Response, ApiError> {
+        request.headers_mut().insert(header::HOST, HOST);
+
+        tokio::select! {
+            response = connection.send_request(request) => {
+                let response = response.map_err(|error| self.unavailable(error))?;
+                Ok(response.map(Body::new))
+            }
+            () = self.until_silent() => Err(self.unavailable("it does not answer")),
+        }
+    }
+
+    async fn until_silent(&self) {
+        loop {
+            sleep(PING_INTERVAL).await;
+            if !matches!(timeout(PING_TIMEOUT, self.ping()).await, Ok(Some(()))) {
+                return;
+            }
+        }
+    }
+
+    async fn ping(&self) -> Option<()> {
+        let request = Request::get("/_ping").header(header::HOST, HOST);
+        let request = request.body(Body::empty()).ok()?;
+
+        let mut connection = self.connect().await.ok()?;
+        connection.send_request(request).await.ok().map(drop)
+    }
+
+    fn unavailable(&self, reason: impl Display) -> ApiError {
+        let socket = self.status.socket.display();
+        let text = format!(
+            "cannot use the container engine at {socket}: {reason}. Start or restart it; commands \
+             for the swarm do not need it"
+        );
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    }
+}
+
+/// Reads an answer in JSON; an empty one is `null`. An error of the engine keeps its status and
+/// message.
+pub(crate) async fn read_json(response: Response) -> Result<Value, ApiError> {
+    let status = response.status();
+    let bytes = timeout(READ_TIMEOUT, to_bytes(response.into_body(), MAX_JSON_LEN)).await;
+    let Ok(Ok(bytes)) = bytes else {
+        return Err(bad_answer("incomplete"));
+    };
+
+    let json = serde_json::from_slice::<Value>(&bytes);
+    if status.is_client_error() || status.is_server_error() {
+        let json = json.unwrap_or_default();
+        let message = match json.get("message").and_then(Value::as_str) {
+            Some(message) => message.to_owned(),
+            None => truncated(String::from_utf8_lossy(&bytes).trim()),
+        };
+        return Err(ApiError::new(status, message));
+    }
+
+    if bytes.is_empty() {
+        return Ok(Value::Null);
+    }
+    json.map_err(|_| bad_answer("not JSON"))
+}
+
+/// Escapes a name for a path or a query.
+pub(crate) fn encoded(name: &str) -> String {
+    form_urlencoded::byte_serialize(name.as_bytes()).collect()
+}
+
+fn bad_answer(what: &str) -> ApiError {
+    let text = format!("the answer of the container engine is {what}");
+    ApiError::new(StatusCode::BAD_GATEWAY, text)
+}
+
+const HOST: HeaderValue = HeaderValue::from_static("docker");
+const PING_INTERVAL: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time from the head of an answer in JSON to its end.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// A list of 10,000 containers has about 20 MB.
+const MAX_JSON_LEN: usize = 64 << 20;

@@ -1,0 +1,140 @@
+//! Adds the engine's events to those of the swarm.
+
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::Response;
+use futures_util::{StreamExt as _, stream};
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::{Engine, with_params};
+use crate::app::AppState;
+use crate::clock;
+use crate::containers::is_hidden;
+use crate::error::ApiError;
+use crate::extract::Params;
+use crate::json::Fields as _;
+
+/// `docker events`. The stream continues while the engine is down.
+pub(crate) async fn combine(
+    State(app): State<AppState>,
+    params: Params,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let own = next.run(Request::from_parts(parts.clone(), body)).await;
+    if Engine::of(&app.node).is_none() || !own.status().is_success() {
+        return Ok(own);
+    }
+
+    let (lines, mut receiver) = mpsc::channel(BUFFERED_EVENTS);
+    let since = params.time("since")?;
+    let source = Source {
+        app,
+        parts,
+        since_ns: since.unwrap_or_else(clock::now).as_nanos(),
+        has_end: params.time("until")?.is_some(),
+        lines,
+    };
+    tokio::spawn(source.run());
+
+    let of_engine = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
+    Ok(own.map(|body| Body::from_stream(stream::select(body.into_data_stream(), of_engine))))
+}
+
+/// Splits the body of the engine's answer into its JSON objects.
+pub(crate) fn objects(body: Body) -> impl stream::Stream<Item = Value> {
+    let start = (body.into_data_stream(), Vec::new());
+    stream::unfold(start, |(mut chunks, mut buffer)| async move {
+        loop {
+            if let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = buffer.drain(..=end).collect();
+                if let Ok(object) = serde_json::from_slice(&line) {
+                    return Some((object, (chunks, buffer)));
+                }
+            } else if buffer.len() > MAX_EVENT_LEN {
+                return None;
+            } else {
+                buffer.extend_from_slice(&chunks.next().await?.ok()?);
+            }
+        }
+    })
+}
+
+/// The engine's events for one client.
+struct Source {
+    app: AppState,
+    parts: Parts,
+    /// The client has got all events before this time.
+    since_ns: i64,
+    has_end: bool,
+    lines: mpsc::Sender<Bytes>,
+}
+
+impl Source {
+    async fn run(mut self) {
+        let lines = self.lines.clone();
+        tokio::select! {
+            () = self.follow() => {}
+            () = lines.closed() => {}
+        }
+    }
+
+    async fn follow(&mut self) {
+        loop {
+            if let Some(response) = self.request().await {
+                // Podman refuses the filters for objects of the swarm.
+                if !response.status().is_success() {
+                    return;
+                }
+                self.copy(response.into_body()).await;
+            }
+
+            if self.has_end {
+                return;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// The parameter `since` closes the gap between the client's request and ours.
+    async fn request(&mut self) -> Option<Response> {
+        let seconds = self.since_ns.div_euclid(1_000_000_000);
+        let nanos = self.since_ns.rem_euclid(1_000_000_000);
+        let since = format!("{seconds}.{nanos:09}");
+        let request = Request::from_parts(self.parts.clone(), Body::empty());
+        let request = with_params(request, &[("since", &since)]);
+
+        let engine = Engine::working(&self.app.node)?;
+        engine.forward(request).await.ok()
+    }
+
+    async fn copy(&mut self, body: Body) {
+        let mut events = std::pin::pin!(objects(body));
+        while let Some(event) = events.next().await {
+            if let Some(time) = event.at("/timeNano").as_i64() {
+                self.since_ns = time.saturating_add(1);
+            }
+
+            // The engine may be in a swarm of its own.
+            let is_foreign = event.text("/scope") == "swarm";
+            if is_foreign || is_hidden(&self.app, event.at("/Actor/Attributes")) {
+                continue;
+            }
+            if self.lines.send(format!("{event}\n").into()).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+const BUFFERED_EVENTS: usize = 16;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// An event contains the labels of its container.
+const MAX_EVENT_LEN: usize = 4 << 20;

@@ -1,0 +1,175 @@
+//! Forwards a client's request to the engine. Bodies are streamed in both directions, without a
+//! limit.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequest as _, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::response::Response;
+use hyper::upgrade::{self, OnUpgrade};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use super::Engine;
+use crate::error::ApiError;
+use crate::version::ApiVersion;
+use crate::{extract, unsupported};
+
+impl Engine {
+    /// Returns the engine's answer with any status. If the engine switches protocols, as for `exec`
+    /// and BuildKit, both connections are joined.
+    pub(crate) async fn forward(&self, mut request: Request) -> Result<Response, ApiError> {
+        let connection = match self.connect().await {
+            Ok(connection) => connection,
+            Err(error) => {
+                unsupported::drain(request.into_body()).await;
+                return Err(error);
+            }
+        };
+
+        let client = upgrade::on(&mut request);
+        *request.uri_mut() = self.uri_for(&request)?;
+        request.headers_mut().remove(header::EXPECT);
+        if !request.headers().contains_key(header::UPGRADE) {
+            remove_connection_headers(request.headers_mut());
+        }
+
+        let mut response = self.send(connection, request).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            tokio::spawn(join_upgraded(client, upgrade::on(&mut response)));
+        } else {
+            remove_connection_headers(response.headers_mut());
+        }
+
+        // Podman answers some requests with HTTP/1.0, which has no chunks for the client.
+        *response.version_mut() = axum::http::Version::HTTP_11;
+        Ok(response)
+    }
+
+    /// The path with the client's API version, or with the engine's if that is older.
+    fn uri_for(&self, request: &Request) -> Result<Uri, ApiError> {
+        let path = request.uri().path_and_query();
+        let path = path.map_or("/", |path| path.as_str());
+
+        let prefix = match request.extensions().get::<ApiVersion>() {
+            Some(&client) => format!("/v{}", client.min(self.api_version().unwrap_or(client))),
+            None => String::new(),
+        };
+        Uri::try_from(prefix + path).map_err(|_| ApiError::bad_request("the path is too long"))
+    }
+}
+
+/// Reads the JSON body of a request that may be forwarded later with [`json_request`].
+pub(crate) async fn read_request(request: Request) -> Result<(Parts, Value), ApiError> {
+    let (parts, body) = request.into_parts();
+    let extract::RawBody(bytes) =
+        extract::RawBody::from_request(Request::from_parts(parts.clone(), body), &()).await?;
+
+    let json = serde_json::from_slice(&bytes)
+        .map_err(|error| ApiError::bad_request(format!("invalid JSON: {error}")))?;
+    Ok((parts, json))
+}
+
+/// A client's request with another body.
+pub(crate) fn json_request(mut parts: Parts, json: &Value) -> Request {
+    let body = json.to_string();
+    parts.headers.remove(header::TRANSFER_ENCODING);
+    let len = HeaderValue::from(body.len());
+    parts.headers.insert(header::CONTENT_LENGTH, len);
+    Request::from_parts(parts, Body::from(body))
+}
+
+/// Replaces query parameters of a request. Empty values remove them.
+pub(crate) fn with_params(mut request: Request, params: &[(&str, &str)]) -> Request {
+    let present = request.uri().query().unwrap_or_default();
+    let kept = form_urlencoded::parse(present.as_bytes())
+        .filter(|(name, _)| params.iter().all(|(replaced, _)| replaced != name));
+
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(kept)
+        .extend_pairs(params.iter().filter(|(_, value)| !value.is_empty()))
+        .finish();
+    if let Ok(uri) = format!("{}?{query}", request.uri().path()).parse() {
+        *request.uri_mut() = uri;
+    }
+    request
+}
+
+/// These headers describe one connection (RFC 9110 §7.6.1). hyper sets them for the other one.
+fn remove_connection_headers(headers: &mut HeaderMap) {
+    headers.remove(header::CONNECTION);
+    headers.remove(header::TRANSFER_ENCODING);
+    headers.remove("keep-alive");
+}
+
+async fn join_upgraded(client: OnUpgrade, engine: OnUpgrade) {
+    if let (Ok(client), Ok(engine)) = tokio::join!(client, engine) {
+        join(TokioIo::new(client), TokioIo::new(engine)).await;
+    }
+}
+
+/// Copies in both directions until the engine's output ends.
+///
+/// The end of the input only closes that direction: `docker exec -i … cat < file` still gets its
+/// output. A failure of the input must not cut the output either, which
+/// [`io::copy_bidirectional`] would do when a program ends without reading all input.
+async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + AsyncWrite) {
+    let (mut from_client, mut to_client) = io::split(client);
+    let (mut from_engine, mut to_engine) = io::split(engine);
+
+    let mut input = std::pin::pin!(async {
+        let _ = io::copy(&mut from_client, &mut to_engine).await;
+        let _ = to_engine.shutdown().await;
+        let _ = io::copy(&mut from_client, &mut io::sink()).await;
+    });
+    let mut output = std::pin::pin!(async {
+        let _ = io::copy(&mut from_engine, &mut to_client).await;
+        let _ = to_client.shutdown().await;
+    });
+
+    tokio::select! {
+        () = &mut input => output.await,
+        // Closing a TCP connection with unread input would discard output that is on its way.
+        () = &mut output => drop(timeout(LINGER, input).await),
+    }
+}
+
+/// Time for the client to close its connection after the last output.
+const LINGER: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::UnixStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn output_follows_the_end_of_the_input() {
+        let (mut client, near) = UnixStream::pair().unwrap();
+        let (far, mut engine) = UnixStream::pair().unwrap();
+        tokio::spawn(join(near, far));
+
+        client.write_all(b"input").await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut text = String::new();
+        engine.read_to_string(&mut text).await.unwrap();
+        engine.write_all(b" and output").await.unwrap();
+        drop(engine);
+
+        client.read_to_string(&mut text).await.unwrap();
+        assert_eq!(text, "input and output");
+    }
+
+    #[test]
+    fn parameters_are_replaced_added_and_removed() {
+        let request = Request::get("/a?keep=%7B&limit=1&all=0").body(Body::empty());
+        let changes = [("limit", ""), ("all", "1"), ("new", "a b")];
+        let changed = with_params(request.unwrap(), &changes);
+        assert_eq!(changed.uri(), "/a?keep=%7B&all=1&new=a+b");
+    }
+}

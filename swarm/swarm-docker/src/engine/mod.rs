@@ -1,0 +1,35 @@
+//! The node's container engine, which gets the requests that are not about the swarm.
+//!
+//! | requests | answered by |
+//! |---|---|
+//! | images, volumes, exec, build, plugins | the engine alone: [`forward_or`] |
+//! | containers | the engine, with corrections: [`containers`](crate::containers) |
+//! | networks, events | both: [`networks`], [`events`] |
+//!
+//! A request about the swarm never fails because of the engine.
+
+mod client;
+pub(crate) mod events;
+mod forward;
+pub(crate) mod networks;
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+
+pub(crate) use self::client::{Engine, encoded, read_json};
+pub(crate) use self::forward::{json_request, read_request, with_params};
+use crate::app::AppState;
+use crate::error::ApiError;
+
+/// Sends the request to the engine. The next handler answers on a node that has none.
+pub(crate) async fn forward_or(
+    State(app): State<AppState>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    match Engine::of(&app.node) {
+        Some(engine) => engine.forward(request).await,
+        None => Ok(next.run(request).await),
+    }
+}

@@ -1,0 +1,151 @@
+//! Combines the engine's networks with those of the swarm.
+//!
+//! These functions run before the handlers in [`networks`](crate::networks) and before the read
+//! barrier, so the engine's networks also work without a quorum.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::{Engine, encoded, json_request, read_json, read_request};
+use crate::app::AppState;
+use crate::error::ApiError;
+use crate::extract::Params;
+use crate::json::Fields as _;
+use crate::networks::lookup::{GATEWAY_BRIDGE, find_own, is_predefined};
+
+/// Decides who answers a request below `/networks`.
+pub(crate) async fn combine(
+    State(app): State<AppState>,
+    params: Params,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let Some(engine) = Engine::of(&app.node) else {
+        return Ok(next.run(request).await);
+    };
+
+    let path = request.uri().path().to_owned();
+    let segments: Vec<&str> = path.split('/').skip(1).collect();
+    match (request.method().clone(), segments.as_slice()) {
+        (Method::GET, ["networks"]) => list(&app, request, next).await,
+        (Method::POST, ["networks", "create"]) => create(&app, &engine, request, next).await,
+        (Method::POST, ["networks", "prune"]) => prune(&app, request, next).await,
+        (Method::GET | Method::DELETE, ["networks", term])
+            if params.text("scope") != "swarm" && is_of_engine(&app, term).await =>
+        {
+            engine.forward(request).await
+        }
+        (Method::POST, ["networks", term, "connect" | "disconnect"])
+            if is_of_engine(&app, term).await =>
+        {
+            engine.forward(request).await
+        }
+        _ => Ok(next.run(request).await),
+    }
+}
+
+/// Whether the name or ID means a network of the engine. Those of the swarm have precedence.
+pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
+    let own = find_own(app, term);
+    if own.is_some_and(|it| !is_predefined(&it.name) && (it.name == term || it.id == term)) {
+        return false;
+    }
+    let Some(engine) = Engine::working(&app.node) else {
+        return false;
+    };
+
+    let path = format!("/networks/{}", encoded(term));
+    let found = timeout(QUERY_TIMEOUT, engine.get(&path)).await;
+    matches!(found, Ok(Ok(network)) if is_local(&network))
+}
+
+/// Without an answer of the engine, the list has only our networks: `stack deploy` needs it.
+async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
+    let (own, of_engine) = ask_both(app, request, next, QUERY_TIMEOUT).await?;
+    let own = own.items("");
+
+    let has_gateway = app.node.gateway_network().is_some();
+    let mut all = of_engine.items("").to_vec();
+    all.retain(|it| is_local(it) && !(has_gateway && it.text("/Name") == GATEWAY_BRIDGE));
+
+    // The engine knows more about `bridge`, `host` and `none` than we do.
+    for network in own {
+        let name = network.text("/Name");
+        if !is_predefined(name) || all.iter().all(|it| it.text("/Name") != name) {
+            all.push(network.clone());
+        }
+    }
+    Ok(Json(all).into_response())
+}
+
+async fn create(
+    app: &AppState,
+    engine: &Engine,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (parts, mut body) = read_request(request).await?;
+    let request = json_request(parts, &body);
+    crate::json::restore_case(&mut body);
+
+    let name = body.text("/Name");
+    let is_of_swarm = body.text("/Driver") == "overlay" || body.text("/Scope") == "swarm";
+    if is_of_swarm || name == GATEWAY_BRIDGE {
+        return Ok(next.run(request).await);
+    }
+
+    if find_own(app, name).is_some_and(|it| it.name == name && !is_predefined(name)) {
+        let text = format!("network with name {name} already exists");
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    }
+    engine.forward(request).await
+}
+
+async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
+    let (own, of_engine) = ask_both(app, request, next, PRUNE_TIMEOUT).await?;
+
+    let deleted = [own.items(DELETED), of_engine.items(DELETED)].concat();
+    Ok(Json(json!({"NetworksDeleted": deleted})).into_response())
+}
+
+/// Returns our answer, and then the engine's, which is `null` if it fails.
+async fn ask_both(
+    app: &AppState,
+    request: Request,
+    next: Next,
+    engine_timeout: Duration,
+) -> Result<(Value, Value), ApiError> {
+    let (parts, body) = request.into_parts();
+    let own = read_json(next.run(Request::from_parts(parts.clone(), body)).await).await?;
+    let Some(engine) = Engine::working(&app.node) else {
+        return Ok((own, Value::Null));
+    };
+
+    let mut request = Request::from_parts(parts, Body::empty());
+    request.headers_mut().clear();
+    let of_engine = timeout(engine_timeout, async {
+        read_json(engine.forward(request).await?).await
+    });
+    match of_engine.await {
+        Ok(Ok(of_engine)) => Ok((own, of_engine)),
+        Ok(Err(_)) | Err(_) => Ok((own, Value::Null)),
+    }
+}
+
+/// The engine may be in a swarm of its own, whose networks would be mistaken for ours.
+fn is_local(network: &Value) -> bool {
+    network.text("/Scope") != "swarm"
+}
+
+const DELETED: &str = "/NetworksDeleted";
+/// The longest delay that a hanging engine adds to a request about the swarm.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+const PRUNE_TIMEOUT: Duration = Duration::from_secs(60);

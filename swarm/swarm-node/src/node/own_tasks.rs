@@ -1,0 +1,110 @@
+//! The tasks of this node, also on a worker.
+
+use std::time::Duration;
+
+use swarm_state::{
+    AssignedTask, RequestError, RequestErrorKind, State, TaskId,
+    object::{ContainerStatus, Task},
+    spec::Labels,
+};
+
+use super::Node;
+use crate::{
+    LogOptions,
+    runtime::{LogReader, process_container_id},
+    worker::container_labels,
+};
+
+/// A task whose program this node has started.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct OwnTask {
+    /// The task, with the newest status.
+    pub task: Task,
+    /// Its container or process.
+    pub container: ContainerStatus,
+    /// The labels of its container, with Docker's `com.docker.swarm.*`.
+    pub labels: Labels,
+    /// Whether it runs without the node's container engine, which then does not know it.
+    pub is_process: bool,
+}
+
+impl Node {
+    /// The running tasks of this node. A manager also knows the ended ones in the task history.
+    #[must_use]
+    pub fn own_tasks(&self) -> Vec<OwnTask> {
+        let Some(node) = self.active() else {
+            return Vec::new();
+        };
+
+        let mut tasks = node.worker.assigned_tasks();
+        let ended = self.read(|state| {
+            let ended = state.tasks_on(node.node_id).filter(|it| it.has_ended());
+            ended.map(|it| with_service(state, it)).collect::<Vec<_>>()
+        });
+        for ended in ended.unwrap_or_default() {
+            if tasks.iter().all(|it| it.task.id != ended.task.id) {
+                tasks.push(ended);
+            }
+        }
+
+        let has_engine = self.engine().is_some();
+        let own = tasks.into_iter().filter_map(|assigned| {
+            let container = assigned.task.status.container.clone()?;
+            let process_id = process_container_id(assigned.task.id.as_str());
+            Some(OwnTask {
+                is_process: !has_engine || container.id == process_id,
+                labels: container_labels(&assigned),
+                task: assigned.task,
+                container,
+            })
+        });
+        own.filter(|it| !it.container.id.is_empty()).collect()
+    }
+
+    /// The output of one of the [`own_tasks`](Self::own_tasks). It needs no leader.
+    ///
+    /// # Errors
+    /// `NotFound` if the node has no log of this task.
+    pub fn own_task_logs(
+        &self,
+        task: TaskId,
+        options: LogOptions,
+    ) -> Result<LogReader, RequestError> {
+        let reader = self
+            .active()
+            .and_then(|node| node.worker.runtime().logs(task.as_str(), options).ok());
+
+        reader.ok_or_else(|| {
+            let text = format!("this node no longer has the log of task {task}");
+            RequestError::new(RequestErrorKind::NotFound, text)
+        })
+    }
+
+    /// Waits until the program of one of the [`own_tasks`](Self::own_tasks) has ended.
+    pub async fn wait_for_own_task(&self, task: TaskId) {
+        if let Some(node) = self.active() {
+            node.worker.runtime().wait(task.as_str()).await;
+        }
+    }
+
+    /// Sends a signal to the program of one of the [`own_tasks`](Self::own_tasks), kills it after
+    /// `grace`, and waits for its end. The task is not drained first, and its restart policy
+    /// applies.
+    pub async fn stop_own_task(&self, task: TaskId, signal: &str, grace: Duration) {
+        if let Some(node) = self.active() {
+            let runtime = node.worker.runtime();
+            runtime.stop(task.as_str(), signal, grace).await;
+        }
+    }
+}
+
+fn with_service(state: &State, task: &Task) -> AssignedTask {
+    let spec = state.service(task.service_id).map(|it| &it.spec);
+    AssignedTask {
+        task: task.clone(),
+        service_name: spec.map(|it| it.name.clone()).unwrap_or_default(),
+        service_labels: spec.map(|it| it.labels.clone()).unwrap_or_default(),
+        is_service_removed: spec.is_none(),
+    }
+}
