@@ -15,6 +15,8 @@
 //! Control groups are read-only, so containers have no limits. Only the machines of one [`Site`]
 //! reach each other.
 
+mod engine;
+
 use std::cell::{Cell, RefCell};
 use std::fs;
 use std::path::{Path, PathBuf};
