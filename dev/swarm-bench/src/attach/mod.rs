@@ -41,7 +41,7 @@ Rows:
   attach/memory       memory of the worker's daemon that each of the --present containers has added
 
 Examples:
-  swarm-bench attach                                  takes about 6 minutes
+  swarm-bench attach                                  takes about 5 minutes
   swarm-bench attach --cni-plugins /opt/cni/bin --json
   swarm-bench attach --rounds 1 --calls 2 --at-once 5 --present 10")]
 pub(crate) struct AttachArgs {
