@@ -7,7 +7,7 @@ use clap::error::ContextKind;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use swarm_client::api::{ApiError, Client};
 use swarm_client::cli::{self, ClientError};
-use swarm_client::daemon_address::{DaemonAddress, DaemonAddressError};
+use swarm_client::connection_args::{ConnectionArgs, ConnectionArgsError};
 use swarm_client::out;
 use swarm_client::system_error::{Context as _, SystemError};
 use swarm_demo::doctor::{DoctorArgs, ProbeArgs};
@@ -58,10 +58,8 @@ Connect containers of Podman, Nomad or containerd on all nodes:
   swarm-bin plugins install app"
 )]
 pub(crate) struct Cli {
-    /// Socket of the daemon, as unix:///path/to/socket [default: for clients $DOCKER_HOST, else
-    /// unix:///run/swarm-bin.sock]
-    #[arg(short = 'H', long, global = true, value_name = "HOST")]
-    host: Option<DaemonAddress>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
     #[command(subcommand)]
     command: Command,
 }
@@ -92,6 +90,8 @@ enum Command {
     RaftLog(RaftLogArgs),
     Info(cli::InfoArgs),
     Version(cli::VersionArgs),
+    #[command(subcommand)]
+    System(cli::SystemCommand),
     #[command(hide = true)]
     DemoSupervisor(swarm_demo::SupervisorArgs),
     #[command(hide = true)]
@@ -111,8 +111,8 @@ pub(crate) enum CommandError {
     Demo(#[from] DemoError),
     #[error("{0}")]
     Client(#[from] ClientError),
-    #[error("DOCKER_HOST: {0}")]
-    DockerHost(#[from] DaemonAddressError),
+    #[error("{0}")]
+    Connection(#[from] ConnectionArgsError),
     #[error("{0}")]
     System(#[from] SystemError),
     #[error("swarm-bin raft-log: {0}")]
@@ -150,14 +150,14 @@ impl Cli {
     ///
     /// The command failed.
     pub(crate) fn run(self) -> Result<ExitCode, CommandError> {
-        let host = self.host;
+        let host = &self.connection;
         match self.command {
-            Command::Daemon(args) => args.run(host.unwrap_or_default())?,
+            Command::Daemon(args) => args.run(host)?,
             Command::Demo(args) => return Ok(args.run()?),
             Command::DemoKill(args) => args.run()?,
             Command::DemoStop(args) => args.run()?,
             Command::Doctor(args) => {
-                return Ok(args.run(DaemonAddress::from_argument_or_env(host).ok()));
+                return Ok(args.run(host.daemon().ok()));
             }
             Command::RaftLog(args) => args.run()?,
             Command::DemoSupervisor(args) => return Ok(args.run()),
@@ -169,11 +169,12 @@ impl Cli {
             Command::Network(command) => run_client(host, |client| command.run(client))?,
             Command::Service(command) => run_client(host, |client| command.run(client))?,
             Command::Attachment(command) => run_client(host, |client| command.run(client))?,
-            Command::Plugins(command) => command.run(DaemonAddress::from_argument_or_env(host)?)?,
+            Command::Plugins(command) => command.run(host.daemon()?)?,
             Command::Ipam(command) => run_client(host, |client| command.run(client))?,
             Command::Backup(args) => run_client(host, |client| args.run(client))?,
             Command::Restore(args) => run_client(host, |client| args.run(client))?,
             Command::Info(args) => run_client(host, |client| args.run(client))?,
+            Command::System(command) => command.run(host.daemon()?)?,
             Command::Version(args) => run_client(host, |client| args.run(client))?,
         }
         Ok(ExitCode::SUCCESS)
@@ -216,13 +217,13 @@ fn advice_for_unknown_command(name: &str) -> Option<&'static str> {
 
 /// Runs a client command until it ends or is interrupted with Ctrl-C.
 fn run_client<F>(
-    host: Option<DaemonAddress>,
+    host: &ConnectionArgs,
     command: impl FnOnce(Client) -> F,
 ) -> Result<(), CommandError>
 where
     F: Future<Output = Result<(), ClientError>>,
 {
-    let client = Client::new(DaemonAddress::from_argument_or_env(host)?);
+    let client = Client::new(host.daemon()?);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use swarm_client::daemon_address::DaemonAddress;
+use swarm_client::connection_args::ConnectionArgs;
 use swarm_client::system_error::{Context as _, SystemError};
 use swarm_node::{Node, NodeConfig, StartError};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::listeners::{ListenConfig, ListenError, RemoveOnDrop};
 use crate::logging::LogArgs;
 
 /// Runs a node and serves its Engine API
@@ -20,8 +21,10 @@ Examples:
   swarm-bin daemon --data-dir /var/lib/swarm-bin
   swarm-bin daemon --host unix:///tmp/a.sock --data-dir /tmp/a --hostname a
   DOCKER_HOST=unix:///tmp/a.sock docker swarm init --advertise-addr eth0
+  swarm-bin daemon -H tcp://0.0.0.0:2376 --tlsverify --tlscacert ca.pem --tlscert cert.pem --tlskey key.pem
 
-The daemon listens on the unix socket of --host, by default /run/swarm-bin.sock. It ignores DOCKER_HOST.
+The daemon listens on each --host, and on /run/swarm-bin.sock if none of them is a unix socket. It ignores DOCKER_HOST.
+Whoever can use one of them is root on this host. So tcp:// needs mutual TLS, except on a loopback address.
 
 SIGTERM ends the daemon. Its tasks and their network keep running; the next daemon with the same data directory takes
 them over.")]
@@ -32,6 +35,9 @@ pub(crate) struct DaemonArgs {
     /// Name of the node in the swarm [default: the host name]
     #[arg(long, value_name = "NAME")]
     hostname: Option<String>,
+    /// Group whose members may use the unix sockets, and so become root [default: that of the daemon]
+    #[arg(short = 'G', long, value_name = "GROUP")]
+    group: Option<String>,
     /// File that contains the daemon's process ID while it runs
     #[arg(long, value_name = "FILE")]
     pidfile: Option<PathBuf>,
@@ -43,10 +49,6 @@ pub(crate) struct DaemonArgs {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DaemonError {
     #[error(
-        "cannot listen on {host}: a daemon listens only on unix sockets; use --host unix:///path/to/socket"
-    )]
-    NotUnix { host: DaemonAddress },
-    #[error(
         "a daemon creates networks and processes, so it needs root: run it with sudo\n\
          without root, `swarm-bin demo --keep` starts a whole swarm on this computer"
     )]
@@ -56,8 +58,8 @@ pub(crate) enum DaemonError {
          run it outside of the container, or start the container with --privileged"
     )]
     NoCapabilities,
-    #[error("cannot listen on {path}: {source}; use another path with --host unix://PATH")]
-    Listen { path: String, source: io::Error },
+    #[error("{0}")]
+    Listen(#[from] ListenError),
     #[error("cannot write {path}: {source}")]
     Pidfile { path: String, source: io::Error },
     #[error(
@@ -74,13 +76,11 @@ impl DaemonArgs {
     ///
     /// # Errors
     ///
-    /// The daemon did not start, or the API server failed.
-    pub(crate) fn run(self, host: DaemonAddress) -> Result<(), DaemonError> {
+    /// The daemon did not start.
+    pub(crate) fn run(self, connection: &ConnectionArgs) -> Result<(), DaemonError> {
         self.log.clone().init();
 
-        let DaemonAddress::Unix(socket) = host else {
-            return Err(DaemonError::NotUnix { host });
-        };
+        let listen = ListenConfig::new(connection, self.group.as_deref())?;
         if !nix::unistd::geteuid().is_root() {
             return Err(DaemonError::NotRoot);
         }
@@ -101,12 +101,12 @@ impl DaemonArgs {
             .build()
             .context("start the asynchronous runtime")?;
 
-        let result = runtime.block_on(self.run_node(&socket));
+        let result = runtime.block_on(self.run_node(&listen));
         runtime.shutdown_timeout(Duration::from_secs(1));
         result
     }
 
-    async fn run_node(self, socket: &Path) -> Result<(), DaemonError> {
+    async fn run_node(self, listen: &ListenConfig) -> Result<(), DaemonError> {
         // Before the node starts, so that a signal during the start also leads to a clean shutdown.
         let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("handle SIGINT")?;
@@ -126,7 +126,7 @@ impl DaemonArgs {
         let node = Node::start(config).await?;
 
         // The socket and the pidfile exist only while the node has the lock of its data directory.
-        let result = serve(&node, socket, self.pidfile.as_deref(), shutdown).await;
+        let result = serve(&node, listen, self.pidfile.as_deref(), shutdown).await;
         node.shutdown().await;
         tracing::info!(node = %name, "stopped; the tasks keep running");
         result
@@ -136,37 +136,20 @@ impl DaemonArgs {
 /// Serves the Engine API until `shutdown` completes, then removes the socket and the pidfile.
 async fn serve(
     node: &Node,
-    socket: &Path,
+    listen: &ListenConfig,
     pidfile: Option<&Path>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), DaemonError> {
-    let listener = swarm_docker::listen(socket).map_err(|source| DaemonError::Listen {
-        path: socket.display().to_string(),
-        source,
-    })?;
-    let _socket = RemoveOnDrop(socket);
+    let (listeners, _socket_files) = listen.open().await?;
     let _pidfile = pidfile.map(write_pidfile).transpose()?;
 
-    let name = &node.config().hostname;
-    tracing::info!(node = %name, socket = %socket.display(), "serving the Engine API");
-    swarm_docker::serve(node.clone(), listener, shutdown)
-        .await
-        .context("serve the Engine API")?;
+    swarm_docker::serve_all(node.clone(), listeners, shutdown).await;
     Ok(())
 }
 
-/// A file that exists while the daemon runs.
-struct RemoveOnDrop<'a>(&'a Path);
-
-impl Drop for RemoveOnDrop<'_> {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(self.0);
-    }
-}
-
-fn write_pidfile(path: &Path) -> Result<RemoveOnDrop<'_>, DaemonError> {
+fn write_pidfile(path: &Path) -> Result<RemoveOnDrop, DaemonError> {
     match fs::write(path, format!("{}\n", std::process::id())) {
-        Ok(()) => Ok(RemoveOnDrop(path)),
+        Ok(()) => Ok(RemoveOnDrop(path.to_owned())),
         Err(source) => Err(DaemonError::Pidfile {
             path: path.display().to_string(),
             source,

@@ -19,6 +19,7 @@
 
 mod args;
 mod daemon;
+mod listeners;
 mod logging;
 mod raft_log;
 

@@ -486,7 +486,9 @@ fn a_daemon_that_cannot_work_does_not_start() {
     let session = UserSession::start(User::Ordinary);
     let dir = session.home.join("data");
     for (host, expected) in [
-        ("tcp://127.0.0.1:2375", "unix"),
+        ("tcp://0.0.0.0:2375", "add --tlsverify"),
+        ("tcp://0.0.0.0:2376 --tlsverify", "ca.pem for TLS"),
+        ("unix:///tmp/no.sock --tlsverify", "add -H tcp://"),
         ("unix:///tmp/no.sock", "needs root"),
     ] {
         let error = session

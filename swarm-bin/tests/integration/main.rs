@@ -21,6 +21,7 @@ mod machine;
 mod plugins;
 mod readme;
 mod recovery;
+mod remote;
 mod runtimes;
 mod tutorial;
 mod upgrade;

@@ -1,41 +1,82 @@
 //! Address of a daemon's Engine API.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 /// The socket of a daemon that was started without `--host`.
 pub const DEFAULT_SOCKET: &str = "/run/swarm-bin.sock";
 
-/// The address of a daemon, as in `DOCKER_HOST`: `unix:///run/swarm-bin.sock` or
-/// `tcp://192.0.2.1:2375`.
+/// The address of a daemon, as in `DOCKER_HOST`: `unix:///run/swarm-bin.sock`,
+/// `tcp://192.0.2.1:2376` or `ssh://user@host`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum DaemonAddress {
     /// The path of a unix socket.
     Unix(PathBuf),
     /// `host:port`, without TLS.
     Tcp(String),
+    /// `host:port`, with mutual TLS.
+    Tls(String, Box<TlsFiles>),
+    /// A unix socket on a host with an SSH server.
+    Ssh(Box<SshAddress>),
+}
+
+/// The PEM files of one side of a connection with mutual TLS.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct TlsFiles {
+    /// The authority that has signed the certificate of the other side.
+    pub ca: PathBuf,
+    /// The certificate of this side.
+    pub certificate: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+}
+
+/// The parts of `ssh://user@host:port/socket`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SshAddress {
+    /// `[user@]host[:port]`.
+    pub(crate) authority: String,
+    /// The path on that host; empty for the default.
+    pub(crate) socket: String,
 }
 
 /// The text is not the address of a daemon.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{text:?} is not the address of a daemon; write unix:///path/to/socket")]
+#[error(
+    "{text:?} is not the address of a daemon; write unix:///path/to/socket, tcp://HOST:PORT or ssh://USER@HOST"
+)]
 pub struct DaemonAddressError {
     text: String,
 }
 
-impl DaemonAddress {
-    /// Returns the address from the command line, or else from `DOCKER_HOST`, or else the default.
-    ///
-    /// # Errors
-    ///
-    /// `DOCKER_HOST` is set, but not to an address.
-    pub fn from_argument_or_env(argument: Option<Self>) -> Result<Self, DaemonAddressError> {
-        match (argument, std::env::var("DOCKER_HOST")) {
-            (Some(address), _) => Ok(address),
-            (None, Ok(text)) if !text.is_empty() => text.parse(),
-            (None, _) => Ok(Self::default()),
+impl TlsFiles {
+    /// The files with Docker's names in a directory.
+    pub fn in_directory(directory: &Path) -> Self {
+        Self {
+            ca: directory.join("ca.pem"),
+            certificate: directory.join("cert.pem"),
+            key: directory.join("key.pem"),
         }
+    }
+}
+
+impl SshAddress {
+    /// Parses the text behind `ssh://`.
+    fn parse(text: &str) -> Option<Self> {
+        // The remote shell interprets the path, and `ssh` would take a leading `-` for an option.
+        let is_plain = text
+            .chars()
+            .all(|it| it.is_alphanumeric() || "@:[]/._-+".contains(it));
+        let (authority, socket) = text.split_at(text.find('/').unwrap_or(text.len()));
+        if !is_plain || authority.is_empty() || authority.starts_with('-') {
+            return None;
+        }
+
+        Some(Self {
+            authority: authority.to_owned(),
+            socket: socket.trim_end_matches('/').to_owned(),
+        })
     }
 }
 
@@ -49,7 +90,8 @@ impl fmt::Display for DaemonAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
-            Self::Tcp(address) => write!(f, "tcp://{address}"),
+            Self::Tcp(address) | Self::Tls(address, _) => write!(f, "tcp://{address}"),
+            Self::Ssh(address) => write!(f, "ssh://{}{}", address.authority, address.socket),
         }
     }
 }
@@ -63,6 +105,11 @@ impl FromStr for DaemonAddress {
             Some(("tcp", address)) if has_port(address.trim_end_matches('/')) => {
                 Ok(Self::Tcp(address.trim_end_matches('/').to_owned()))
             }
+            Some(("ssh", rest)) => SshAddress::parse(rest)
+                .map(|address| Self::Ssh(Box::new(address)))
+                .ok_or_else(|| DaemonAddressError {
+                    text: text.to_owned(),
+                }),
             _ => Err(DaemonAddressError {
                 text: text.to_owned(),
             }),
@@ -86,6 +133,8 @@ mod tests {
             "unix:///run/a.sock",
             "tcp://192.0.2.1:2375",
             "tcp://[2001:db8::1]:2375",
+            "ssh://host",
+            "ssh://me@host:22/run/a.sock",
         ] {
             assert_eq!(text.parse::<DaemonAddress>().unwrap().to_string(), text);
         }
@@ -95,6 +144,9 @@ mod tests {
             "unix://a.sock",
             "tcp://192.0.2.1",
             "http://a:1",
+            "ssh://",
+            "ssh://-oProxyCommand",
+            "ssh://host/a;reboot",
             "tcp://a:99999",
         ] {
             assert!(text.parse::<DaemonAddress>().is_err(), "{text}");

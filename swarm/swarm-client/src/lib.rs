@@ -9,6 +9,7 @@
 pub mod api;
 pub mod cli;
 pub mod clock;
+pub mod connection_args;
 pub mod daemon_address;
 pub mod out;
 pub mod system_error;

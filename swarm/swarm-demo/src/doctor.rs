@@ -10,6 +10,7 @@ use overlay_linux::userns::{self, Namespaces, unshare};
 use overlay_linux::{mount, process};
 use serde::{Deserialize, Serialize};
 use swarm_client::api::{Client, items, text};
+use swarm_client::cli::describe_engine;
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
 use swarm_client::table::Table;
@@ -49,12 +50,24 @@ struct CheckResult {
     note: String,
 }
 
+impl CheckResult {
+    /// The result of a check that the demo does not need.
+    const fn optional(name: String, passed: bool, note: String) -> Self {
+        Self {
+            name,
+            passed,
+            required: false,
+            note,
+        }
+    }
+}
+
 impl DoctorArgs {
     /// Runs all checks and prints their results.
     pub fn run(self, daemon: Option<DaemonAddress>) -> ExitCode {
         let mut results = vec![check_root()];
         results.extend(run_probe());
-        results.extend(daemon.and_then(check_daemon));
+        results.extend(daemon.and_then(check_daemon).unwrap_or_default());
 
         if self.json {
             out::line(serde_json::to_string(&results).unwrap_or_default());
@@ -136,16 +149,11 @@ fn check_root() -> CheckResult {
     } else {
         "needed only for `swarm-bin daemon` outside of the demo: run it with sudo"
     };
-    CheckResult {
-        name: "root".to_owned(),
-        passed,
-        required: false,
-        note: note.to_owned(),
-    }
+    CheckResult::optional("root".to_owned(), passed, note.to_owned())
 }
 
-/// The errors and warnings of a daemon; `None` if none runs there.
-fn check_daemon(address: DaemonAddress) -> Option<CheckResult> {
+/// The errors and warnings of a daemon, and its container engine; `None` if none runs there.
+fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
     let name = format!("daemon at {address}");
     let client = Client::new(address);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -154,26 +162,29 @@ fn check_daemon(address: DaemonAddress) -> Option<CheckResult> {
         .ok()?;
 
     let answer = runtime.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await });
-    let note = match answer {
-        Ok(info) => {
-            let info = info.ok()?;
-            let warnings = items(&info, "/Warnings")
-                .iter()
-                .map(|warning| text(warning, ""));
-            let all = warnings
-                .chain([text(&info, "/Swarm/Error")])
-                .filter(|text| !text.is_empty());
-            all.collect::<Vec<_>>().join("\n")
-        }
-        Err(_) => format!("no answer within {DAEMON_TIMEOUT:?}; see its log"),
+    let Ok(info) = answer else {
+        let note = format!("no answer within {DAEMON_TIMEOUT:?}; see its log");
+        return Some(vec![CheckResult::optional(name, false, note)]);
     };
+    let info = info.ok()?;
 
-    Some(CheckResult {
-        name,
-        passed: note.is_empty(),
-        required: false,
-        note,
-    })
+    let warnings = items(&info, "/Warnings").iter().map(|it| text(it, ""));
+    let problems: Vec<&str> = warnings
+        .chain([text(&info, "/Swarm/Error")])
+        .filter(|text| !text.is_empty())
+        .collect();
+    let has_engine = info
+        .pointer("/ContainerEngine/Error")
+        .is_some_and(|error| error == "");
+
+    Some(vec![
+        CheckResult::optional(name, problems.is_empty(), problems.join("\n")),
+        CheckResult::optional(
+            "container engine of the daemon".to_owned(),
+            has_engine,
+            describe_engine(&info),
+        ),
+    ])
 }
 
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(15);

@@ -2,13 +2,12 @@
 //! stopped daemon.
 
 use axum::Json;
-use axum::body::to_bytes;
 use axum::extract::{Request, State};
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderName, header};
 
 use crate::app::AppState;
 use crate::error::ApiError;
-use crate::extract::Params;
+use crate::extract::{Params, read_body};
 
 /// `GET /swarm/backup`: the swarm's state with all secrets and keys.
 pub(crate) async fn backup(
@@ -25,17 +24,11 @@ pub(crate) async fn restore(
     params: Params,
     request: Request,
 ) -> Result<Json<String>, ApiError> {
-    let backup = to_bytes(request.into_body(), MAX_BACKUP_LEN)
-        .await
-        .map_err(|_| {
-            ApiError::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                "the backup is incomplete or too large",
-            )
-        })?;
+    let (parts, body) = request.into_parts();
+    let backup = read_body(&parts, body, MAX_BACKUP_LEN).await?;
 
     let advertise_addr = params.text("advertiseAddr").to_owned();
-    let node_id = app.node.restore(backup.into(), advertise_addr).await?;
+    let node_id = app.node.restore(backup, advertise_addr).await?;
     Ok(Json(node_id.to_string()))
 }
 

@@ -8,7 +8,8 @@ use swarm_state::{ConfigId, Operation};
 
 use crate::app::AppState;
 use crate::error::ApiError;
-use crate::extract::{Body, Params};
+use crate::extract::{Params, Spec};
+use crate::secrets::immutable_error;
 use crate::services::CreateResponse;
 use crate::view::ConfigView;
 
@@ -42,7 +43,7 @@ pub(crate) async fn inspect(
 /// `docker config create`.
 pub(crate) async fn create(
     State(app): State<AppState>,
-    Body(spec): Body<ConfigSpec>,
+    Spec(spec): Spec<ConfigSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     let id = ConfigId::from_random(rand::random());
     app.propose(Operation::CreateConfig { id, spec }).await?;
@@ -54,15 +55,14 @@ pub(crate) async fn update(
     State(app): State<AppState>,
     Path(term): Path<String>,
     params: Params,
-    Body(spec): Body<ConfigSpec>,
+    Spec(spec): Spec<ConfigSpec>,
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("config")?;
     let config = app.find(|state| state.find_config(&term).cloned())?;
 
     let changes_data = !spec.data.is_empty() && spec.data != config.spec.data;
     if changes_data || spec.name != config.spec.name {
-        let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
-        return Err(ApiError::bad_request(text));
+        return Err(immutable_error("config", &config.spec.name, changes_data));
     }
 
     app.propose(Operation::UpdateConfig {

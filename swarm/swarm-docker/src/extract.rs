@@ -1,11 +1,13 @@
 //! Query parameters and request bodies, parsed as Docker does.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
+use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 use swarm_state::Timestamp;
 
@@ -13,6 +15,8 @@ use crate::clock;
 use crate::error::{ApiError, truncated};
 use crate::filters::Filters;
 use crate::json;
+use crate::schema::{Specification, remove_unknown_fields};
+use crate::server::Connection;
 
 /// The query parameters. If one is repeated, the last value is used.
 #[derive(Clone, Debug, Default)]
@@ -80,9 +84,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         let RawBody(bytes) = RawBody::from_request(request, &()).await?;
-        json::from_slice(&bytes)
-            .map(Self)
-            .map_err(|error| ApiError::bad_request(format!("invalid JSON: {error}")))
+        Ok(Self(json::from_slice(&bytes)?))
     }
 }
 
@@ -95,12 +97,7 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         let (parts, body) = request.into_parts();
-        let bytes = axum::body::to_bytes(body, BODY_LIMIT).await.map_err(|_| {
-            ApiError::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                "http: request body too large",
-            )
-        })?;
+        let bytes = read_body(&parts, body, BODY_LIMIT).await?;
         if bytes.is_empty() {
             return Err(ApiError::bad_request(
                 "invalid JSON: got EOF while reading request body",
@@ -119,9 +116,53 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
                 "unsupported Content-Type header ({content_type}): must be 'application/json'"
             )));
         }
-        Ok(Self(bytes))
+        Ok(Self(bytes.into()))
     }
 }
 
+/// A request body that is stored. Fields that the API does not have are removed, as in Docker.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spec<T>(pub(crate) T);
+
+impl<S: Send + Sync, T: Specification> FromRequest<S> for Spec<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let Body(mut value) = Body::from_request(request, state).await?;
+        remove_unknown_fields(&mut value, T::TYPE);
+        Ok(Self(serde_json::from_value(value)?))
+    }
+}
+
+/// Reads a request's body of at most `limit` bytes into memory. The server counts that memory, and
+/// disconnects slow clients if it is too much.
+pub(crate) async fn read_body(
+    request: &Parts,
+    body: axum::body::Body,
+    limit: usize,
+) -> Result<Vec<u8>, ApiError> {
+    let connection = request
+        .extensions
+        .get()
+        .and_then(Weak::<Connection>::upgrade);
+    let mut chunks = body.into_data_stream();
+    let mut bytes = Vec::new();
+
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk
+            .map_err(|error| ApiError::bad_request(format!("incomplete request body: {error}")))?;
+        if bytes.len() + chunk.len() > limit {
+            let text = "http: request body too large";
+            return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+        }
+
+        bytes.extend_from_slice(&chunk);
+        if let Some(connection) = &connection {
+            connection.set_request_len(bytes.len());
+        }
+    }
+    Ok(bytes)
+}
+
 /// Maximum size of a request body. The largest valid one contains a config of 1000 KiB in base 64.
-pub(crate) const BODY_LIMIT: usize = 4 << 20;
+const BODY_LIMIT: usize = 4 << 20;

@@ -6,6 +6,8 @@ use std::sync::LazyLock;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::schema;
+
 /// Access to JSON of which only some fields are known, such as the engine's answers. Places are
 /// JSON pointers (RFC 6901). What is absent or has another type counts as empty.
 pub(crate) trait Fields {
@@ -78,8 +80,7 @@ pub(crate) fn restore_case(value: &mut Value) {
 
 /// The documented names by their names in lower case.
 static FIELDS: LazyLock<BTreeMap<String, &str>> = LazyLock::new(|| {
-    NAMES
-        .split_whitespace()
+    schema::field_names()
         .map(|name| (name.to_ascii_lowercase(), name))
         .collect()
 });
@@ -92,28 +93,6 @@ const USER_MAPS: [&str; 5] = [
     "Options",
     "Sysctls",
 ];
-
-/// The fields of all request bodies.
-const NAMES: &str = "
-    AdvertiseAddr Aliases AppArmor Architecture Args Attachable AutoLockManagers AuxiliaryAddresses Availability
-    BindOptions CACert CAConfig CapabilityAdd CapabilityDrop CheckDuplicate Command Condition Config ConfigFrom ConfigID
-    ConfigName ConfigOnly Configs Consistency Constraints Container ContainerSpec CreateMountpoint CredentialSpec
-    DNSConfig Data DataPathAddr DataPathPort DefaultAddrPool Delay Dir Disable DiscreteResourceSpec Dispatcher Driver
-    DriverConfig DriverOpts ElectionTick EnableIPv4 EnableIPv6 EncryptionConfig EndpointConfig EndpointSpec Env
-    ExternalCAs FailureAction File Force ForceNewCluster ForceRotate ForceUpdate GID Gateway GenericResources Global
-    GlobalJob Groups Hard Healthcheck HeartbeatPeriod HeartbeatTick Hostname Hosts IPAM IPRange Image ImageOptions
-    Ingress Init Internal Interval Isolation JoinToken KeepOldSnapshots Kind Labels Level Limits ListenAddr LogDriver
-    LogEntriesForSlowFollowers MaxAttempts MaxConcurrent MaxFailureRatio MaxReplicas MemoryBytes MemorySwappiness Mode
-    Monitor Mounts Name NamedResourceSpec Nameservers NanoCPUs Network NetworkAttachmentSpec Networks NoCopy
-    NoNewPrivileges NodeCertExpiry NonRecursive OS OomScoreAdj OpenStdin Options Orchestration Order Parallelism Pids
-    Placement Platforms PluginSpec Ports Preferences Privileges Profile Propagation Protocol PublishMode PublishedPort
-    Raft ReadOnly ReadOnlyForceRecursive ReadOnlyNonRecursive Registry RemoteAddrs Replicas Replicated ReplicatedJob
-    Reservations Resources RestartPolicy Retries Role RollbackConfig Runtime SELinuxContext Scope Search Seccomp SecretID
-    SecretName Secrets SigningCACert SigningCAKey SizeBytes SnapshotInterval Soft Source Spec Spread SpreadDescriptor
-    StartInterval StartPeriod StopGracePeriod StopSignal Subnet SubnetSize Subpath SwapBytes Sysctls TTY Target
-    TargetPort TaskDefaults TaskHistoryRetentionLimit TaskTemplate Templating Test Timeout TmpfsOptions TotalCompletions
-    Type UID URL Ulimits UpdateConfig User Value VolumeOptions Window
-";
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,7 @@
 //! The Docker Engine API of a swarm node, for the `docker` command and other clients.
 //!
 //! ```text
-//!   docker ── unix socket ──▶ server ──▶ version ──▶ routes
+//!   docker ── unix, TLS ────▶ server ──▶ version ──▶ routes
 //!                            (serve)   (/v1.NN, headers) │
 //!        ┌────────┬──────────┬──────────┬────────┬───────┴┬─────────┬──────────┐
 //!     system    swarm      nodes    networks  services  tasks    secrets   containers
@@ -34,10 +34,10 @@ mod logs;
 mod networks;
 mod nodes;
 mod routes;
+mod schema;
 mod secrets;
 mod server;
 mod services;
-mod socket;
 mod swarm;
 mod system;
 mod tasks;
@@ -46,6 +46,5 @@ mod validate;
 mod version;
 pub mod view;
 
-pub use server::{router, serve};
-pub use socket::listen;
+pub use server::{Listener, MutualTls, TlsFileError, listen, router, serve, serve_all};
 pub use version::{MAX_API_VERSION, MIN_API_VERSION};

@@ -11,7 +11,7 @@ use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
 
 use crate::app::AppState;
 use crate::error::ApiError;
-use crate::extract::{Body, Params};
+use crate::extract::{Params, Spec};
 use crate::view::NodeView;
 
 /// `docker node ls`.
@@ -55,7 +55,7 @@ pub(crate) async fn update(
     State(app): State<AppState>,
     Path(term): Path<String>,
     params: Params,
-    Body(spec): Body<NodeSpec>,
+    Spec(spec): Spec<NodeSpec>,
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("node")?;
     let id = find(&app, &term)?;

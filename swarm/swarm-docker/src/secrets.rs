@@ -8,7 +8,7 @@ use swarm_state::{Operation, SecretId};
 
 use crate::app::AppState;
 use crate::error::ApiError;
-use crate::extract::{Body, Params};
+use crate::extract::{Params, Spec};
 use crate::services::CreateResponse;
 use crate::view::SecretView;
 
@@ -42,7 +42,7 @@ pub(crate) async fn inspect(
 /// `docker secret create`.
 pub(crate) async fn create(
     State(app): State<AppState>,
-    Body(spec): Body<SecretSpec>,
+    Spec(spec): Spec<SecretSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     let id = SecretId::from_random(rand::random());
     app.propose(Operation::CreateSecret { id, spec }).await?;
@@ -54,7 +54,7 @@ pub(crate) async fn update(
     State(app): State<AppState>,
     Path(term): Path<String>,
     params: Params,
-    Body(spec): Body<SecretSpec>,
+    Spec(spec): Spec<SecretSpec>,
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("secret")?;
     let secret = app.find(|state| state.find_secret(&term).cloned())?;
@@ -62,8 +62,7 @@ pub(crate) async fn update(
     // Clients do not know a secret's data, so empty data means no change.
     let changes_data = !spec.data.is_empty() && spec.data != secret.spec.data;
     if changes_data || spec.name != secret.spec.name {
-        let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
-        return Err(ApiError::bad_request(text));
+        return Err(immutable_error("secret", &secret.spec.name, changes_data));
     }
 
     app.propose(Operation::UpdateSecret {
@@ -83,4 +82,17 @@ pub(crate) async fn remove(
     let id = app.find(|state| Ok(state.find_secret(&term)?.id))?;
     app.propose(Operation::RemoveSecret { id }).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// The error for an update of more than the labels of a secret or config. It begins with Docker's
+/// text. Users mostly get it from `docker stack deploy`, after they have edited a file.
+pub(crate) fn immutable_error(kind: &str, name: &str, changes_data: bool) -> ApiError {
+    let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
+    if !changes_data {
+        return ApiError::bad_request(format!("{text}: a {kind} cannot be renamed"));
+    }
+    ApiError::bad_request(format!(
+        "{text}: the {kind} {name} exists with other content, and new content needs a new name. \
+         In a stack file, set `name: {name}_v2` for this {kind}"
+    ))
 }

@@ -1,8 +1,8 @@
 //! Handlers below `/services`.
 
-use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use serde::Serialize;
 use swarm_node::unsupported_option;
 use swarm_state::spec::ServiceSpec;
@@ -10,10 +10,12 @@ use swarm_state::{Operation, Reply, ServiceId};
 
 use crate::app::{AppState, warning};
 use crate::error::{ApiError, truncated};
-use crate::extract::{Body, Params};
+use crate::extract::{Params, Spec};
 use crate::networks;
+use crate::schema::with_newer_fields;
 use crate::validate::check_service;
-use crate::view::{ServiceView, without_fixed_values};
+use crate::version::ApiVersion;
+use crate::view::{ServiceView, move_networks_into_template, without_fixed_values};
 
 /// `docker service ls`.
 pub(crate) async fn list(
@@ -65,7 +67,7 @@ pub(crate) async fn inspect(
 /// `docker service create`.
 pub(crate) async fn create(
     State(app): State<AppState>,
-    Body(mut spec): Body<ServiceSpec>,
+    Spec(mut spec): Spec<ServiceSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     let id = ServiceId::from_random(rand::random());
     if spec.name.is_empty() {
@@ -88,12 +90,17 @@ pub(crate) async fn update(
     State(app): State<AppState>,
     Path(term): Path<String>,
     params: Params,
-    Body(spec): Body<ServiceSpec>,
+    client: Option<Extension<ApiVersion>>,
+    Spec(mut spec): Spec<ServiceSpec>,
 ) -> Result<Json<UpdateResponse>, ApiError> {
     let version = params.version("service")?;
     let rollback = is_rollback(params.text("rollback"))?;
 
     let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
+    if let Some(Extension(client)) = client {
+        let current = app.find(|state| Ok(state.find_service(id.as_str())?.spec.clone()))?;
+        spec = with_newer_fields(&spec, &current, client)?;
+    }
     let spec = Box::new(normalise(&app, spec)?);
 
     // A rollback ignores the specification in the request.
@@ -170,9 +177,8 @@ fn normalise(app: &AppState, spec: ServiceSpec) -> Result<ServiceSpec, ApiError>
     crate::distribution::remove_built_in_digest(&mut spec);
     check_service(&spec)?;
 
-    // Older clients put the networks beside the task template, not into it.
-    let networks = spec.task_template.networks.iter_mut();
-    for network in networks.chain(&mut spec.networks) {
+    move_networks_into_template(&mut spec);
+    for network in &mut spec.task_template.networks {
         network.target = networks::service_network(app, &network.target)?;
     }
     Ok(spec)

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode, header};
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -14,16 +14,33 @@ use swarm_state::{Operation, RequestError, RequestErrorKind};
 
 use crate::app::AppState;
 use crate::error::{ApiError, truncated};
-use crate::extract::{Body, Params};
+use crate::extract::{Body, Params, Spec};
+use crate::schema::Specification;
 use crate::view::SwarmView;
 
 /// `docker swarm init`. The answer is this node's ID.
 pub(crate) async fn init(
     State(app): State<AppState>,
-    Body(body): Body<InitBody>,
+    headers: HeaderMap,
+    Spec(body): Spec<InitBody>,
 ) -> Result<Json<String>, ApiError> {
-    let request = body.request()?;
-    Ok(Json(app.node.init_with(request).await?.to_string()))
+    match app.node.init_with(body.request()?).await {
+        Ok(node_id) => Ok(Json(node_id.to_string())),
+        Err(error) => Err(without_repeated_advice(error.into(), &headers)),
+    }
+}
+
+/// Removes the advice that the `docker` command appends to this error itself.
+fn without_repeated_advice(mut error: ApiError, headers: &HeaderMap) -> ApiError {
+    let agent = headers.get(header::USER_AGENT);
+    if agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"))
+        && let Some(reason) = error
+            .message
+            .strip_suffix(" - specify one with --advertise-addr")
+    {
+        error.message = reason.to_owned();
+    }
+    error
 }
 
 /// `docker swarm join`.
@@ -63,7 +80,7 @@ pub(crate) async fn inspect(State(app): State<AppState>) -> Result<Json<SwarmVie
 pub(crate) async fn update(
     State(app): State<AppState>,
     params: Params,
-    Body(spec): Body<SwarmSpec>,
+    Spec(mut spec): Spec<SwarmSpec>,
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("swarm")?;
     let cluster = cluster(&app)?;
@@ -77,6 +94,16 @@ pub(crate) async fn update(
         tokens.get_or_insert_with(|| cluster.tokens.clone()).manager = new_token(&cluster);
     }
 
+    // docker-py sends no specification with a rotation. That must not reset the settings, and a
+    // request for a new unlock key must not unlock the managers.
+    let rotates_unlock_key = params.flag("rotateManagerUnlockKey");
+    if (tokens.is_some() || rotates_unlock_key) && spec == SwarmSpec::default() {
+        spec.clone_from(&cluster.spec);
+    }
+    if rotates_unlock_key && cluster.unlock_key.is_some() {
+        spec.encryption_config.auto_lock_managers = true;
+    }
+
     app.propose(Operation::UpdateCluster {
         version,
         spec: Box::new(spec),
@@ -85,7 +112,7 @@ pub(crate) async fn update(
     .await?;
 
     // After the update, because the same request may turn on autolock.
-    if params.flag("rotateManagerUnlockKey") {
+    if rotates_unlock_key {
         app.propose(Operation::RotateUnlockKey {}).await?;
     }
     Ok(StatusCode::OK)
@@ -199,6 +226,10 @@ pub(crate) struct InitBody {
     availability: String,
     #[serde(deserialize_with = "nullable")]
     spec: SwarmSpec,
+}
+
+impl Specification for InitBody {
+    const TYPE: &str = "InitRequest";
 }
 
 impl InitBody {

@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Path, Request};
 use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::Response;
+use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use crate::error::{ApiError, truncated};
-use crate::extract::BODY_LIMIT;
 
 /// Reads the request's body before it is answered. A client that is still sending when the
 /// connection is closed does not read the answer.
@@ -24,8 +24,11 @@ pub(crate) async fn drain_body(request: Request, next: Next) -> Response {
 
 /// Reads a body that is not needed.
 pub(crate) async fn drain(body: Body) {
+    let mut chunks = body.into_data_stream();
+    let all = async { while let Some(Ok(_)) = chunks.next().await {} };
+
     // `docker build -` may send an endless body.
-    let _ = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_LIMIT)).await;
+    let _ = tokio::time::timeout(BODY_TIMEOUT, all).await;
 }
 
 /// `docker images`, `docker plugin ls`.

@@ -13,7 +13,7 @@ use hyper_util::service::TowerToHyperService;
 use crate::error::ApiError;
 
 /// The newest supported version of the Engine API. Answers have it in the header `Api-Version`.
-pub const MAX_API_VERSION: &str = "1.45";
+pub const MAX_API_VERSION: &str = "1.55";
 
 /// The oldest supported version of the Engine API.
 pub const MIN_API_VERSION: &str = "1.24";
@@ -47,7 +47,7 @@ fn add_headers(headers: &mut HeaderMap) {
     headers.insert("Server", HeaderValue::from_static(SERVER));
 }
 
-/// Removes the version from the request's path. Fails if the version is not supported.
+/// Moves the version from the request's path into its extensions. Fails if the version is not supported.
 fn strip_version(mut request: Request) -> Result<Request, ApiError> {
     let path = request
         .uri()
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn unsupported_versions_are_refused_as_in_docker() {
         assert_eq!(check_version(ApiVersion(1, 24)), Ok(()));
-        assert_eq!(check_version(ApiVersion(1, 45)), Ok(()));
+        assert_eq!(check_version(ApiVersion(1, 55)), Ok(()));
         let old = check_version(ApiVersion(1, 23)).unwrap_err().message;
         assert!(
             old.starts_with(
@@ -144,10 +144,10 @@ mod tests {
             ),
             "{old}"
         );
-        let new = check_version(ApiVersion(1, 46)).unwrap_err().message;
+        let new = check_version(ApiVersion(1, 56)).unwrap_err().message;
         assert_eq!(
             new,
-            "client version 1.46 is too new. Maximum supported API version is 1.45"
+            "client version 1.56 is too new. Maximum supported API version is 1.55"
         );
     }
 }

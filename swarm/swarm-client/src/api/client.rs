@@ -1,28 +1,35 @@
-//! Requests to a daemon, each over its own connection.
+//! Requests to a daemon.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::Mutex;
 
-use super::{ApiError, with_own_commands};
+use super::{ApiError, transport, with_own_commands};
 use crate::daemon_address::DaemonAddress;
 
 /// A client of one daemon.
 #[derive(Clone, Debug)]
 pub struct Client {
     host: DaemonAddress,
+    /// The connection of the last request over SSH, where a new one may ask for a password. Other
+    /// requests have their own connections.
+    idle: Arc<Mutex<Option<SendRequest<Full<Bytes>>>>>,
 }
 
 impl Client {
     /// Creates a client of the daemon that listens at `host`. It connects with the first request.
-    pub const fn new(host: DaemonAddress) -> Self {
-        Self { host }
+    pub fn new(host: DaemonAddress) -> Self {
+        Self {
+            host,
+            idle: Arc::default(),
+        }
     }
 
     /// Reads an object; `Null` if the answer is empty or not JSON.
@@ -68,7 +75,8 @@ impl Client {
     ///
     /// The request failed.
     pub async fn stream(&self, path: &str) -> Result<Incoming, ApiError> {
-        let response = self.send(&Method::GET, path, None).await?;
+        let mut sender = self.connect(&Method::GET, path).await?;
+        let response = self.send(&mut sender, &Method::GET, path, None).await?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }
@@ -84,33 +92,48 @@ impl Client {
         path: &str,
         body: Option<Bytes>,
     ) -> Result<Value, ApiError> {
-        let response = self.send(&method, path, body).await?;
-        self.read(&method, path, response).await
+        let mut sender = self.connect(&method, path).await?;
+        let response = self.send(&mut sender, &method, path, body).await?;
+        let answer = self.read(&method, path, response).await;
+
+        if matches!(self.host, DaemonAddress::Ssh(_)) {
+            *self.idle.lock().await = Some(sender);
+        }
+        answer
+    }
+
+    async fn connect(
+        &self,
+        method: &Method,
+        path: &str,
+    ) -> Result<SendRequest<Full<Bytes>>, ApiError> {
+        let idle = self.idle.lock().await.take();
+        if let Some(mut sender) = idle
+            && sender.ready().await.is_ok()
+        {
+            return Ok(sender);
+        }
+
+        let socket = transport::connect(&self.host).await;
+        let socket = socket.map_err(|source| self.unreachable(source))?;
+        let handshake = http1::handshake(TokioIo::new(socket)).await;
+        let (sender, connection) = handshake.map_err(|source| self.broken(method, path, source))?;
+
+        // This task does the connection's I/O. It ends with the sender and the last body.
+        tokio::spawn(connection);
+        Ok(sender)
     }
 
     async fn send(
         &self,
+        sender: &mut SendRequest<Full<Bytes>>,
         method: &Method,
         path: &str,
         body: Option<Bytes>,
     ) -> Result<Response<Incoming>, ApiError> {
-        let request = build_request(method, path, body)
+        let request = build_request(&self.host, method, path, body)
             .map_err(|error| self.malformed(method, path, error))?;
-
-        let response = match &self.host {
-            DaemonAddress::Unix(socket) => {
-                let stream = UnixStream::connect(socket)
-                    .await
-                    .map_err(|source| self.unreachable(source))?;
-                exchange(stream, request).await
-            }
-            DaemonAddress::Tcp(address) => {
-                let stream = TcpStream::connect(address)
-                    .await
-                    .map_err(|source| self.unreachable(source))?;
-                exchange(stream, request).await
-            }
-        };
+        let response = sender.send_request(request).await;
         response.map_err(|source| self.broken(method, path, source))
     }
 
@@ -173,14 +196,19 @@ impl Client {
 }
 
 fn build_request(
+    host: &DaemonAddress,
     method: &Method,
     path: &str,
     body: Option<Bytes>,
 ) -> Result<Request<Full<Bytes>>, hyper::http::Error> {
+    let host = match host {
+        DaemonAddress::Tcp(address) | DaemonAddress::Tls(address, _) => address.as_str(),
+        DaemonAddress::Unix(_) | DaemonAddress::Ssh(_) => "swarm-bin",
+    };
     let request = Request::builder()
         .method(method)
         .uri(path)
-        .header("host", "swarm-bin")
+        .header("host", host)
         .header(
             "user-agent",
             concat!("swarm-bin/", env!("CARGO_PKG_VERSION")),
@@ -192,17 +220,6 @@ fn build_request(
             .body(Full::new(body)),
         None => request.body(Full::default()),
     }
-}
-
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<Incoming>, hyper::Error> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-
-    // This task does the connection's I/O. It ends when the body has been read.
-    tokio::spawn(connection);
-    sender.send_request(request).await
 }
 
 /// Longer answers are refused.

@@ -17,7 +17,7 @@ pub enum ApiError {
     /// The daemon answered with an error. The docker command prints the same prefix.
     #[error("Error response from daemon: {message}")]
     Refused { status: u16, message: String },
-    #[error("{request}: the connection to {host} broke: {source}")]
+    #[error("{request}: the connection to {host} broke: {}", cause(host, source))]
     Broken {
         request: String,
         host: DaemonAddress,
@@ -42,11 +42,31 @@ fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
             "start one with `sudo swarm-bin daemon --host {host}`, or name another with -H or DOCKER_HOST; \
              `swarm-bin demo --keep` starts a whole swarm without root"
         ),
-        (DaemonAddress::Tcp(_), _) => {
-            "daemons of swarm-bin listen only on unix sockets; forward one with \
-             `ssh -NL /tmp/swarm.sock:/run/swarm-bin.sock HOST` and use -H unix:///tmp/swarm.sock"
-                .to_owned()
+        (DaemonAddress::Tcp(_) | DaemonAddress::Tls(..), _) => format!(
+            "the daemon needs `-H {host}`, and both sides need certificates of one authority; \
+             -H ssh://USER@HOST needs neither"
+        ),
+        (DaemonAddress::Ssh(_), _) => "ssh:// needs the program ssh".to_owned(),
+    }
+}
+
+/// Why a connection broke. The errors of TLS and SSH appear only after the first request.
+fn cause(host: &DaemonAddress, error: &hyper::Error) -> String {
+    let cause =
+        std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
+    match host {
+        DaemonAddress::Tls(_, files) => {
+            format!(
+                "{cause}\ncheck that the daemon's --tlscacert has signed {}",
+                files.certificate.display()
+            )
         }
+        DaemonAddress::Ssh(_) => {
+            format!(
+                "{cause}\nthe user needs swarm-bin in the PATH of that host, and access to the daemon's socket"
+            )
+        }
+        DaemonAddress::Unix(_) | DaemonAddress::Tcp(_) => cause,
     }
 }
 
@@ -90,7 +110,7 @@ mod tests {
             (
                 "tcp://192.0.2.1:2375",
                 io::ErrorKind::ConnectionRefused,
-                "only on unix sockets",
+                "the daemon needs `-H tcp://192.0.2.1:2375`",
             ),
         ] {
             let error = ApiError::Unreachable {

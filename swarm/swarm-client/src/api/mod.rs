@@ -2,6 +2,7 @@
 
 mod client;
 mod error;
+mod transport;
 mod value;
 
 pub use client::Client;

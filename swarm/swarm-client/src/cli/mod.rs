@@ -4,6 +4,7 @@ mod ago;
 mod attachment;
 mod backup;
 mod create;
+mod dial;
 mod ipam;
 mod logs;
 mod lookup;
@@ -25,13 +26,14 @@ use crate::out;
 pub use attachment::{AddArgs, AttachmentCommand, Selection};
 pub use backup::{BackupArgs, RestoreArgs};
 pub use create::CreateArgs;
+pub use dial::SystemCommand;
 pub use ipam::IpamCommand;
 pub use logs::LogsArgs;
 pub use network::NetworkCommand;
 pub use node::{Availability, NodeCommand, NodeUpdateArgs};
 pub use service::ServiceCommand;
 pub use swarm::{Role, SwarmCommand, default_spec};
-pub use system::{InfoArgs, VersionArgs};
+pub use system::{InfoArgs, VersionArgs, describe_engine};
 pub use update::UpdateArgs;
 
 /// Why a client command failed.

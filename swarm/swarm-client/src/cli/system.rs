@@ -79,6 +79,7 @@ fn format_info(info: &Value) -> String {
         format!("Kernel Version: {}", text(info, "/KernelVersion")),
         format!("CPUs: {}", number(info, "/NCPU")),
         format!("Data Directory: {}", text(info, "/DockerRootDir")),
+        format!("Container Engine: {}", describe_engine(info)),
         format!("Swarm: {}", text(&swarm, "/LocalNodeState")),
     ];
     if !text(&swarm, "/Error").is_empty() {
@@ -93,6 +94,24 @@ fn format_info(info: &Value) -> String {
 
     print_warnings(info);
     lines.join("\n")
+}
+
+/// Describes the container engine in an answer of `GET /info`.
+pub fn describe_engine(info: &Value) -> String {
+    let Some(engine) = info.get("ContainerEngine") else {
+        return "none; for images of registries, install Docker or Podman and restart the daemon"
+            .to_owned();
+    };
+
+    let socket = text(engine, "/Socket");
+    if !text(engine, "/Error").is_empty() {
+        return format!("not available at {socket}");
+    }
+    format!(
+        "{} {} at {socket}",
+        text(engine, "/Name"),
+        text(engine, "/Version")
+    )
 }
 
 /// The lines of `info` for a node that is in a swarm.

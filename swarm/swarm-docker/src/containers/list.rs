@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use swarm_node::OwnTask;
 
 use super::additions::Additions;
+use super::usage::add_summaries;
 use super::{is_hidden, process};
 use crate::app::AppState;
 use crate::engine::{Engine, read_json, with_params};
@@ -74,6 +75,7 @@ pub(crate) async fn disk_usage(
             *containers = visible(&app, containers);
         }
     }
+    add_summaries(&mut usage);
     Ok(Json(usage))
 }
 

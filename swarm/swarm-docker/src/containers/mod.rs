@@ -8,6 +8,7 @@ mod additions;
 mod list;
 mod process;
 mod prune;
+mod usage;
 
 use axum::Json;
 use axum::body::Body;

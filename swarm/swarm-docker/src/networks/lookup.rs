@@ -45,6 +45,17 @@ pub(super) fn find(
     term: &str,
     scope: &str,
 ) -> Result<NetworkView, ApiError> {
+    // The `docker` command looks for the networks of a service in this way, and prints the error.
+    let mut named = all.iter().filter(|network| network.name == term).peekable();
+    let is_local = named.peek().is_some() && named.all(|it| it.scope != "swarm");
+    if scope == "swarm" && is_local && term != NetworkTarget::HOST {
+        let text = format!(
+            "network {term} not found in the swarm. {}",
+            not_for_services(term)
+        );
+        return Err(ApiError::not_found(text));
+    }
+
     let mut matching: Vec<NetworkView> = all
         .into_iter()
         .filter(|network| scope.is_empty() || network.scope == scope)
@@ -94,11 +105,21 @@ pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiE
 
     // Local networks have IDs of another format.
     let Ok(id) = network.id.parse::<NetworkId>() else {
-        return Err(ApiError::forbidden(format!(
-            "The network {term} cannot be used with services. Only networks scoped to the swarm can be used, such as those created with the overlay driver."
-        )));
+        return Err(ApiError::forbidden(not_for_services(term)));
     };
     Ok(id.to_string())
+}
+
+/// Why a service cannot use a network of this node. The first two sentences are Docker's.
+fn not_for_services(name: &str) -> String {
+    let remedy = if name == "none" {
+        "To isolate the tasks, use a network from \"docker network create -d overlay --internal NAME\""
+    } else {
+        "Without a network, tasks reach the outside as they do through a bridge"
+    };
+    format!(
+        "The network {name} cannot be used with services. Only networks scoped to the swarm can be used, such as those created with the overlay driver. {remedy}"
+    )
 }
 
 /// Whether the network exists on every node, and cannot be created or removed.

@@ -19,7 +19,7 @@ use swarm_state::{NetworkId, Operation, RequestErrorKind};
 use crate::app::{AppState, warning};
 use crate::clock;
 use crate::error::{ApiError, truncated};
-use crate::extract::{Body, Params};
+use crate::extract::{Body, Params, Spec};
 use crate::filters::Filters;
 use crate::swarm::nullable;
 use crate::view::{NetworkStatusView, NetworkView, PeerView, network_services};
@@ -86,7 +86,7 @@ pub(crate) async fn inspect(
 /// `docker network create`.
 pub(crate) async fn create(
     State(app): State<AppState>,
-    Body(spec): Body<NetworkSpec>,
+    Spec(spec): Spec<NetworkSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     if spec.name == lookup::GATEWAY_BRIDGE && matches!(spec.driver.as_str(), "" | "bridge") {
         let id = gateway::create(&app, &spec).await?;
@@ -176,7 +176,7 @@ pub(crate) async fn rotate_keys(
 pub(crate) async fn grow(
     State(app): State<AppState>,
     Path(term): Path<String>,
-    Body(subnet): Body<IpamConfig>,
+    Spec(subnet): Spec<IpamConfig>,
 ) -> Result<Json<GrowResponse>, ApiError> {
     let network = lookup::find(lookup::all(&app), &term, "")?;
     let Ok(id) = network.id.parse::<NetworkId>() else {
@@ -255,8 +255,13 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
         })
     });
 
-    // A worker has no state, so it keeps the view of its assignment. It still knows the peers.
-    let mut view = details.ok().flatten().unwrap_or(view);
+    // A worker has no state, but it has an assignment.
+    let mut view = match (details, app.node.assignment()) {
+        (Ok(Some(details)), _) => details,
+        (_, Some(assignment)) => view.with_assigned_containers(&assignment, id),
+        (_, None) => view,
+    };
+
     let mut peers = app.node.network_peers(id);
     peers.sort_by_key(|peer| peer.addr);
     view.peers = peers

@@ -22,10 +22,10 @@ pub use ipam::{
 pub use network::{ConfigFromView, ContainerView, IpamView, NetworkView, PeerView, SubnetView};
 pub use node::{ManagerStatusView, NodeStatusView, NodeView};
 pub use secret::{ConfigView, SecretView};
-pub(crate) use service::without_fixed_values;
 pub use service::{
     EndpointView, JobStatusView, ServiceStatusView, ServiceView, UpdateStatusView, VirtualIpView,
 };
+pub(crate) use service::{move_networks_into_template, without_fixed_values};
 pub use swarm::{ClusterView, JoinTokensView, SwarmView};
 pub use task::{
     AttachedNetworkView, AttachmentView, ContainerStatusView, PortStatusView, TaskStatusView,

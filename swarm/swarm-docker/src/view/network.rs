@@ -8,9 +8,9 @@ use overlay_core::MacAddr;
 use overlay_ipam::Subnet;
 use serde::Serialize;
 use swarm_node::GatewayEndpoint;
-use swarm_state::object::{Network, NetworkAttachment};
+use swarm_state::object::{Attachment, Network, NetworkAttachment, Task};
 use swarm_state::spec::{IpamConfig, Labels};
-use swarm_state::{AssignedNetwork, NodeId, State, Timestamp};
+use swarm_state::{AssignedNetwork, Assignment, NetworkId, NodeId, State, Timestamp};
 
 use super::ipam::NetworkStatusView;
 use super::node_attachment::node_attachment;
@@ -27,6 +27,8 @@ pub struct NetworkView {
     pub created: Timestamp,
     pub scope: &'static str,
     pub driver: String,
+    #[serde(rename = "EnableIPv4")]
+    pub enable_ipv4: bool,
     #[serde(rename = "EnableIPv6")]
     pub enable_ipv6: bool,
     #[serde(rename = "IPAM")]
@@ -110,6 +112,7 @@ impl NetworkView {
             created: network.meta.created_at,
             scope: "swarm",
             driver: spec.driver.clone(),
+            enable_ipv4: has_v4(&network.subnets),
             enable_ipv6: has_v6(&network.subnets),
             ipam: IpamView {
                 config: subnets(network),
@@ -134,9 +137,10 @@ impl NetworkView {
         Self {
             name: network.name.clone(),
             id: network.id.to_string(),
-            created: Timestamp::default(),
+            created: network.created_at,
             scope: "swarm",
             driver: "overlay".to_owned(),
+            enable_ipv4: has_v4(&network.subnets),
             enable_ipv6: has_v6(&network.subnets),
             ipam: IpamView {
                 config: network.subnets.iter().map(allocated).collect(),
@@ -149,7 +153,7 @@ impl NetworkView {
             config_only: false,
             containers: None,
             options: network.options.clone(),
-            labels: Labels::new(),
+            labels: network.labels.clone(),
             peers: Vec::new(),
             services: None,
             status: None,
@@ -164,6 +168,7 @@ impl NetworkView {
             created,
             scope: "local",
             driver: driver.to_owned(),
+            enable_ipv4: true,
             enable_ipv6: false,
             ipam: IpamView::default_driver(),
             internal: false,
@@ -180,7 +185,7 @@ impl NetworkView {
         }
     }
 
-    /// Adds the endpoints on a node.
+    /// Adds the endpoints on a node, from a manager's state.
     #[must_use]
     pub fn with_containers(
         mut self,
@@ -188,7 +193,23 @@ impl NetworkView {
         network: &Network,
         node: Option<NodeId>,
     ) -> Self {
-        self.containers = node.map(|node| containers(state, network, node));
+        let Some(node) = node.and_then(|id| state.node(id)) else {
+            return self;
+        };
+
+        self.add_tasks(network.id, state.tasks_on(node.id));
+        self.add_attachments(network.id, node.id, state.attachments_in(network.id));
+        self.add_node(network.id, &node.attachments);
+        self
+    }
+
+    /// Adds the endpoints on a node, from its assignment.
+    #[must_use]
+    pub fn with_assigned_containers(mut self, assignment: &Assignment, network: NetworkId) -> Self {
+        let attachments = assignment.attachments.iter().map(|it| &**it);
+        self.add_tasks(network, assignment.tasks.iter().map(|it| &it.task));
+        self.add_attachments(network, assignment.node, attachments);
+        self.add_node(network, &assignment.addresses);
         self
     }
 
@@ -212,6 +233,56 @@ impl NetworkView {
         }
         self
     }
+
+    fn add_tasks<'a>(&mut self, network: NetworkId, tasks: impl Iterator<Item = &'a Task>) {
+        let containers = self.containers.get_or_insert_default();
+        for task in tasks {
+            if let Some(attachment) = task.attachment(network)
+                && let Some(container) = &task.status.container
+            {
+                let view = ContainerView::new(task.container_name(), attachment);
+                containers.insert(container.id.clone(), view);
+            }
+        }
+    }
+
+    /// No other command lists the attachments of other nodes, so those of all nodes are shown.
+    fn add_attachments<'a>(
+        &mut self,
+        network: NetworkId,
+        node: NodeId,
+        attachments: impl Iterator<Item = &'a Attachment>,
+    ) {
+        let containers = self.containers.get_or_insert_default();
+        for attachment in attachments {
+            let Some(addresses) = attachment.in_network(network) else {
+                continue;
+            };
+
+            // Owners are unique only on their node.
+            let key = if attachment.node_id == node {
+                attachment.owner.clone()
+            } else {
+                attachment.id.to_string()
+            };
+            containers.insert(key, ContainerView::new(attachment.name.clone(), addresses));
+        }
+    }
+
+    /// The node's own endpoint has the names of Docker's load balancer sandbox.
+    fn add_node(&mut self, network: NetworkId, addresses: &BTreeMap<NetworkId, Vec<IpNet>>) {
+        let Some(attachment) = node_attachment(addresses, network) else {
+            return;
+        };
+
+        let key = if self.ingress {
+            "ingress-sbox".to_owned()
+        } else {
+            format!("lb-{}", self.name)
+        };
+        let view = ContainerView::new(format!("{}-endpoint", self.name), &attachment);
+        self.containers.get_or_insert_default().insert(key, view);
+    }
 }
 
 impl IpamView {
@@ -224,10 +295,11 @@ impl IpamView {
 }
 
 impl ContainerView {
-    fn new(name: String, network: &Network, attachment: &NetworkAttachment) -> Self {
+    fn new(name: String, attachment: &NetworkAttachment) -> Self {
         let ipv4 = attachment.addresses.iter().find(|net| net.addr().is_ipv4());
         let ipv6 = attachment.addresses.iter().find(|net| net.addr().is_ipv6());
-        let endpoint_id = sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]);
+        let network = attachment.network_id;
+        let endpoint_id = sha256_hex(&[name.as_bytes(), network.as_str().as_bytes()]);
 
         Self {
             endpoint_id,
@@ -279,54 +351,10 @@ fn allocated(subnet: &Subnet) -> SubnetView {
     }
 }
 
-fn has_v6(subnets: &[Subnet]) -> bool {
-    subnets.iter().any(|subnet| subnet.net.addr().is_ipv6())
+fn has_v4(subnets: &[Subnet]) -> bool {
+    subnets.iter().any(|subnet| subnet.net.addr().is_ipv4())
 }
 
-/// Returns the endpoints on a node by container ID: tasks and the node's own endpoint. Also the
-/// attachments of all nodes.
-fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String, ContainerView> {
-    let mut all = BTreeMap::new();
-    for task in state.tasks_on(node).filter(|task| !task.has_ended()) {
-        if let Some(attachment) = task.attachment(network.id)
-            && let Some(container) = &task.status.container
-        {
-            let view = ContainerView::new(task.container_name(), network, attachment);
-            all.insert(container.id.clone(), view);
-        }
-    }
-
-    // No other command lists the attachments of other nodes, so they are all shown here.
-    for attachment in state.attachments_in(network.id) {
-        let Some(addresses) = attachment.in_network(network.id) else {
-            continue;
-        };
-
-        // Owners are unique only on their node.
-        let key = if attachment.node_id == node {
-            attachment.owner.clone()
-        } else {
-            attachment.id.to_string()
-        };
-        all.insert(
-            key,
-            ContainerView::new(attachment.name.clone(), network, addresses),
-        );
-    }
-
-    // The node's own endpoint has the names of Docker's load balancer sandbox.
-    if let Some(attachment) = node_attachment(state, network, node) {
-        let name = &network.spec.name;
-        let key = if network.is_ingress() {
-            "ingress-sbox".to_owned()
-        } else {
-            format!("lb-{name}")
-        };
-        all.insert(
-            key,
-            ContainerView::new(format!("{name}-endpoint"), network, &attachment),
-        );
-    }
-
-    all
+fn has_v6(subnets: &[Subnet]) -> bool {
+    subnets.iter().any(|subnet| subnet.net.addr().is_ipv6())
 }

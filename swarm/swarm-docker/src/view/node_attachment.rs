@@ -1,18 +1,19 @@
 //! The endpoint that a node itself has in a network.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use overlay_core::MacAddr;
-use swarm_state::object::{Network, NetworkAttachment};
-use swarm_state::{NodeId, State};
+use swarm_state::NetworkId;
+use swarm_state::object::NetworkAttachment;
 
-/// Returns the node's own endpoint in a network.
+/// Returns a node's own endpoint in a network, from its addresses in all networks.
 pub(super) fn node_attachment(
-    state: &State,
-    network: &Network,
-    node: NodeId,
+    addresses: &BTreeMap<NetworkId, Vec<IpNet>>,
+    network: NetworkId,
 ) -> Option<NetworkAttachment> {
-    let addresses = state.node(node)?.attachments.get(&network.id)?.clone();
+    let addresses = addresses.get(&network)?.clone();
 
     // The state stores no MAC address for nodes: it is derived from the IPv4 address.
     let ipv4 = addresses.iter().find_map(|addr| match addr.addr() {
@@ -22,7 +23,7 @@ pub(super) fn node_attachment(
     let mac = MacAddr::from_ipv4(ipv4);
 
     Some(NetworkAttachment {
-        network_id: network.id,
+        network_id: network,
         addresses,
         mac,
         aliases: Vec::new(),

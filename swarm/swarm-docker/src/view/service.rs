@@ -177,6 +177,7 @@ fn insert_update_defaults(config: &mut Option<UpdateConfig>) {
 /// without a check, so they must be present.
 fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
+    move_networks_into_template(&mut spec);
     spec.mode.fill_defaults();
     spec.endpoint_spec = spec.endpoint_spec.map(with_endpoint_defaults);
     if spec.task_template.runtime.is_empty() {
@@ -199,6 +200,13 @@ fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
         }
     }
     spec
+}
+
+/// Old clients put the networks beside the task template. New clients do not know that field, so
+/// their next update would remove the networks.
+pub(crate) fn move_networks_into_template(spec: &mut ServiceSpec) {
+    spec.task_template.networks = spec.task_networks().to_vec();
+    spec.networks.clear();
 }
 
 /// Clients such as Traefik compare these values without knowing Docker's defaults.

@@ -18,14 +18,18 @@ pub struct ClusterView {
     #[serde(rename = "TLSInfo")]
     pub tls_info: TlsInfo,
     pub root_rotation_in_progress: bool,
-    pub default_addr_pool: Option<Vec<IpNet>>,
+    pub default_addr_pool: Vec<IpNet>,
     pub subnet_size: u8,
     pub data_path_port: u16,
 }
 
 impl ClusterView {
     pub fn new(cluster: &Cluster) -> Self {
-        let pools = cluster.default_pools.clone();
+        let mut pools = cluster.default_pools.clone();
+        if pools.is_empty() {
+            pools.push(Cluster::DEFAULT_POOL.into());
+        }
+
         Self {
             meta: MetaView::new(&cluster.id, cluster.meta),
             spec: cluster.spec.clone(),
@@ -34,7 +38,7 @@ impl ClusterView {
                 &cluster.root_ca.issuer().certificate,
             ),
             root_rotation_in_progress: cluster.is_rotating_root(),
-            default_addr_pool: (!pools.is_empty()).then_some(pools),
+            default_addr_pool: pools,
             subnet_size: cluster.subnet_size,
             data_path_port: cluster.data_path_port,
         }

@@ -120,7 +120,10 @@ impl TaskView {
                 },
             },
             desired_state: desired_state(task).as_str(),
-            networks_attachments: attachment_views(state, task.networks.iter()),
+            networks_attachments: attachment_views(
+                state,
+                task.networks.iter().chain(&task.former_networks),
+            ),
             job_iteration: task.job_iteration.map(|index| VersionView { index }),
         }
     }

@@ -114,7 +114,7 @@ fn member_backend(state: &State, network: &Network, member: &Attachment) -> Opti
 }
 
 fn node_backend(state: &State, network: &Network, node: NodeId) -> Option<BackendView> {
-    let addr = node_attachment(state, network, node)?
+    let addr = node_attachment(&state.node(node)?.attachments, network.id)?
         .addresses
         .first()?
         .addr();

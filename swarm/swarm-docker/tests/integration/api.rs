@@ -15,7 +15,7 @@ async fn a_ping_has_the_version_and_the_state_of_the_swarm() {
         assert_eq!((answer.status, answer.text.as_str()), (200, text));
         assert_eq!(
             (answer.header("Api-Version"), answer.header("Swarm")),
-            ("1.45", "inactive")
+            ("1.55", "inactive")
         );
         assert_eq!(
             (
@@ -48,7 +48,7 @@ async fn every_answer_has_the_api_version() {
     ] {
         assert_eq!(
             daemon.get(path).await.header("Api-Version"),
-            "1.45",
+            "1.55",
             "{path}"
         );
     }
@@ -60,7 +60,7 @@ async fn unsupported_versions_are_refused() {
     let daemon = Daemon::start().await;
     assert_eq!(daemon.get("/v1.24/info").await.status, 200);
     assert_eq!(
-        daemon.get("/v1.45/networks?filters=%7B%7D").await.status,
+        daemon.get("/v1.55/networks?filters=%7B%7D").await.status,
         200
     );
     let old = daemon.get("/v1.23/info").await;
@@ -69,10 +69,10 @@ async fn unsupported_versions_are_refused() {
         old.message()
             .starts_with("client version 1.23 is too old. Minimum supported API version is 1.24")
     );
-    let new = daemon.get("/v1.46/info").await;
+    let new = daemon.get("/v1.56/info").await;
     assert_eq!(
         new.message(),
-        "client version 1.46 is too new. Maximum supported API version is 1.45"
+        "client version 1.56 is too new. Maximum supported API version is 1.55"
     );
 }
 
@@ -87,7 +87,9 @@ async fn the_version_names_this_program() {
             .unwrap()
             .contains("not Docker")
     );
-    assert_eq!(version["ApiVersion"], "1.45");
+    assert_eq!(version["ApiVersion"], "1.55");
+    let number = format!("29.7.0+swarm.{}", daemon.node.config().version);
+    assert_eq!(version["Version"], number);
     for field in recorded("version", "/version").as_object().unwrap().keys() {
         assert!(version.get(field).is_some(), "{field}");
     }
@@ -108,7 +110,7 @@ async fn info_has_the_fields_of_docker() {
         .collect();
     assert_eq!(
         absent, OMITTED_FIELDS,
-        "only fields for containers, registries and Go are omitted"
+        "only fields for control groups and Go are omitted"
     );
     assert_eq!(info["Swarm"], theirs["Swarm"]);
     assert!(info["NCPU"].as_i64().unwrap() > 0 && info["MemTotal"].as_i64().unwrap() > 0);
@@ -139,6 +141,7 @@ async fn predefined_networks_exist_without_a_swarm() {
         .clone();
     theirs["Id"] = host["Id"].clone();
     theirs["Created"] = host["Created"].clone();
+    theirs["EnableIPv4"] = json!(true); // newer than the recording
     assert_eq!(host, theirs);
     let prefix = &host["Id"].as_str().unwrap()[..12];
     assert_eq!(
@@ -389,29 +392,4 @@ fn encoded(filters: &Value) -> String {
 const NO_SWARM: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
 
 /// Fields of Docker's `/info` that this daemon omits.
-const OMITTED_FIELDS: &[&str] = &[
-    "BridgeNfIp6tables",
-    "BridgeNfIptables",
-    "CPUSet",
-    "CPUShares",
-    "CgroupVersion",
-    "ContainerdCommit",
-    "CpuCfsPeriod",
-    "CpuCfsQuota",
-    "GenericResources",
-    "HttpProxy",
-    "HttpsProxy",
-    "IPv4Forwarding",
-    "InitCommit",
-    "KernelMemory",
-    "KernelMemoryTCP",
-    "MemoryLimit",
-    "NFd",
-    "NGoroutines",
-    "NoProxy",
-    "OomKillDisable",
-    "PidsLimit",
-    "RegistryConfig",
-    "RuncCommit",
-    "SwapLimit",
-];
+const OMITTED_FIELDS: &[&str] = &["CgroupVersion", "NFd", "NGoroutines"];

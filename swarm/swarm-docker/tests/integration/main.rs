@@ -14,6 +14,7 @@
 extern crate test_harness;
 
 mod api;
+mod clients;
 mod command_line;
 mod containers;
 mod nodes;

@@ -93,6 +93,18 @@ impl Node {
         self.runtime = Some(runtime);
     }
 
+    /// Runs a program in the node's network namespace. Panics if it fails.
+    pub fn run_in_host(&self, line: &str) {
+        let words: Vec<&str> = line.split(' ').collect();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                self.host.netns().enter().unwrap();
+                let status = Command::new(words[0]).args(&words[1..]).status();
+                assert!(status.unwrap().success(), "{line}");
+            });
+        });
+    }
+
     /// A file in the node's data directory.
     pub fn data_file(&self, path: &str) -> String {
         std::fs::read_to_string(self.dir.path().join("data").join(path)).unwrap()

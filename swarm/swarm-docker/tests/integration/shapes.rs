@@ -289,7 +289,11 @@ fn scrubbed(view: &impl Serialize) -> Value {
 /// Replaces IDs, times and versions, which differ between swarms.
 fn scrub(value: Value) -> Value {
     match value {
-        Value::Object(fields) => {
+        Value::Object(mut fields) => {
+            // The recorded release of Docker does not have these values yet.
+            fields.remove("EnableIPv4");
+            fields.remove("DefaultAddrPool");
+
             let scrubbed = fields.into_iter().map(|(name, value)| {
                 let value = if VARYING.contains(&name.as_str()) {
                     json!("*")

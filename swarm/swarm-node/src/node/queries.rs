@@ -1,9 +1,11 @@
 //! Queries of a [`Node`] beside the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use swarm_state::{
-    AssignedNetwork, Change, NetworkId, NodeId, RequestError, State, TaskId, spec::NodeDescription,
+    AssignedNetwork, Assignment, Change, NetworkId, NodeId, RequestError, State, TaskId,
+    spec::NodeDescription,
 };
 use tokio::sync::{broadcast, mpsc};
 
@@ -128,6 +130,13 @@ impl Node {
         assignment
             .map(|assignment| assignment.networks.clone())
             .unwrap_or_default()
+    }
+
+    /// What the managers have told this node last: its tasks, networks and secrets. `None` outside
+    /// of a swarm.
+    #[must_use]
+    pub fn assignment(&self) -> Option<Arc<Assignment>> {
+        self.active()?.worker.cluster.assignment()
     }
 
     /// Counters by name since the node became active: connections and datagrams by outcome.

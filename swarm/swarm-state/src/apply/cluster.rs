@@ -299,7 +299,7 @@ fn unique_local(cluster: ClusterId) -> IpNet {
 /// Docker's pool, and a reserve for hosts that use all of it, such as those in a company's VPN.
 /// Docker's local bridges and the gateway bridge begin behind the reserve.
 const DEFAULT_POOLS: [Ipv4Net; 2] = [
-    Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8),
+    Cluster::DEFAULT_POOL,
     Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 16),
 ];
 

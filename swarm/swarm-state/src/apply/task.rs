@@ -330,7 +330,7 @@ impl State {
     fn release_addresses(&mut self, changes: &mut Vec<Change>, id: TaskId) {
         self.release_all(task_owner(id));
         let node = self.tasks.update(&id, |task| {
-            task.networks.clear();
+            task.former_networks.append(&mut task.networks);
             task.node_id
         });
 
@@ -398,6 +398,7 @@ impl State {
             running_since: None,
             ended_at: None,
             networks: Vec::new(),
+            former_networks: Vec::new(),
         }
     }
 

@@ -22,7 +22,9 @@ use crate::spec::{
     is_default,
 };
 use crate::table::Key;
-use crate::{DetachedNetwork, NetworkId, NodeId, QuarantinedAddress, ServiceId, State, TaskId};
+use crate::{
+    DetachedNetwork, NetworkId, NodeId, QuarantinedAddress, ServiceId, State, TaskId, Timestamp,
+};
 pub use changes::{AssignmentChanges, ListChanges};
 pub(crate) use sent::SentAssignment;
 
@@ -206,6 +208,12 @@ pub struct AssignedNetwork {
     pub id: NetworkId,
     /// Its name.
     pub name: String,
+    /// Time of its creation.
+    #[serde(default)]
+    pub created_at: Timestamp,
+    /// Its labels.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub labels: Labels,
     /// The VNI of its frames.
     pub vni: Vni,
     /// Its subnets.
@@ -427,6 +435,8 @@ fn assigned_network(network: &Network) -> AssignedNetwork {
     AssignedNetwork {
         id: network.id,
         name: network.spec.name.clone(),
+        created_at: network.meta.created_at,
+        labels: network.spec.labels.clone(),
         vni: network.vni,
         subnets: network.subnets.clone(),
         options: network.driver_options(),

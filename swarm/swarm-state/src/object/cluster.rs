@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::Ipv4Addr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
 use super::{KeyBytes, Meta};
@@ -38,6 +39,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The pool from which subnets are allocated first if `default_pools` is empty. As in Docker.
+    pub const DEFAULT_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8);
+
     /// A cluster with Docker's defaults and without certificate authority, tokens and keys.
     pub fn new(id: ClusterId) -> Self {
         Self {

@@ -45,6 +45,9 @@ pub struct Task {
     pub ended_at: Option<Timestamp>,
     /// Its addresses; empty after its end.
     pub networks: Vec<NetworkAttachment>,
+    /// The addresses that it had until its end, for users who read logs. Others may have them now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_networks: Vec<NetworkAttachment>,
 }
 
 impl Task {

@@ -66,6 +66,7 @@ fn normalized(spec: &TaskSpec) -> Value {
         spec.runtime.clear();
     }
     if let Some(container) = &mut spec.container_spec {
+        container.image = short_image_name(&container.image);
         container.stop_grace_period = Some(container.stop_grace_period());
         if container
             .extra
@@ -76,22 +77,46 @@ fn normalized(spec: &TaskSpec) -> Value {
         }
     }
 
-    prune(serde_json::to_value(spec).unwrap_or_default())
+    let mut spec = prune(serde_json::to_value(spec).unwrap_or_default());
+
+    // The `docker` command sorts the mounts in every update.
+    if let Some(Value::Array(mounts)) = spec.pointer_mut("/ContainerSpec/Mounts") {
+        mounts.sort_by_cached_key(Value::to_string);
+    }
+    spec
+}
+
+/// The name without the default registry and tag, which clients add and remove.
+fn short_image_name(image: &str) -> String {
+    let image = image.strip_prefix("docker.io/").unwrap_or(image);
+    let image = image.strip_prefix("library/").unwrap_or(image);
+    let image = image.strip_suffix(":latest").unwrap_or(image);
+    image.replace(":latest@", "@")
 }
 
 /// Removes fields that are null, empty, zero or false.
 fn prune(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
-            // `Init: false` is not the same as an absent `Init`, which means the daemon's default.
             let kept = fields
                 .into_iter()
-                .map(|(key, value)| (key, prune(value)))
-                .filter(|(key, value)| key == "Init" || !is_zero_value(value));
+                .map(|(key, value)| match key.as_str() {
+                    "Labels" | "Options" | "Sysctls" => (key, value), // maps of the user
+                    _ => (key, prune(value)),
+                })
+                .filter(|(key, value)| !means_absent(key, value));
             Value::Object(kept.collect())
         }
         Value::Array(items) => Value::Array(items.into_iter().map(prune).collect()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,
+    }
+}
+
+/// For a few fields, zero is a setting, and only an absent value means the engine's default.
+fn means_absent(key: &str, value: &Value) -> bool {
+    match key {
+        "Init" | "MemorySwappiness" | "SwapBytes" => value.is_null(),
+        _ => is_zero_value(value),
     }
 }
 

@@ -58,6 +58,7 @@ fn explicit_default_values_replace_no_task() {
                 .unwrap();
         template.placement = Some(Default::default());
         let container = template.container_spec.as_mut().unwrap();
+        container.image = format!("docker.io/library/{}", container.image);
         container
             .extra
             .insert("Isolation".to_owned(), "default".into());

@@ -192,6 +192,7 @@ fn assigned_task() -> AssignedTask {
         not_before: Timestamp::default(),
         running_since: None,
         ended_at: None,
+        former_networks: Vec::new(),
         networks: networks.into(),
     };
     AssignedTask {

@@ -1,0 +1,61 @@
+//! `swarm-bin system dial-stdio`: the remote end of `-H ssh://`.
+
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+
+use crate::api::ApiError;
+use crate::daemon_address::DaemonAddress;
+
+/// Commands that other programs run
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+pub enum SystemCommand {
+    /// Connects standard input and output to the daemon's unix socket
+    ///
+    /// Clients run this over SSH for -H ssh://USER@HOST. The docker command runs it under the name
+    /// `docker`: on a host without Docker, create that name with
+    /// `ln -s "$(command -v swarm-bin)" /usr/local/bin/docker`.
+    DialStdio,
+}
+
+impl SystemCommand {
+    /// Copies data in both directions until the daemon closes the connection.
+    ///
+    /// # Errors
+    ///
+    /// The daemon cannot be reached, or not through a unix socket.
+    pub fn run(self, host: DaemonAddress) -> Result<(), ApiError> {
+        relay(&host).map_err(|source| ApiError::Unreachable { host, source })
+    }
+}
+
+fn relay(host: &DaemonAddress) -> io::Result<()> {
+    let DaemonAddress::Unix(path) = host else {
+        return Err(io::Error::other("dial-stdio needs a unix socket"));
+    };
+    let socket = UnixStream::connect(path)?;
+    let writer = socket.try_clone()?;
+
+    // The end of the input is passed on, because `docker exec -i` still expects output after it.
+    std::thread::spawn(move || {
+        let _ = copy(io::stdin(), &writer);
+        let _ = writer.shutdown(Shutdown::Write);
+    });
+
+    // After an error, the client notices that the answer is incomplete.
+    let _ = copy(&socket, io::stdout());
+    Ok(())
+}
+
+/// Unlike `io::copy`, it flushes after each read. Standard output would wait for the end of a line.
+fn copy(mut reader: impl Read, mut writer: impl Write) -> io::Result<()> {
+    let mut buffer = vec![0; 64 << 10];
+    loop {
+        let len = reader.read(&mut buffer)?;
+        if len == 0 {
+            return Ok(());
+        }
+        writer.write_all(buffer.get(..len).unwrap_or_default())?;
+        writer.flush()?;
+    }
+}

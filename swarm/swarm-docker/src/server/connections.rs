@@ -1,0 +1,281 @@
+//! The connections of a listener, and the limits that protect the node from slow clients.
+//!
+//! A limit that refused new connections would let slow clients lock out all others. So at a limit,
+//! the connection is closed whose client has kept the server waiting for the longest time.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+use tokio::time::Instant;
+
+/// The open connections of a listener.
+#[derive(Debug, Default)]
+pub(super) struct Connections {
+    table: Mutex<Table>,
+}
+
+/// One connection. It counts as open until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    id: u64,
+    all: Arc<Connections>,
+    signal: Arc<CloseSignal>,
+}
+
+/// What the server waits for.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Wait {
+    /// The TLS handshake and the headers of a request.
+    Request,
+    /// The next part of a request's body.
+    Body,
+    /// The client must read before the server can write more.
+    Reader,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    entries: BTreeMap<u64, Entry>,
+    next_id: u64,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    /// Since when the server waits. Empty while it is the server's turn, as in a quiet stream.
+    waits: BTreeMap<Wait, Instant>,
+    /// Bytes in memory.
+    request_len: usize,
+    response_len: usize,
+    signal: Arc<CloseSignal>,
+}
+
+/// Tells the reader and the writer of a connection that it was closed.
+#[derive(Debug, Default)]
+struct CloseSignal {
+    is_closed: AtomicBool,
+    reader: AtomicWaker,
+    writer: AtomicWaker,
+}
+
+impl Connections {
+    /// Adds a connection. `None` if the limit is reached and no connection waits for its client.
+    pub(super) fn add(self: &Arc<Self>) -> Option<Connection> {
+        let mut table = self.lock();
+        if table.entries.len() >= MAX_CONNECTIONS && !table.close_slowest(|_| true) {
+            return None;
+        }
+
+        let mut entry = Entry::default();
+        entry.waits.insert(Wait::Request, Instant::now());
+
+        let connection = Connection {
+            id: table.next_id,
+            all: Arc::clone(self),
+            signal: Arc::clone(&entry.signal),
+        };
+        table.next_id += 1;
+        table.entries.insert(connection.id, entry);
+        Some(connection)
+    }
+
+    /// Closes the connections whose clients have exceeded a timeout.
+    pub(super) fn close_expired(&self, now: Instant) {
+        self.lock()
+            .entries
+            .retain(|_, entry| !entry.has_expired(now));
+    }
+
+    /// Closes all connections, also upgraded ones.
+    pub(super) fn close_all(&self) {
+        self.lock().entries.clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connection {
+    /// Starts the timeout of a wait, unless it runs already.
+    pub(super) fn start_wait(&self, wait: Wait) {
+        let mut table = self.all.lock();
+        if let Some(entry) = table.entries.get_mut(&self.id) {
+            entry.waits.entry(wait).or_insert_with(Instant::now);
+        }
+    }
+
+    pub(super) fn end_wait(&self, wait: Wait) {
+        if let Some(entry) = self.all.lock().entries.get_mut(&self.id) {
+            entry.waits.remove(&wait);
+        }
+    }
+
+    /// Notes that the client has taken data. Its time for the next request starts again.
+    pub(super) fn record_write(&self) {
+        if let Some(entry) = self.all.lock().entries.get_mut(&self.id) {
+            entry.waits.remove(&Wait::Reader);
+            if let Some(since) = entry.waits.get_mut(&Wait::Request) {
+                *since = Instant::now();
+            }
+        }
+    }
+
+    /// Sets how many bytes of the request's body are in memory.
+    pub(crate) fn set_request_len(&self, len: usize) {
+        let mut table = self.all.lock();
+        if let Some(entry) = table.entries.get_mut(&self.id) {
+            entry.request_len = len;
+        }
+        table.limit_memory(self.id);
+    }
+
+    /// Sets how many bytes of the response are in memory.
+    pub(super) fn set_response_len(&self, len: usize) {
+        let mut table = self.all.lock();
+        if let Some(entry) = table.entries.get_mut(&self.id) {
+            entry.response_len = len;
+        }
+        if len > 0 {
+            table.limit_memory(self.id);
+        }
+    }
+
+    /// Whether the connection was closed. Otherwise the reader is woken when that happens.
+    pub(super) fn is_closed_for_reader(&self, waker: &Waker) -> bool {
+        self.signal.reader.register(waker);
+        self.signal.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// Whether the connection was closed. Otherwise the writer is woken when that happens.
+    pub(super) fn is_closed_for_writer(&self, waker: &Waker) -> bool {
+        self.signal.writer.register(waker);
+        self.signal.is_closed.load(Ordering::SeqCst)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.all.lock().entries.remove(&self.id);
+    }
+}
+
+impl Table {
+    /// Closes slow connections until the others are below the limit. `active` does not count, so
+    /// that one body may be larger than the limit.
+    fn limit_memory(&mut self, active: u64) {
+        let own = self.entries.remove(&active);
+        while self.entries.values().map(Entry::memory).sum::<usize>() > MAX_MEMORY {
+            if !self.close_slowest(|entry| entry.memory() > 0) {
+                break;
+            }
+        }
+        self.entries.extend(own.map(|entry| (active, entry)));
+    }
+
+    /// Closes the candidate that has waited for the longest time. Returns whether there was one.
+    fn close_slowest(&mut self, is_candidate: impl Fn(&Entry) -> bool) -> bool {
+        let candidates = self.entries.iter().filter(|(_, entry)| is_candidate(entry));
+        let waiting =
+            candidates.filter_map(|(id, entry)| Some((*entry.waits.values().min()?, *id)));
+        let Some((_, id)) = waiting.min() else {
+            return false;
+        };
+
+        tracing::debug!("too many slow clients: closing the connection of the slowest one");
+        self.entries.remove(&id);
+        true
+    }
+}
+
+impl Entry {
+    const fn memory(&self) -> usize {
+        self.request_len + self.response_len
+    }
+
+    fn has_expired(&self, now: Instant) -> bool {
+        // A client that still reads an answer cannot send the next request, so the last kind counts.
+        let Some((wait, since)) = self.waits.last_key_value() else {
+            return false;
+        };
+        let timeout = match wait {
+            Wait::Request => REQUEST_TIMEOUT,
+            Wait::Body | Wait::Reader => STREAM_TIMEOUT,
+        };
+        now.duration_since(*since) >= timeout
+    }
+}
+
+/// A connection that is not in the table is closed.
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.signal.is_closed.store(true, Ordering::SeqCst);
+        self.signal.reader.wake();
+        self.signal.writer.wake();
+    }
+}
+
+/// Connections per listener.
+const MAX_CONNECTIONS: usize = 1024;
+/// Bytes of requests and responses that a listener keeps in memory for slow clients.
+const MAX_MEMORY: usize = 32 << 20;
+/// Time from the start of a connection, or the end of an answer, to the end of the next headers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time without progress in a body. It is long because of pipes such as `docker logs | less`.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_connections_that_wait_for_their_clients_expire() {
+        let all = Arc::new(Connections::default());
+        let [idle, reading, quiet_stream] = [(); 3].map(|()| all.add().unwrap());
+        reading.start_wait(Wait::Reader);
+        quiet_stream.end_wait(Wait::Request);
+
+        for (after, expected) in [
+            (Duration::ZERO, [false, false, false]),
+            (REQUEST_TIMEOUT, [true, false, false]),
+            (STREAM_TIMEOUT, [true, true, false]),
+        ] {
+            all.close_expired(Instant::now() + after);
+            assert_eq!([&idle, &reading, &quiet_stream].map(is_closed), expected);
+        }
+    }
+
+    #[test]
+    fn a_new_connection_replaces_a_slow_one_but_never_a_stream() {
+        let all = Arc::new(Connections::default());
+        let open: Vec<_> = (0..MAX_CONNECTIONS).map(|_| all.add().unwrap()).collect();
+        for stream in open.iter().skip(1) {
+            stream.end_wait(Wait::Request);
+        }
+
+        let new = all.add().unwrap();
+        assert_eq!(open.iter().rposition(is_closed), Some(0));
+        new.end_wait(Wait::Request);
+        assert!(all.add().is_none());
+    }
+
+    #[test]
+    fn the_slowest_client_loses_its_memory() {
+        let all = Arc::new(Connections::default());
+        let [idle, first, second, active] = [(); 4].map(|()| all.add().unwrap());
+        first.set_response_len(MAX_MEMORY);
+        second.set_request_len(1);
+        active.set_request_len(2 * MAX_MEMORY);
+        assert_eq!(
+            [&idle, &first, &second, &active].map(is_closed),
+            [false, true, false, false]
+        );
+    }
+
+    fn is_closed(connection: &Connection) -> bool {
+        connection.is_closed_for_reader(Waker::noop())
+    }
+}

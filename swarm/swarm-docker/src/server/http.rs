@@ -1,0 +1,165 @@
+//! One connection: TLS, HTTP, and the protection against web pages.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Request, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use super::connections::{Connection, Wait};
+use super::listener::{MutualTls, Socket};
+use super::watched::{RequestBody, ResponseBody, WatchedSocket};
+use crate::error::ApiError;
+
+/// Serves the connections of one listener.
+#[derive(Clone, Debug)]
+pub(super) struct HttpServer {
+    pub(super) router: Router,
+    pub(super) access: Access,
+    /// Changes when the server shuts down.
+    pub(super) shutdown: watch::Receiver<()>,
+}
+
+/// What keeps strangers away from a listener.
+#[derive(Clone, Debug)]
+pub(super) enum Access {
+    FilePermissions,
+    Loopback,
+    Certificate(MutualTls),
+}
+
+impl HttpServer {
+    /// Serves a connection until it ends or is upgraded.
+    pub(super) async fn serve(self, socket: Box<dyn Socket>, connection: Connection) {
+        if let Err(error) = self.try_serve(socket, Arc::new(connection)).await {
+            tracing::debug!(%error, "a connection to the Engine API failed");
+        }
+    }
+
+    async fn try_serve(
+        self,
+        socket: Box<dyn Socket>,
+        connection: Arc<Connection>,
+    ) -> io::Result<()> {
+        let mut socket: Box<dyn Socket> = Box::new(WatchedSocket {
+            socket,
+            connection: Arc::clone(&connection),
+        });
+        if let Access::Certificate(tls) = &self.access {
+            socket = accept_tls(socket, tls).await?;
+        }
+
+        let mut shutdown = self.shutdown.clone();
+        let service =
+            service_fn(move |request| self.clone().answer(request, Arc::clone(&connection)));
+        let http = http1::Builder::new()
+            .max_buf_size(MAX_BUFFER_LEN)
+            .serve_connection(TokioIo::new(socket), service)
+            .with_upgrades();
+
+        let mut http = pin!(http);
+        tokio::select! {
+            result = &mut http => return result.map_err(io::Error::other),
+            _ = shutdown.changed() => http.as_mut().graceful_shutdown(),
+        }
+        http.await.map_err(io::Error::other)
+    }
+
+    async fn answer(
+        self,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Result<Response, Infallible> {
+        connection.end_wait(Wait::Request);
+        let mut request = request.map(|body| RequestBody {
+            body: Body::new(body),
+            connection: Arc::clone(&connection),
+        });
+        request.extensions_mut().insert(Arc::downgrade(&connection));
+
+        let response = match self.access.check(request.headers()) {
+            Ok(()) => TowerToHyperService::new(self.router).call(request).await?,
+            Err(error) => error.into_response(),
+        };
+
+        // No request follows an upgrade, so its connection may be quiet for any time.
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response);
+        }
+        Ok(response.map(|body| Body::new(ResponseBody { body, connection })))
+    }
+}
+
+impl Access {
+    /// Refuses the requests of web pages. A browser can reach the loopback address, and it may have
+    /// the user's certificate.
+    fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
+        if matches!(self, Self::FilePermissions) {
+            return Ok(());
+        }
+
+        // Browsers send `Origin` with every POST and every WebSocket.
+        if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
+            return Err(ApiError::forbidden(
+                "the Engine API does not answer web browsers",
+            ));
+        }
+
+        // After DNS rebinding, a page reaches this port under its own name.
+        if matches!(self, Self::Loopback) && !names_loopback(headers) {
+            return Err(ApiError::forbidden(
+                "without TLS, the host must be localhost or a loopback address, such as tcp://127.0.0.1:2375",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the header `Host` has a name that the DNS of others cannot define.
+fn names_loopback(headers: &HeaderMap) -> bool {
+    let Some(host) = headers.get(header::HOST) else {
+        return true; // HTTP/1.0, which no browser speaks
+    };
+    let Ok(authority) = Authority::try_from(host.as_bytes()) else {
+        return false;
+    };
+
+    let host = authority.host().trim_matches(['[', ']']);
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback(),
+        Err(_) => host == "localhost" || host.ends_with(".localhost"),
+    }
+}
+
+async fn accept_tls(socket: Box<dyn Socket>, tls: &MutualTls) -> io::Result<Box<dyn Socket>> {
+    // A client without TLS could not read an alert, so it gets the reason in plain text.
+    let mut socket = BufReader::with_capacity(1024, socket);
+    if socket.fill_buf().await?.first() != Some(&TLS_HANDSHAKE) {
+        socket.write_all(NEEDS_TLS.as_bytes()).await?;
+        return Err(io::Error::other("the client does not use TLS"));
+    }
+
+    let acceptor = TlsAcceptor::from(Arc::clone(&tls.0));
+    Ok(Box::new(acceptor.accept(socket).await?))
+}
+
+/// Size of a connection's buffers, and so the limit for the headers of a request.
+const MAX_BUFFER_LEN: usize = 64 << 10;
+/// The first byte that a client of TLS sends.
+const TLS_HANDSHAKE: u8 = 22;
+const NEEDS_TLS: &str = "HTTP/1.0 400 Bad Request\r\nContent-Type: application/json\r\n\r\n\
+    {\"message\":\"Client sent an HTTP request to an HTTPS server. Use --tlsverify and a client certificate\"}\n";

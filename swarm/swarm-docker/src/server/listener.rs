@@ -1,0 +1,140 @@
+//! Where the server accepts connections.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
+
+/// A socket for [`serve_all`](crate::serve_all): a `UnixListener`, or a TCP port.
+#[derive(Debug)]
+pub struct Listener(pub(super) Transport);
+
+#[derive(Debug)]
+pub(super) enum Transport {
+    Unix(UnixListener),
+    Loopback(TcpListener),
+    Tls(TcpListener, MutualTls),
+}
+
+/// The certificate of a server, and the authority whose clients it accepts.
+#[derive(Clone, Debug)]
+pub struct MutualTls(pub(super) Arc<ServerConfig>);
+
+/// Why a file for TLS cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use {} for TLS: {reason}", path.display())]
+pub struct TlsFileError {
+    path: PathBuf,
+    reason: String,
+}
+
+/// A socket of any kind.
+pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
+
+impl Listener {
+    /// Listens on a TCP port. Every client that can use it can run programs as this user.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidInput` if `tls` is `None` and the address is not a loopback address, and the errors
+    /// of `bind`.
+    pub async fn tcp(address: SocketAddr, tls: Option<MutualTls>) -> io::Result<Self> {
+        if tls.is_none() && !address.ip().is_loopback() {
+            let text = "without TLS, everyone who reaches this port would be root on this host";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
+
+        let listener = TcpListener::bind(address).await?;
+        Ok(Self(match tls {
+            Some(tls) => Transport::Tls(listener, tls),
+            None => Transport::Loopback(listener),
+        }))
+    }
+
+    /// The path of a unix socket.
+    pub(super) fn path(&self) -> Option<PathBuf> {
+        let Transport::Unix(listener) = &self.0 else {
+            return None;
+        };
+        Some(listener.local_addr().ok()?.as_pathname()?.to_owned())
+    }
+
+    pub(super) async fn accept(&self) -> io::Result<Box<dyn Socket>> {
+        match &self.0 {
+            Transport::Unix(listener) => Ok(Box::new(listener.accept().await?.0)),
+            Transport::Loopback(listener) | Transport::Tls(listener, _) => {
+                let (socket, _) = listener.accept().await?;
+                socket.set_nodelay(true)?;
+
+                // Otherwise a quiet stream of events would outlive a client whose host has gone.
+                let keepalive = TcpKeepalive::new()
+                    .with_time(KEEPALIVE)
+                    .with_interval(KEEPALIVE);
+                SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+                Ok(Box::new(socket))
+            }
+        }
+    }
+}
+
+impl From<UnixListener> for Listener {
+    fn from(listener: UnixListener) -> Self {
+        Self(Transport::Unix(listener))
+    }
+}
+
+impl MutualTls {
+    /// Reads PEM files, as `--tlscacert`, `--tlscert` and `--tlskey` of dockerd.
+    ///
+    /// # Errors
+    ///
+    /// A file is missing or invalid, or the key does not belong to the certificate.
+    pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Self, TlsFileError> {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+
+        let mut roots = RootCertStore::empty();
+        for root in read_certificates(ca)? {
+            roots.add(root).map_err(|error| invalid(ca, error))?;
+        }
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+        let verifier = verifier.build().map_err(|error| invalid(ca, error))?;
+
+        let chain = read_certificates(certificate)?;
+        let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, error))?;
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .and_then(|it| {
+                it.with_client_cert_verifier(verifier)
+                    .with_single_cert(chain, private_key)
+            })
+            .map_err(|error| invalid(certificate, error))?;
+        Ok(Self(Arc::new(config)))
+    }
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
+    let certificates: Result<Vec<_>, pem::Error> =
+        CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    certificates.map_err(|error| invalid(path, error))
+}
+
+fn invalid(path: &Path, reason: impl ToString) -> TlsFileError {
+    TlsFileError {
+        path: path.to_owned(),
+        reason: reason.to_string(),
+    }
+}
+
+/// Time before and between TCP keepalive probes. 15 s, as Go.
+const KEEPALIVE: Duration = Duration::from_secs(15);

@@ -1,0 +1,148 @@
+//! The HTTP server.
+
+mod connections;
+mod http;
+mod listener;
+mod socket;
+mod watched;
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use futures_util::future::join_all;
+use swarm_node::Node;
+use tokio::net::UnixListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{interval, sleep, timeout};
+
+use crate::app::AppState;
+use crate::attachments::DetachNotes;
+use crate::{routes, version};
+pub(crate) use connections::Connection;
+use connections::Connections;
+use http::{Access, HttpServer};
+use listener::Transport;
+pub use listener::{Listener, MutualTls, TlsFileError};
+pub use socket::listen;
+
+/// Returns the Engine API of a node as a router, for programs with their own server.
+///
+/// # Panics
+///
+/// Outside of a tokio runtime.
+pub fn router(node: Node) -> Router {
+    version::route_versions(routes::routes(AppState::start(
+        node,
+        DetachNotes::default(),
+    )))
+}
+
+/// Serves the Engine API of a node until `shutdown` completes. Requests that are still running are
+/// aborted two seconds later. It also executes the requests to detach that plugins have left next
+/// to the socket.
+///
+/// ```no_run
+/// use swarm_node::{Node, NodeConfig};
+///
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = Node::start(NodeConfig::new("/var/lib/swarm")).await?;
+/// swarm_docker::serve(node, swarm_docker::listen("/run/swarm.sock")?, std::future::pending()).await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// The listener is not a usable socket.
+pub async fn serve(
+    node: Node,
+    listener: UnixListener,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    listener.local_addr()?;
+    serve_all(node, vec![listener.into()], shutdown).await;
+    Ok(())
+}
+
+/// Like [`serve`], on several sockets. Plugins must use the first unix socket.
+///
+/// Slow clients cannot exhaust the node. Each listener has at most 1,024 connections, and keeps about
+/// 32 MiB of bodies in memory. At these limits, it disconnects the client that it has been waiting
+/// for the longest time. Headers must arrive within 30 s, and a body must not stall for 10 minutes.
+pub async fn serve_all(node: Node, listeners: Vec<Listener>, shutdown: impl Future<Output = ()>) {
+    let socket = listeners.iter().find_map(Listener::path);
+    let app = AppState::start(node, DetachNotes::next_to(socket.as_deref()));
+    let router = version::route_versions(routes::routes(app.clone()));
+
+    let (shutdown_sender, shutdown_started) = watch::channel(());
+    let servers = listeners.into_iter().map(|listener| {
+        let access = match &listener.0 {
+            Transport::Unix(_) => Access::FilePermissions,
+            Transport::Loopback(_) => Access::Loopback,
+            Transport::Tls(_, tls) => Access::Certificate(tls.clone()),
+        };
+        let server = HttpServer {
+            router: router.clone(),
+            access,
+            shutdown: shutdown_started.clone(),
+        };
+        accept_connections(listener, server)
+    });
+
+    tokio::join!(join_all(servers), async {
+        tokio::select! {
+            () = shutdown => {}
+            () = app.detach_notes.execute_regularly(&app.node) => {}
+        }
+        drop(shutdown_sender);
+    });
+}
+
+/// Serves the connections of a listener until the shutdown.
+async fn accept_connections(listener: Listener, mut server: HttpServer) {
+    let connections = Arc::new(Connections::default());
+    let mut tasks = JoinSet::new();
+    let mut timeout_checks = interval(TIMEOUT_CHECK_INTERVAL);
+
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            Some(_) = tasks.join_next() => continue,
+            now = timeout_checks.tick() => {
+                connections.close_expired(now);
+                continue;
+            }
+            _ = server.shutdown.changed() => break,
+        };
+
+        match accepted {
+            Ok(socket) => match connections.add() {
+                Some(connection) => drop(tasks.spawn(server.clone().serve(socket, connection))),
+                None => tracing::debug!("refused a connection: all others are in use"),
+            },
+            // Mostly the process has no free descriptor. That can change, but not at once.
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection to the Engine API");
+                sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+
+    // Streams of events and logs would never end by themselves.
+    drop(listener);
+    let _ = timeout(SHUTDOWN_TIMEOUT, async {
+        while tasks.join_next().await.is_some() {}
+    })
+    .await;
+    connections.close_all();
+}
+
+/// The precision of the timeouts of connections.
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Time for which running requests may continue after the shutdown has started.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
