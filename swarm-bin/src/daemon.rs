@@ -3,11 +3,13 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use swarm_client::connection_args::ConnectionArgs;
 use swarm_client::system_error::{Context as _, SystemError};
+use swarm_node::runtime::{EngineChoice, EngineConfig, EngineRuntime};
 use swarm_node::{Node, NodeConfig, StartError};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -26,6 +28,10 @@ Examples:
 The daemon listens on each --host, and on /run/swarm-bin.sock if none of them is a unix socket. It ignores DOCKER_HOST.
 Whoever can use one of them is root on this host. So tcp:// needs mutual TLS, except on a loopback address.
 
+Images such as nginx need dockerd or `podman system service`, run by root. `--engine auto` uses the first that answers
+at /run/docker.sock, /var/run/docker.sock or /run/podman/podman.sock, also if it starts later. Without an engine, only
+the built-in images run: `hello`, and `host://` for programs of this computer.
+
 SIGTERM ends the daemon. Its tasks and their network keep running; the next daemon with the same data directory takes
 them over.")]
 pub(crate) struct DaemonArgs {
@@ -38,6 +44,9 @@ pub(crate) struct DaemonArgs {
     /// Group whose members may use the unix sockets, and so become root [default: that of the daemon]
     #[arg(short = 'G', long, value_name = "GROUP")]
     group: Option<String>,
+    /// Container engine that runs images: the unix socket of Docker or Podman, `auto` or `none`
+    #[arg(long, value_name = "SOCKET", default_value = "auto")]
+    engine: EngineChoice,
     /// File that contains the daemon's process ID while it runs
     #[arg(long, value_name = "FILE")]
     pidfile: Option<PathBuf>,
@@ -117,17 +126,25 @@ impl DaemonArgs {
             }
         };
 
+        let mut engine = EngineConfig::new(&self.data_dir);
+        engine.engine = self.engine;
+        engine.api_socket = listen.first_socket().cloned();
+        let runtime = Arc::new(EngineRuntime::connect(engine).await);
+
         let mut config = NodeConfig::new(self.data_dir);
+        config.runtime = Some(runtime.clone());
         if let Some(hostname) = self.hostname {
             config.hostname = hostname;
         }
         env!("CARGO_PKG_VERSION").clone_into(&mut config.version);
         let name = config.hostname.clone();
         let node = Node::start(config).await?;
+        runtime.recover();
 
         // The socket and the pidfile exist only while the node has the lock of its data directory.
         let result = serve(&node, listen, self.pidfile.as_deref(), shutdown).await;
         node.shutdown().await;
+        runtime.flush().await;
         tracing::info!(node = %name, "stopped; the tasks keep running");
         result
     }

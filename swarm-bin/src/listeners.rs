@@ -88,6 +88,11 @@ impl ListenConfig {
         })
     }
 
+    /// The unix socket that tasks get.
+    pub(crate) fn first_socket(&self) -> Option<&PathBuf> {
+        self.sockets.first()
+    }
+
     /// Opens all sockets. Returns them, and the files of the unix sockets.
     pub(crate) async fn open(&self) -> Result<(Vec<Listener>, Vec<RemoveOnDrop>), ListenError> {
         let mut listeners = Vec::new();

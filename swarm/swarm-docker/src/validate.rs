@@ -21,6 +21,8 @@ pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
         }
     }
 
+    swarm_node::runtime::check_spec(template).map_err(invalid)?;
+
     let policy = template.restart_policy();
     check_duration("restart-delay", policy.delay)?;
     check_duration("restart-window", policy.window)?;

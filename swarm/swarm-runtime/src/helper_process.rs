@@ -3,7 +3,7 @@
 
 use std::{env, ffi::OsString, process};
 
-use crate::{hello, init, shim};
+use crate::{engine::pause_process, hello, init, shim};
 
 /// Runs the shim, the init process or a built-in program, if this process was started as one of
 /// them. Otherwise it returns.
@@ -16,6 +16,7 @@ pub fn run_helper_process() {
     };
 
     let code = match command.to_str() {
+        Some(pause_process::COMMAND) => pause_process::main(rest),
         Some(shim::COMMAND) => shim::main(rest),
         Some(init::COMMAND) => init::main(rest),
         Some(hello::COMMAND) => hello::main(rest),

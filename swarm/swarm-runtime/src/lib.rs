@@ -5,6 +5,7 @@
 //!
 //! | runtime | a task is | survives the daemon | logs |
 //! |---|---|---|---|
+//! | [`EngineRuntime`] | a container of Docker or Podman; built-in images as below | yes | yes |
 //! | [`ProcessRuntime`] | a program of the host, see [`Catalog`] | yes | yes |
 //! | [`FunctionRuntime`] | an asynchronous function of this process | no | no |
 //! | your own | anything that can use a network namespace | [`TaskRuntime::adopt`] | [`LogReader`] |
@@ -22,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 mod catalog;
+mod engine;
 mod functions;
 mod hello;
 mod helper_process;
@@ -37,6 +39,7 @@ mod task_runtime;
 mod user;
 
 pub use catalog::{Catalog, Program};
+pub use engine::{EngineChoice, EngineConfig, EngineRuntime, check_spec};
 pub use functions::FunctionRuntime;
 pub use helper_process::run_helper_process;
 pub use launch::{LaunchSpec, TaskFile};

@@ -14,11 +14,13 @@ use crate::{launch::LaunchSpec, task_runtime::TaskExit, user::User};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Removes all files of the tasks that the default runtime of a node with this data directory has
-/// started, also those outside of the directory.
+/// Removes all files of the tasks that a node with this data directory has started, also those
+/// outside of the directory, and their containers. It blocks until the engine has removed them.
 ///
 /// For nodes whose processes were killed and that do not start again.
 pub fn remove_task_files(data_dir: &Path) {
+    crate::engine::remove_containers(data_dir);
+
     let Ok(entries) = fs::read_dir(data_dir.join("tasks")) else {
         return;
     };
@@ -142,12 +144,12 @@ impl TaskDir {
         fs::remove_dir_all(&self.0)
     }
 
-    fn save<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
+    pub(crate) fn save<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
         let json = serde_json::to_vec(value).map_err(io::Error::other)?;
         write(&self.0.join(name), &json)
     }
 
-    fn load<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
+    pub(crate) fn load<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
         let json = fs::read(self.0.join(name))?;
         serde_json::from_slice(&json).map_err(io::Error::other)
     }

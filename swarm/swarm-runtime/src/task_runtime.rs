@@ -84,6 +84,12 @@ pub enum RuntimeError {
     /// The image is not in the catalog. The text is Docker's.
     #[error("No such image: {image}")]
     NoSuchImage { image: String },
+    /// The engine does not have the image, and cannot pull it.
+    #[error("No such image: {image}: {reason}")]
+    Pull { image: String, reason: String },
+    /// The container engine has refused a request, or does not answer.
+    #[error("cannot {what}: {reason}")]
+    Engine { what: &'static str, reason: String },
     /// The program of a `host://` image does not exist or cannot be executed.
     #[error("cannot run {program}: {reason}")]
     CannotRun { program: String, reason: String },

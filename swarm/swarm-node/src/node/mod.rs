@@ -501,6 +501,9 @@ impl Node {
             runtime.stop(task, "SIGTERM", LEFTOVER_GRACE).await;
             runtime.remove(task);
         }
+        for task in runtime.ended() {
+            runtime.remove(&task);
+        }
 
         let state_dir = config.data_dir.clone();
         let _ = spawn_blocking(move || overlay_dataplane::remove_all(&state_dir)).await;

@@ -159,6 +159,10 @@ impl Worker {
         }))
         .await;
 
+        for task in self.runtime.ended() {
+            self.runtime.remove(&task);
+        }
+
         let state_dir = self.config.node.data_dir.clone();
         let failures = spawn_blocking(move || overlay_dataplane::remove_all(&state_dir))
             .await

@@ -1,0 +1,189 @@
+//! The request that creates the container of a task.
+
+use std::fs;
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::{
+    client::engine_error,
+    discovery::Engine,
+    mounts::HostMounts,
+    options::{Options, remove_nulls},
+    shared::Shared,
+    task::Task,
+};
+use crate::{launch::LaunchSpec, process::system_error, task_runtime::RuntimeError};
+
+/// Everything that the request depends on.
+pub(super) struct CreateRequest<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) engine: &'a Engine,
+    pub(super) launch: &'a LaunchSpec,
+    pub(super) options: &'a Options,
+    pub(super) task: &'a Task,
+}
+
+/// The body of `POST /containers/create`.
+pub(super) struct CreateBody {
+    config: Map<String, Value>,
+    host_config: Map<String, Value>,
+}
+
+impl CreateRequest<'_> {
+    /// Also creates the volumes that the container needs.
+    pub(super) async fn build(&self) -> Result<CreateBody, RuntimeError> {
+        let mut host_config = self.host_config(HostMounts::create(self).await?)?;
+        host_config.append(&mut self.resources().await?);
+
+        Ok(CreateBody {
+            config: self.config(),
+            host_config,
+        })
+    }
+
+    fn config(&self) -> Map<String, Value> {
+        let launch = self.launch;
+        let container = &self.options.container;
+
+        let mut labels = launch.labels.clone();
+        labels.remove(super::shared::ROLE_LABEL);
+        labels.append(&mut self.shared.labels(&launch.task));
+
+        // For an engine that stops its containers, when it shuts down.
+        let spec = launch.spec.container_spec.as_ref();
+        let grace = spec.map(|spec| spec.stop_grace_period().duration().as_secs());
+
+        fields(json!({
+            "Image": launch.image,
+            "Entrypoint": non_empty(&launch.command),
+            "Cmd": non_empty(&launch.args),
+            "Env": launch.env,
+            "WorkingDir": launch.dir,
+            "User": launch.user,
+            // Docker takes that of the pause container, and refuses another.
+            "Hostname": self.engine.is_podman().then_some(&launch.hostname),
+            "Labels": labels,
+            "Tty": container.tty,
+            "OpenStdin": container.open_stdin,
+            "StopSignal": Some(&container.stop_signal).filter(|name| !name.is_empty()),
+            "StopTimeout": grace,
+            // The node runs the check. Podman would not, without systemd.
+            "Healthcheck": {"Test": ["NONE"]},
+        }))
+    }
+
+    fn host_config(&self, mounts: HostMounts) -> Result<Map<String, Value>, RuntimeError> {
+        let container = &self.options.container;
+        Ok(fields(json!({
+            "Mounts": mounts.mounts,
+            "Binds": mounts.binds,
+            "Tmpfs": mounts.tmpfs,
+            "GroupAdd": container.groups,
+            "ReadonlyRootfs": container.read_only,
+            "Init": container.init,
+            "Sysctls": container.sysctls,
+            "CapAdd": container.capability_add,
+            "CapDrop": container.capability_drop,
+            "Ulimits": non_empty(&container.ulimits),
+            "OomScoreAdj": container.oom_score_adj,
+            "SecurityOpt": self.security_options()?,
+            "LogConfig": self.log_config(),
+        })))
+    }
+
+    fn security_options(&self) -> Result<Vec<String>, RuntimeError> {
+        let privileges = &self.options.container.privileges;
+        let mut options = privileges.security_options();
+        let Some(profile) = privileges.seccomp_profile() else {
+            return Ok(options);
+        };
+
+        // Docker takes the profile itself, and Podman its path.
+        if self.engine.is_podman() {
+            let path = self.task.dir.path().join("seccomp.json");
+            fs::write(&path, profile.to_string()).map_err(system_error("seccomp profile"))?;
+            options.push(format!("seccomp={}", path.display()));
+        } else {
+            options.push(format!("seccomp={profile}"));
+        }
+        Ok(options)
+    }
+
+    fn log_config(&self) -> Value {
+        let driver = &self.options.log_driver;
+
+        // Podman has only one driver that writes a file.
+        let name = match driver.name.as_str() {
+            "local" if self.engine.is_podman() => "json-file",
+            name => name,
+        };
+        json!({"Type": name, "Config": driver.options})
+    }
+
+    async fn resources(&self) -> Result<Map<String, Value>, RuntimeError> {
+        let resources = &self.options.resources;
+        let limits = &resources.limits;
+
+        // The engine's limit is for memory and swap together.
+        let memory_and_swap = resources.swap_bytes.map(|swap| match swap {
+            -1 => -1,
+            _ => limits.memory_bytes.saturating_add(swap),
+        });
+
+        Ok(fields(json!({
+            "Memory": limits.memory_bytes,
+            "MemorySwap": memory_and_swap,
+            "MemorySwappiness": resources.memory_swappiness.filter(|value| *value >= 0),
+            "NanoCpus": self.nano_cpus().await?,
+            "PidsLimit": Some(limits.pids).filter(|pids| *pids > 0),
+        })))
+    }
+
+    /// Docker refuses a limit above the number of cores.
+    async fn nano_cpus(&self) -> Result<i64, RuntimeError> {
+        #[derive(Deserialize)]
+        struct Host {
+            #[serde(rename = "NCPU")]
+            cores: i64,
+        }
+
+        let limit = self.options.resources.limits.nano_cpus;
+        if limit <= ONE_CORE {
+            return Ok(limit);
+        }
+
+        let host = self.engine.client.get("/info").parse::<Host>().await;
+        let cores = host.map_err(engine_error("count the processors"))?.cores;
+        Ok(limit.min(cores.saturating_mul(ONE_CORE)))
+    }
+}
+
+impl CreateBody {
+    /// Makes the container join the network namespace of another one.
+    pub(super) fn set_network_of(&mut self, container: &str) {
+        let mode = format!("container:{container}");
+        self.host_config
+            .insert("NetworkMode".to_owned(), mode.into());
+    }
+}
+
+impl From<CreateBody> for Value {
+    fn from(mut body: CreateBody) -> Self {
+        let host_config = body.host_config.into();
+        body.config.insert("HostConfig".to_owned(), host_config);
+        body.config.into()
+    }
+}
+
+fn fields(mut object: Value) -> Map<String, Value> {
+    remove_nulls(&mut object);
+    object.as_object().cloned().unwrap_or_default()
+}
+
+/// An empty list would replace the default of the image or the engine.
+fn non_empty<T>(items: &[T]) -> Option<&[T]> {
+    (!items.is_empty()).then_some(items)
+}
+
+const ONE_CORE: i64 = 1_000_000_000;

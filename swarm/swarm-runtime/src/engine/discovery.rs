@@ -1,0 +1,196 @@
+//! Finds the engine of this computer, and negotiates the version of the API.
+
+use std::{
+    convert::Infallible,
+    io,
+    path::{Path, PathBuf},
+    str::FromStr,
+    time::Duration,
+};
+
+use serde::Deserialize;
+
+use super::client::{ApiError, ApiVersion, Client};
+use crate::status::EngineStatus;
+
+/// Which container engine to use. Its text form is `auto`, `none`, or the path of a socket with or
+/// without `unix://`.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub enum EngineChoice {
+    /// The first engine that answers at one of the [`DEFAULT_SOCKETS`](Self::DEFAULT_SOCKETS).
+    #[default]
+    Auto,
+    /// No engine.
+    None,
+    /// The engine at this unix socket.
+    Socket(PathBuf),
+}
+
+/// An engine and its last known state.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Engine {
+    pub(super) status: EngineStatus,
+    pub(super) client: Client,
+}
+
+impl EngineChoice {
+    /// Where dockerd and `podman system service` listen if they run as root.
+    pub const DEFAULT_SOCKETS: [&str; 3] = [
+        "/run/docker.sock",
+        "/var/run/docker.sock",
+        "/run/podman/podman.sock",
+    ];
+
+    /// Asks the engine for its version, for at most 3 s per socket.
+    ///
+    /// With `Auto`, the result is the first engine that works, or else the first socket that exists,
+    /// with its [`failure`](EngineStatus::failure). A daemon of this project is not an engine.
+    pub async fn find(&self) -> Option<EngineStatus> {
+        let engine = self.connect(FIRST_TIMEOUT).await?;
+        Some(engine.status)
+    }
+
+    pub(super) async fn connect(&self, timeout: Duration) -> Option<Engine> {
+        match self {
+            Self::Auto => connect_to_default(timeout).await,
+            Self::None => None,
+            Self::Socket(socket) => {
+                let engine = Engine::connect(socket, timeout).await;
+                Some(engine.unwrap_or_else(|| Engine::failed(socket, NOT_AN_ENGINE)))
+            }
+        }
+    }
+}
+
+impl FromStr for EngineChoice {
+    type Err = Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Infallible> {
+        Ok(match text {
+            "auto" => Self::Auto,
+            "none" => Self::None,
+            _ => Self::Socket(text.strip_prefix("unix://").unwrap_or(text).into()),
+        })
+    }
+}
+
+impl Engine {
+    pub(super) const fn works(&self) -> bool {
+        self.status.failure.is_none()
+    }
+
+    pub(super) fn is_podman(&self) -> bool {
+        self.status.name == PODMAN
+    }
+
+    pub(super) fn supports(&self, version: ApiVersion) -> bool {
+        self.client.version >= Some(version)
+    }
+
+    /// The engine at `socket`, which has not answered yet.
+    pub(super) fn failed(socket: &Path, reason: &str) -> Self {
+        let mut engine = Self::default();
+        engine.client.socket = socket.to_owned();
+        engine.status.socket = socket.to_owned();
+        engine.status.failure = Some(format!("{}: {reason}", socket.display()));
+        engine
+    }
+
+    /// `None` if a daemon of this project answers.
+    async fn connect(socket: &Path, timeout: Duration) -> Option<Self> {
+        let mut client = Client {
+            socket: socket.to_owned(),
+            version: None,
+        };
+        let answer: Version = match client.get("/version").timeout(timeout).parse().await {
+            Ok(answer) => answer,
+            Err(error) => return Some(Self::failed(socket, &explain(&error))),
+        };
+        if !answer.go_version.starts_with("go") {
+            return None;
+        }
+
+        let newest = ApiVersion::parse(&answer.api_version).filter(|it| *it >= OLDEST_VERSION);
+        let Some(newest) = newest else {
+            let reason = format!(
+                "the container engine has API version {}; install Docker 20.10, Podman 4, or a later version",
+                answer.api_version
+            );
+            return Some(Self::failed(socket, &reason));
+        };
+        let oldest = ApiVersion::parse(&answer.min_api_version).unwrap_or(OLDEST_VERSION);
+        client.version = Some(newest.min(NEWEST_VERSION).max(oldest));
+
+        let mut components = answer.components.iter().flatten();
+        let is_podman = components.any(|component| component.name.starts_with(PODMAN));
+        let status = EngineStatus {
+            socket: socket.to_owned(),
+            name: if is_podman { PODMAN } else { "Docker" }.to_owned(),
+            version: answer.version,
+            api_version: answer.api_version,
+            failure: None,
+        };
+        Some(Self { status, client })
+    }
+}
+
+async fn connect_to_default(timeout: Duration) -> Option<Engine> {
+    let mut tried = Vec::new();
+    let mut first_failed = None;
+
+    for socket in EngineChoice::DEFAULT_SOCKETS.map(Path::new) {
+        // /var/run is usually a link to /run.
+        match socket.canonicalize() {
+            Ok(file) if !tried.contains(&file) => tried.push(file),
+            Ok(_) | Err(_) => continue,
+        }
+
+        match Engine::connect(socket, timeout).await {
+            Some(engine) if engine.works() => return Some(engine),
+            failed => first_failed = first_failed.or(failed),
+        }
+    }
+    first_failed
+}
+
+/// The text of an error that makes an engine unusable, with the remedy.
+pub(super) fn explain(error: &ApiError) -> String {
+    let remedy = match error {
+        ApiError::Connect(source) if source.kind() == io::ErrorKind::PermissionDenied => {
+            "run as root, or as a member of the socket's group"
+        }
+        ApiError::Connect(_) => {
+            "start it with `systemctl start docker` or `systemctl start podman.socket`"
+        }
+        ApiError::Timeout(_) | ApiError::Protocol(_) | ApiError::Refused { .. } => {
+            "see its log, or restart it"
+        }
+    };
+    format!("{error}; {remedy}")
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Version {
+    version: String,
+    api_version: String,
+    #[serde(rename = "MinAPIVersion")]
+    min_api_version: String,
+    go_version: String,
+    components: Option<Vec<Component>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Component {
+    name: String,
+}
+
+/// An engine that hangs delays the start of the daemon by this time.
+pub(super) const FIRST_TIMEOUT: Duration = Duration::from_secs(3);
+
+const OLDEST_VERSION: ApiVersion = ApiVersion(40);
+const NEWEST_VERSION: ApiVersion = ApiVersion(52);
+const PODMAN: &str = "Podman";
+const NOT_AN_ENGINE: &str =
+    "this is a swarm daemon, not a container engine; use the socket of dockerd or Podman";

@@ -1,0 +1,114 @@
+//! Runs health checks in containers.
+
+use std::{fs, time::Duration};
+
+use nix::{
+    sys::signal::{Signal, kill, killpg},
+    unistd::Pid,
+};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    client::{ApiError, BodyReader, Client},
+    pause::Created,
+    shared::lock,
+    task::{Process, Task},
+};
+use crate::task_runtime::ExecOutput;
+
+/// Runs a command. An error means that the engine has failed, or that the container has ended.
+pub(super) async fn exec(
+    client: &Client,
+    task: &Task,
+    command: &[String],
+    limit: Duration,
+) -> Result<ExecOutput, ApiError> {
+    // The API cannot kill a command. If the daemon cannot either, there is at most one.
+    let stuck = lock(&task.stuck_exec).clone();
+    if let Some(stuck) = stuck {
+        let state = client.get(&format!("/exec/{stuck}/json")).find().await?;
+        if state.is_some_and(|state: ExecState| state.running) {
+            return Ok(ExecOutput {
+                code: None,
+                output: "the previous check still runs".to_owned(),
+            });
+        }
+        *lock(&task.stuck_exec) = None;
+    }
+
+    let body = json!({"Cmd": command, "AttachStdout": true, "AttachStderr": true});
+    let Created { id, .. } = client.post(&task.path("/exec")).json(&body).parse().await?;
+    let start = client.post(&format!("/exec/{id}/start"));
+    let mut stream = start.json(&json!({"Detach": false})).stream().await?;
+
+    let mut output = Vec::new();
+    let has_closed = match timeout(limit, read_output(&mut stream, &mut output)).await {
+        Ok(result) => result.map(|()| true)?,
+        Err(_) => false,
+    };
+
+    let state = final_state(client, &id, has_closed).await?;
+    if state.running && !kill_command(task, state.pid) {
+        *lock(&task.stuck_exec) = Some(id);
+    }
+
+    let mut output = String::from_utf8_lossy(&output).into_owned();
+    while output.len() > ExecOutput::MAX_LEN {
+        output.pop();
+    }
+    Ok(ExecOutput {
+        code: state.exit_code.filter(|_| !state.running),
+        output,
+    })
+}
+
+/// Reads to the end, so that the command never blocks, and keeps the beginning.
+async fn read_output(stream: &mut BodyReader, output: &mut Vec<u8>) -> Result<(), ApiError> {
+    while let Some((_, bytes)) = stream.frame().await? {
+        let free = ExecOutput::MAX_LEN.saturating_sub(output.len());
+        output.extend(bytes.iter().take(free));
+    }
+    Ok(())
+}
+
+/// The engine may record the exit code a moment after it has closed the output.
+async fn final_state(client: &Client, id: &str, has_closed: bool) -> Result<ExecState, ApiError> {
+    let mut retries = if has_closed { MAX_RETRIES } else { 0 };
+    loop {
+        let state: ExecState = client.get(&format!("/exec/{id}/json")).parse().await?;
+        if !state.running || retries == 0 {
+            return Ok(state);
+        }
+        retries -= 1;
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Kills a command and its children. Returns false if the daemon cannot see it in the container.
+fn kill_command(task: &Task, pid: i32) -> bool {
+    let Some(init) = task.process().filter(Process::runs) else {
+        return false;
+    };
+    let container = fs::read_link(format!("/proc/{}/ns/pid", init.pid)).ok();
+    if container.is_none() || fs::read_link(format!("/proc/{pid}/ns/pid")).ok() != container {
+        return false;
+    }
+
+    // OCI runtimes make it the leader of a process group.
+    let pid = Pid::from_raw(pid);
+    killpg(pid, Signal::SIGKILL).is_ok() || kill(pid, Signal::SIGKILL).is_ok()
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ExecState {
+    running: bool,
+    exit_code: Option<i32>,
+    #[serde(default)]
+    pid: i32,
+}
+
+const MAX_RETRIES: u32 = 40;
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,0 +1,200 @@
+//! Decides when an image is pulled, and remembers which images this node has pulled.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::PathBuf,
+    sync::Mutex,
+    time::Duration,
+};
+
+use serde::Deserialize;
+use swarm_state::spec::{HealthCheck, RegistryAuth};
+use tokio::time::Instant;
+
+use super::{
+    client::{ApiError, Client, engine_error},
+    pull::Pulls,
+    reference::Reference,
+    shared::lock,
+};
+use crate::task_runtime::RuntimeError;
+
+#[derive(Debug)]
+pub(super) struct Images {
+    pulls: Pulls,
+    /// Has the names of the images that this node has pulled. It is locked during a change.
+    record: Mutex<PathBuf>,
+    /// Until when no optional pull of an image is tried, because one has failed.
+    failed: Mutex<BTreeMap<String, Instant>>,
+}
+
+/// An image that a task needs.
+pub(super) struct ImageRequest<'a> {
+    pub(super) client: &'a Client,
+    pub(super) image: &'a str,
+    pub(super) auth: Option<&'a RegistryAuth>,
+    /// Whether the task can run without it.
+    pub(super) has_stand_in: bool,
+    pub(super) progress: &'a (dyn Fn(String) + Sync),
+}
+
+/// The part of `GET /images/NAME/json` that the runtime needs.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Image {
+    id: String,
+    repo_tags: Option<Vec<String>>,
+    repo_digests: Option<Vec<String>>,
+    config: Option<ImageConfig>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ImageConfig {
+    healthcheck: Option<HealthCheck>,
+}
+
+impl Image {
+    pub(super) fn health_check(self) -> Option<HealthCheck> {
+        self.config?.healthcheck
+    }
+
+    fn has_tag(&self) -> bool {
+        self.repo_tags.iter().flatten().any(|it| !it.contains('@'))
+    }
+
+    /// False if it was built or loaded here, and never pushed.
+    fn is_from_registry(&self) -> bool {
+        self.repo_digests.iter().flatten().next().is_some()
+    }
+}
+
+impl Images {
+    pub(super) fn new(record: PathBuf) -> Self {
+        Self {
+            pulls: Pulls::default(),
+            record: Mutex::new(record),
+            failed: Mutex::default(),
+        }
+    }
+
+    /// Returns the image, after a pull if a registry may have a newer one.
+    pub(super) async fn get(&self, request: &ImageRequest<'_>) -> Result<Image, RuntimeError> {
+        let ImageRequest { client, image, .. } = *request;
+        let reference = Reference::parse(image);
+
+        let local = inspect(client, image)
+            .await
+            .map_err(engine_error(INSPECT))?;
+        let local = match local {
+            Some(local) if reference.digest.is_some() || reference.is_id() => return Ok(local),
+            Some(local) if !local.is_from_registry() => return Ok(local),
+            local => local,
+        };
+
+        let is_optional = local.is_some() || request.has_stand_in;
+        if let Err(reason) = self.pull(request, is_optional).await {
+            let image = image.to_owned();
+            return local.ok_or(RuntimeError::Pull { image, reason });
+        }
+
+        let pulled = inspect(client, image)
+            .await
+            .map_err(engine_error(INSPECT))?;
+        let pulled = pulled.ok_or_else(|| RuntimeError::NoSuchImage {
+            image: image.to_owned(),
+        })?;
+
+        self.change_record(|record| match local {
+            None => record.extend([image.to_owned()]),
+            // The tag has moved, so the older image has only its id.
+            Some(old) if old.id != pulled.id && record.contains(image) => record.extend([old.id]),
+            Some(_) => {}
+        });
+        Ok(pulled)
+    }
+
+    /// The images that the engine did not have before this node pulled them.
+    pub(super) fn pulled(&self) -> BTreeSet<String> {
+        read_record(&lock(&self.record))
+    }
+
+    /// Removes a pulled image. It stays if a container uses it.
+    pub(super) async fn remove(&self, client: &Client, image: &str) -> Result<(), ApiError> {
+        if !self.pulled().contains(image) {
+            return Ok(());
+        }
+
+        // An image that was pulled without a tag and now has one belongs to the user.
+        let reference = Reference::parse(image);
+        let was_untagged = reference.digest.is_some() || reference.is_id();
+        let local = inspect(client, image).await?;
+        if local.is_some_and(|local| !(was_untagged && local.has_tag())) {
+            let path = format!("/images/{}", reference.local_name());
+            client.delete(&path).send().await?;
+        }
+
+        self.change_record(|record| record.retain(|name| name != image));
+        Ok(())
+    }
+
+    /// A task that can run without the pull does not wait for a registry that cannot be reached.
+    async fn pull(&self, request: &ImageRequest<'_>, is_optional: bool) -> Result<(), String> {
+        let image = request.image;
+        lock(&self.failed).retain(|_, until| *until > Instant::now());
+        if is_optional && lock(&self.failed).contains_key(image) {
+            return Err("a recent pull has failed".to_owned());
+        }
+
+        let pull = self.pulls.join(request.client, image, request.auth);
+        let patience = is_optional.then_some(PATIENCE);
+        let result = pull.finish(patience, request.progress).await;
+
+        if let Err(reason) = &result {
+            tracing::warn!(image, reason, "cannot pull an image");
+            let pause = if request.has_stand_in {
+                STAND_IN_PAUSE
+            } else {
+                LOCAL_COPY_PAUSE
+            };
+            lock(&self.failed).insert(image.to_owned(), Instant::now() + pause);
+        }
+        result
+    }
+
+    fn change_record(&self, change: impl FnOnce(&mut BTreeSet<String>)) {
+        let path = lock(&self.record);
+        let before = read_record(&path);
+        let mut record = before.clone();
+        change(&mut record);
+        if record == before {
+            return;
+        }
+
+        // A lost record only means that an image stays.
+        let lines: String = record.iter().map(|image| format!("{image}\n")).collect();
+        if let Err(error) = fs::write(&*path, lines) {
+            tracing::warn!(%error, "cannot record the pulled images");
+        }
+    }
+}
+
+/// Ignores a line that is not complete, which may be the name of another image.
+fn read_record(path: &std::path::Path) -> BTreeSet<String> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let lines = text.split_inclusive('\n');
+    let complete = lines.filter_map(|line| line.strip_suffix('\n'));
+    complete.map(str::to_owned).collect()
+}
+
+async fn inspect(client: &Client, image: &str) -> Result<Option<Image>, ApiError> {
+    client.get(&format!("/images/{image}/json")).find().await
+}
+
+const INSPECT: &str = "inspect the image";
+
+/// Time for the first answer of a registry to an optional pull.
+const PATIENCE: Duration = Duration::from_secs(4);
+const LOCAL_COPY_PAUSE: Duration = Duration::from_secs(60);
+const STAND_IN_PAUSE: Duration = Duration::from_secs(600);

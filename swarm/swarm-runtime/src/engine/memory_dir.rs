@@ -1,0 +1,85 @@
+//! The directory in memory with the secrets of a task and the sockets of its pause container.
+//!
+//! It is in `/dev/shm`. The engine also sees that file system if the daemon has its own mount
+//! namespace, and does not see what the daemon mounts there.
+
+use std::{
+    fs, io,
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    sys::statfs::{TMPFS_MAGIC, statfs},
+    unistd::geteuid,
+};
+
+use crate::{launch::TaskFile, process::container_id};
+
+#[derive(Debug)]
+pub(super) struct MemoryDir(PathBuf);
+
+impl MemoryDir {
+    pub(super) fn new(node: &str, task: &str) -> Self {
+        Self(Path::new(PARENT).join(prefix(node) + task))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// The name of the task's file with this index.
+    pub(super) fn file_name(index: usize) -> String {
+        format!("file-{index}")
+    }
+
+    /// Creates the directory and the files. The pause container sets their owners, which a daemon in
+    /// a user namespace cannot.
+    pub(super) fn create(&self, files: &[TaskFile]) -> io::Result<()> {
+        if !files.is_empty() && statfs(PARENT)?.filesystem_type() != TMPFS_MAGIC {
+            return Err(io::Error::other(format!(
+                "{PARENT} is on a disk; run `mount -t tmpfs tmpfs {PARENT}`"
+            )));
+        }
+
+        // Fails if another user has created it.
+        fs::DirBuilder::new().mode(0o700).create(&self.0)?;
+
+        for (index, file) in files.iter().enumerate() {
+            let path = self.0.join(Self::file_name(index));
+            fs::write(&path, &file.content)?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(file.mode & 0o777))?;
+        }
+        Ok(())
+    }
+
+    /// Whether it exists and is ours. After a reboot, every user can create it.
+    pub(super) fn is_trusted(&self) -> bool {
+        let metadata = fs::symlink_metadata(&self.0);
+        metadata.is_ok_and(|it| it.is_dir() && it.uid() == geteuid().as_raw())
+    }
+
+    pub(super) fn remove(&self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+
+    /// Removes the directories of a node, except those of these tasks.
+    pub(super) fn remove_others(node: &str, tasks: &[String]) {
+        let prefix = prefix(node);
+        for entry in fs::read_dir(PARENT).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if let Some(task) = name.to_string_lossy().strip_prefix(&prefix)
+                && !tasks.iter().any(|kept| kept == task)
+            {
+                Self(entry.path()).remove();
+            }
+        }
+    }
+}
+
+fn prefix(node: &str) -> String {
+    let hash: String = container_id(node).chars().take(12).collect();
+    format!("swarm-{hash}-")
+}
+
+const PARENT: &str = "/dev/shm";

@@ -1,0 +1,45 @@
+//! Runs tasks as containers of Docker or Podman, through the Engine API.
+//!
+//! ```text
+//!   daemon ── Engine API ──▶ engine ──▶ pause container ◀── joins its network ── task's container
+//!      └───── network namespace, over a socket ──▶┘
+//! ```
+//!
+//! | in the background | does |
+//! |---|---|
+//! | one [`monitor`] | finds the engine, pings it, and reads its events |
+//! | a [`supervisor`] per task | records the end of its container |
+//! | one [`sweep`] | removes the containers that no task needs |
+//!
+//! The files in `<data dir>/containers/<task>` decide which containers should exist. They are
+//! written before a container is created, and deleted before it is removed.
+
+mod client;
+mod container_logs;
+mod create_request;
+mod credentials;
+mod discovery;
+mod exec;
+mod images;
+mod memory_dir;
+mod monitor;
+mod mount_options;
+mod mounts;
+mod options;
+mod pause;
+pub(crate) mod pause_process;
+mod pull;
+mod reference;
+mod runtime;
+mod shared;
+mod start;
+mod supervisor;
+mod sweep;
+mod task;
+#[cfg(test)]
+mod tests;
+
+pub use discovery::EngineChoice;
+pub use options::check_spec;
+pub use runtime::{EngineConfig, EngineRuntime};
+pub(crate) use sweep::remove_containers;

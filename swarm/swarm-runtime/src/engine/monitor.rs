@@ -1,0 +1,147 @@
+//! Watches the engine: whether it answers, and the events of its containers.
+
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+
+use serde::Deserialize;
+use serde_json::json;
+use tokio::{sync::Notify, time::sleep};
+
+use super::{
+    client::{ApiError, Client},
+    discovery::{Engine, EngineChoice, explain},
+    shared::{NODE_LABEL, Shared},
+};
+
+/// Keeps [`Shared::engine`] up to date. Never returns.
+pub(super) async fn run(shared: Arc<Shared>) {
+    loop {
+        if let Some(mut engine) = shared.engine().filter(Engine::works) {
+            let events_ended = Notify::new();
+            let error = tokio::select! {
+                error = ping_until_failure(&engine.client, &events_ended) => error,
+                never = follow_events(&shared, &engine.client, &events_ended) => match never {},
+            };
+
+            let socket = engine.status.socket.display();
+            engine.status.failure = Some(format!("{socket}: {}", explain(&error)));
+            publish(&shared, engine);
+        }
+
+        sleep(RECONNECT_INTERVAL).await;
+        connect(&shared, PING_TIMEOUT).await;
+    }
+}
+
+/// Looks for the engine once.
+pub(super) async fn connect(shared: &Shared, timeout: Duration) {
+    let choice = shared.choice();
+    let found = choice.connect(timeout).await;
+
+    let engine = match (found, shared.engine()) {
+        (Some(found), _) if found.works() => found,
+        // The name and version of an engine stay known while it is down.
+        (Some(found), Some(mut known)) if found.status.socket == known.status.socket => {
+            known.status.failure = found.status.failure;
+            known
+        }
+        // A socket that nobody has asked for, and that has never worked, is not the node's engine.
+        (Some(found), _) if choice != EngineChoice::Auto => found,
+        (Some(_) | None, _) => return,
+    };
+    publish(shared, engine);
+}
+
+fn publish(shared: &Shared, engine: Engine) {
+    if shared.engine().as_ref() == Some(&engine) {
+        return;
+    }
+
+    let status = &engine.status;
+    match &status.failure {
+        Some(failure) => tracing::warn!(failure, "the container engine does not work"),
+        None => tracing::info!(
+            engine = status.name,
+            version = status.version,
+            socket = %status.socket.display(),
+            "using a container engine"
+        ),
+    }
+    shared.engine.send_replace(Some(engine));
+}
+
+async fn ping_until_failure(client: &Client, events_ended: &Notify) -> ApiError {
+    loop {
+        tokio::select! {
+            () = sleep(PING_INTERVAL) => {}
+            () = events_ended.notified() => {}
+        }
+        if let Err(error) = client.get("/_ping").timeout(PING_TIMEOUT).send().await {
+            return error;
+        }
+    }
+}
+
+async fn follow_events(shared: &Shared, client: &Client, ended: &Notify) -> Infallible {
+    loop {
+        if let Err(error) = read_events(shared, client).await {
+            tracing::debug!(%error, "cannot read the events of the container engine");
+        }
+        ended.notify_one();
+        sleep(PING_INTERVAL).await;
+    }
+}
+
+async fn read_events(shared: &Shared, client: &Client) -> Result<(), ApiError> {
+    // Not by label, which Podman 4 omits in some events.
+    let request = client.get("/events");
+    let request = request.query("filters", json!({"type": ["container"]}));
+    let events = request.stream().await;
+
+    // Anything may have happened while nobody listened.
+    shared.request_sweep();
+    for task in shared.tasks() {
+        task.inspect_soon();
+    }
+
+    let mut events = events?;
+    while let Some(event) = events.message().await? {
+        handle_event(shared, &event);
+    }
+    Ok(())
+}
+
+fn handle_event(shared: &Shared, event: &Event) {
+    let attributes = &event.actor.attributes;
+
+    // The names of a container and of its pause container end with the task.
+    let name = attributes.get("name").map_or("", String::as_str);
+    let task = name.rsplit('.').next().and_then(|id| shared.task(id));
+    let task = task.filter(|task| task.exit().is_none());
+
+    match (event.action.as_str(), task) {
+        ("die" | "died" | "destroy" | "remove", Some(task)) => task.inspect_soon(),
+        // A request that was given up, or a user who starts the container of an ended task.
+        ("create" | "start", None) if attributes.get(NODE_LABEL) == Some(&shared.node()) => {
+            shared.request_sweep();
+        }
+        _ => {}
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Event {
+    action: String,
+    actor: Actor,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Actor {
+    attributes: BTreeMap<String, String>,
+}
+
+const PING_INTERVAL: Duration = Duration::from_secs(2);
+/// A busy engine answers a ping much faster.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,135 @@
+//! The mounts of a container specification.
+
+use std::{collections::BTreeMap, path::Path};
+
+use serde::{Deserialize, Serialize};
+
+use super::options::{Driver, require, unsupported};
+use crate::task_runtime::RuntimeError;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Mount {
+    r#type: String,
+    pub(super) source: String,
+    pub(super) target: String,
+    pub(super) read_only: bool,
+    pub(super) bind_options: Option<BindOptions>,
+    pub(super) volume_options: Option<VolumeOptions>,
+    pub(super) tmpfs_options: Option<TmpfsOptions>,
+    pub(super) image_options: Option<ImageOptions>,
+}
+
+/// The types of mounts that a node supports.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum MountKind {
+    Bind,
+    Volume,
+    Tmpfs,
+    Image,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct BindOptions {
+    propagation: String,
+    non_recursive: bool,
+    #[serde(skip_serializing)]
+    pub(super) create_mountpoint: bool,
+    read_only_non_recursive: bool,
+    pub(super) read_only_force_recursive: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct VolumeOptions {
+    pub(super) no_copy: bool,
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) subpath: String,
+    pub(super) driver_config: Driver,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct TmpfsOptions {
+    pub(super) size_bytes: u64,
+    pub(super) mode: u32,
+    pub(super) options: Vec<Vec<String>>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ImageOptions {
+    subpath: String,
+}
+
+impl Mount {
+    pub(super) fn kind(&self) -> Option<MountKind> {
+        match self.r#type.to_lowercase().as_str() {
+            "" | "bind" => Some(MountKind::Bind),
+            "volume" => Some(MountKind::Volume),
+            "tmpfs" => Some(MountKind::Tmpfs),
+            "image" => Some(MountKind::Image),
+            _ => None,
+        }
+    }
+
+    /// Whether it binds the socket at which tasks expect the API of the swarm.
+    pub(super) fn is_api_socket(&self) -> bool {
+        let source = Path::new(&self.source);
+        self.kind() == Some(MountKind::Bind) && API_SOCKETS.map(Path::new).contains(&source)
+    }
+
+    pub(super) fn check(&self) -> Result<(), RuntimeError> {
+        let Some(kind) = self.kind() else {
+            return Err(unsupported(format!(
+                "mounts of type {:?} are not supported; use volume, bind, tmpfs or image",
+                self.r#type
+            )));
+        };
+
+        let target = &self.target;
+        require(
+            is_absolute(target) && Path::new(target) != Path::new("/"),
+            format!("invalid mount target, must be an absolute path below /: {target}"),
+        )?;
+
+        let (is_valid, expected) = match kind {
+            MountKind::Bind => (is_absolute(&self.source), "an absolute path"),
+            MountKind::Volume => (!self.source.starts_with('/'), "the name of a volume"),
+            MountKind::Tmpfs => (self.source.is_empty(), "empty"),
+            MountKind::Image => (!self.source.is_empty(), "the name of an image"),
+        };
+        require(
+            is_valid,
+            format!("invalid mount source, must be {expected}: {}", self.source),
+        )?;
+
+        for (owner, name, is_present) in [
+            (MountKind::Bind, "Bind", self.bind_options.is_some()),
+            (MountKind::Volume, "Volume", self.volume_options.is_some()),
+            (MountKind::Tmpfs, "Tmpfs", self.tmpfs_options.is_some()),
+            (MountKind::Image, "Image", self.image_options.is_some()),
+        ] {
+            require(
+                !is_present || owner == kind,
+                format!("the mount at {target} has {name}Options, but another type"),
+            )?;
+        }
+
+        for option in self.tmpfs_options.iter().flat_map(|it| &it.options) {
+            require(
+                matches!(option.join("=").as_str(), "exec" | "noexec"),
+                format!("invalid tmpfs option {option:?}; use exec or noexec"),
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// A path that begins with a placeholder is checked on the node, when it has its value.
+fn is_absolute(path: &str) -> bool {
+    path.starts_with('/') || path.starts_with("{{")
+}
+
+const API_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];

@@ -1,0 +1,305 @@
+//! Translates the mounts and files of a task for the engine, and creates its volumes.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    client::{ApiVersion, engine_error},
+    create_request::CreateRequest,
+    discovery::Engine,
+    memory_dir::MemoryDir,
+    mount_options::{Mount, MountKind, TmpfsOptions, VolumeOptions},
+    options::{Driver, require},
+    pause_process::API_SOCKET,
+};
+use crate::{
+    process::{container_id, system_error},
+    task_runtime::RuntimeError,
+};
+
+/// The files in `/etc` that come from the task's directory.
+pub(super) const ETC_FILES: [&str; 3] = ["resolv.conf", "hosts", "hostname"];
+
+/// The three fields of `HostConfig` for mounts. Each has options that the others lack, or that
+/// Podman ignores there.
+#[derive(Debug, Default)]
+pub(super) struct HostMounts {
+    pub(super) mounts: Vec<Value>,
+    pub(super) binds: Vec<String>,
+    pub(super) tmpfs: BTreeMap<String, String>,
+}
+
+/// Refuses the options that this engine is too old for. It would ignore them.
+pub(super) fn check_support(engine: &Engine, mount: &Mount) -> Result<(), RuntimeError> {
+    let volume = mount.volume_options.as_ref();
+    let bind = mount.bind_options.as_ref();
+    let has_subpath = volume.is_some_and(|it| !it.subpath.is_empty());
+    let forces_recursion = bind.is_some_and(|it| it.read_only_force_recursive);
+    let is_image = mount.kind() == Some(MountKind::Image);
+
+    let status = &engine.status;
+    for (option, is_used, version, release) in [
+        ("ReadOnlyForceRecursive", forces_recursion, 44, 25),
+        ("Subpath", has_subpath, 45, 26),
+        ("type image", is_image, 48, 28),
+    ] {
+        let is_supported = engine.supports(ApiVersion(version)) && !engine.is_podman();
+        require(
+            !is_used || is_supported,
+            format!(
+                "the mount at {} has {option}, which needs Docker {release}; this node has {} {}",
+                mount.target, status.name, status.version
+            ),
+        )?;
+    }
+    Ok(())
+}
+
+impl HostMounts {
+    pub(super) async fn create(request: &CreateRequest<'_>) -> Result<Self, RuntimeError> {
+        let CreateRequest { engine, task, .. } = *request;
+        let mounts = &request.options.container.mounts;
+        let files = &request.launch.files;
+        let mut result = Self::default();
+
+        for mount in mounts {
+            check_support(engine, mount)?;
+            result.add(request, mount).await?;
+        }
+
+        for (index, file) in files.iter().enumerate() {
+            let source = task.memory.path().join(MemoryDir::file_name(index));
+            result.add_own_file(engine, &source, &file.path, true);
+        }
+
+        // The service's own mounts and configs have priority.
+        for name in ETC_FILES {
+            let target = Path::new("/etc").join(name);
+            let is_replaced = files.iter().any(|file| file.path == target)
+                || mounts.iter().any(|it| Path::new(&it.target) == target);
+            if !is_replaced {
+                let source = task.dir.path().join(name);
+                let read_only = request.options.container.read_only;
+                result.add_own_file(engine, &source, &target, read_only);
+            }
+        }
+        Ok(result)
+    }
+
+    async fn add(
+        &mut self,
+        request: &CreateRequest<'_>,
+        mount: &Mount,
+    ) -> Result<(), RuntimeError> {
+        let engine = request.engine;
+        match mount.kind() {
+            Some(MountKind::Bind) => {
+                if mount.is_api_socket() && request.shared.config.api_socket.is_some() {
+                    let source = request.task.memory.path().join(API_SOCKET);
+                    self.add_own_file(engine, &source, mount.target.as_ref(), mount.read_only);
+                } else {
+                    self.add_bind(mount)?;
+                }
+            }
+            Some(MountKind::Volume) => self.add_volume(request, mount).await?,
+            Some(MountKind::Tmpfs) => self.add_tmpfs(engine, mount),
+            Some(MountKind::Image) => self.mounts.push(json!({
+                "Type": "image",
+                "Source": mount.source,
+                "Target": mount.target,
+                "ReadOnly": mount.read_only,
+                "ImageOptions": mount.image_options,
+            })),
+            None => mount.check()?,
+        }
+        Ok(())
+    }
+
+    fn add_bind(&mut self, mount: &Mount) -> Result<(), RuntimeError> {
+        // Engines before API 1.42 ignore this option.
+        let options = mount.bind_options.as_ref();
+        if options.is_some_and(|it| it.create_mountpoint) && !Path::new(&mount.source).exists() {
+            fs::create_dir_all(&mount.source).map_err(system_error("source of a bind mount"))?;
+        }
+
+        self.mounts.push(json!({
+            "Type": "bind",
+            "Source": mount.source,
+            "Target": mount.target,
+            "ReadOnly": mount.read_only,
+            "BindOptions": options,
+        }));
+        Ok(())
+    }
+
+    async fn add_volume(
+        &mut self,
+        request: &CreateRequest<'_>,
+        mount: &Mount,
+    ) -> Result<(), RuntimeError> {
+        let engine = request.engine;
+        let defaults = VolumeOptions::default();
+        let options = mount.volume_options.as_ref().unwrap_or(&defaults);
+        let driver = &options.driver_config;
+
+        // Podman ignores `VolumeOptions`, so it needs a name for an anonymous volume.
+        let name = if mount.source.is_empty() && engine.is_podman() {
+            container_id(&format!("{}{}", request.task.id, mount.target))
+        } else {
+            mount.source.clone()
+        };
+        if !name.is_empty() {
+            create_volume(engine, &name, options).await?;
+        }
+
+        if engine.is_podman() {
+            let access = if mount.read_only { "ro" } else { "rw" };
+            let copy = if options.no_copy { ",nocopy" } else { "" };
+            let target = &mount.target;
+            self.binds.push(format!("{name}:{target}:{access}{copy}"));
+            return Ok(());
+        }
+
+        let has_driver = !driver.name.is_empty() || !driver.options.is_empty();
+        let driver = json!({"Name": driver.name, "Options": driver.options});
+        self.mounts.push(json!({
+            "Type": "volume",
+            "Source": name,
+            "Target": mount.target,
+            "ReadOnly": mount.read_only,
+            "VolumeOptions": {
+                "NoCopy": options.no_copy,
+                "Labels": options.labels,
+                "Subpath": options.subpath,
+                "DriverConfig": has_driver.then_some(driver),
+            },
+        }));
+        Ok(())
+    }
+
+    fn add_tmpfs(&mut self, engine: &Engine, mount: &Mount) {
+        let defaults = TmpfsOptions::default();
+        let options = mount.tmpfs_options.as_ref().unwrap_or(&defaults);
+
+        // Docker's default is `noexec`.
+        let exec = options.options.last().map(|option| option.join("="));
+        let mut words = vec![exec.unwrap_or_else(|| "noexec".to_owned())];
+        if mount.read_only {
+            words.push("ro".to_owned());
+        }
+        if options.size_bytes != 0 {
+            words.push(format!("size={}", options.size_bytes));
+        }
+        if options.mode != 0 {
+            words.push(format!("mode={:o}", unix_mode(options.mode)));
+        }
+        if engine.is_podman() {
+            words.push("notmpcopyup".to_owned());
+        }
+        self.tmpfs.insert(mount.target.clone(), words.join(","));
+    }
+
+    /// Binds a file that the daemon has created for this task.
+    fn add_own_file(&mut self, engine: &Engine, source: &Path, target: &Path, read_only: bool) {
+        let source = source.to_string_lossy();
+        let target = target.to_string_lossy();
+
+        // A colon would end the path in `Binds`.
+        if source.contains(':') || target.contains(':') {
+            let mount =
+                json!({"Type": "bind", "Source": source, "Target": target, "ReadOnly": read_only});
+            return self.mounts.push(mount);
+        }
+
+        // `z` gives the file a label that SELinux lets containers read. A config can be a script,
+        // and Podman would keep the `noexec` of /dev/shm.
+        let access = if read_only { "ro" } else { "rw" };
+        let exec = if engine.is_podman() { ",exec" } else { "" };
+        self.binds
+            .push(format!("{source}:{target}:{access},z{exec}"));
+    }
+}
+
+/// Creates a volume, unless it exists. Docker would use one with other options without a warning.
+async fn create_volume(
+    engine: &Engine,
+    name: &str,
+    options: &VolumeOptions,
+) -> Result<(), RuntimeError> {
+    let client = &engine.client;
+    let wanted = &options.driver_config;
+    let path = format!("/volumes/{name}");
+
+    let existing = client.get(&path).find::<Volume>().await;
+    if let Some(existing) = existing.map_err(engine_error("inspect a volume"))? {
+        return existing.check(name, wanted);
+    }
+
+    let body = json!({
+        "Name": name,
+        "Driver": wanted.name,
+        "DriverOpts": wanted.options,
+        "Labels": options.labels,
+    });
+    let Err(error) = client.post("/volumes/create").json(&body).send().await else {
+        return Ok(());
+    };
+
+    // Podman refuses if another task has created it meanwhile.
+    match client.get(&path).parse::<Volume>().await {
+        Ok(existing) => existing.check(name, wanted),
+        Err(_) => Err(engine_error("create a volume")(error)),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Volume {
+    driver: String,
+    options: Option<BTreeMap<String, String>>,
+}
+
+impl Volume {
+    /// A service that names no driver or no options accepts any.
+    fn check(self, name: &str, wanted: &Driver) -> Result<(), RuntimeError> {
+        let options = self.options.unwrap_or_default();
+        let driver = self.driver.trim_end_matches(":latest");
+        let wanted_driver = match wanted.name.trim_end_matches(":latest") {
+            "" => driver,
+            other => other,
+        };
+
+        require(
+            driver == wanted_driver && (wanted.options.is_empty() || wanted.options == options),
+            format!(
+                "volume {name} exists on this node with {}, but the service specifies {}; \
+                 remove the volume, or use another name",
+                describe(driver, &options),
+                describe(wanted_driver, &wanted.options),
+            ),
+        )
+    }
+}
+
+/// Omits passwords, which volumes of CIFS have in their option `o`.
+fn describe(driver: &str, options: &BTreeMap<String, String>) -> String {
+    let mut text = format!("driver {driver}");
+    for (key, value) in options {
+        let option = format!("{key}={value}");
+        let parts = option.split(',').map(|part| match part.split_once("pass") {
+            Some((before, _)) => format!("{before}pass…"),
+            None => part.to_owned(),
+        });
+        text += &format!(" {}", parts.collect::<Vec<_>>().join(","));
+    }
+    text
+}
+
+/// Go's `FileMode` has its own bits for setuid, setgid and sticky. Most clients use those of Unix.
+fn unix_mode(mode: u32) -> u32 {
+    let special = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
+    let special = special.iter().filter(|(go, _)| mode & go != 0);
+    special.fold(mode & 0o7777, |mode, (_, unix)| mode | unix)
+}

@@ -1,0 +1,244 @@
+//! The pause container of a task, as the daemon sees it. Its program is in
+//! [`pause_process`](super::pause_process).
+//!
+//! Docker cannot start a container in a given network namespace, only in the one in which the
+//! process of another container is. So a pause container enters the task's namespace first. It gets
+//! a descriptor through a socket, because the daemon's process ids and mounts may mean nothing to
+//! the engine.
+
+use std::{
+    env, fs, io,
+    os::unix::{fs::MetadataExt, net::UnixStream as BlockingStream},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use overlay_linux::netns::NetNs;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::{io::AsyncReadExt, net::UnixListener};
+
+use super::{
+    client::{ApiError, Client, LONG_TIMEOUT, engine_error},
+    discovery::Engine,
+    memory_dir::MemoryDir,
+    pause_process::{self as process, ApiRelay, FileOwner, Instructions},
+    shared::{ROLE_LABEL, Shared},
+};
+use crate::{launch::LaunchSpec, process::system_error, task_runtime::RuntimeError};
+
+/// A pause container that is in the task's network namespace.
+pub(super) struct Pause {
+    pub(super) id: String,
+    /// Whether the engine's processes exist in the daemon's PID namespace.
+    pub(super) is_visible: bool,
+}
+
+/// The answer to a request that creates a container or an exec instance.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Created {
+    pub(super) id: String,
+    pub(super) warnings: Option<Vec<String>>,
+}
+
+/// Starts the pause container of a task. With `api_socket`, it relays a socket in the task's
+/// [`MemoryDir`] to that one.
+pub(super) async fn start(
+    shared: &Shared,
+    engine: &Engine,
+    launch: &LaunchSpec,
+    netns: &NetNs,
+    api_socket: Option<&Path>,
+) -> Result<Pause, RuntimeError> {
+    let memory = shared.memory_dir(&launch.task);
+    let listener = UnixListener::bind(memory.path().join(process::HANDOVER_SOCKET));
+    let listener = listener.map_err(system_error("socket for the pause container"))?;
+
+    let body = create_request(shared, engine, launch, api_socket);
+    let body = body.map_err(system_error("files for the pause container"))?;
+    let created = create(shared, &engine.client, &launch.task, &body).await;
+    let id = created.map_err(engine_error("create the pause container"))?;
+
+    let request = engine.client.post(&format!("/containers/{id}/start"));
+    let started = request.timeout(LONG_TIMEOUT).send().await;
+    started.map_err(engine_error("start the pause container"))?;
+
+    let is_visible = tokio::select! {
+        biased;
+        result = hand_over(&listener, netns) => result.map_err(system_error("pause container"))?,
+        reason = failure(&engine.client, &id) => {
+            return Err(engine_error("start the pause container")(reason));
+        }
+    };
+    Ok(Pause { id, is_visible })
+}
+
+/// Whether the pause container of a task runs.
+pub(super) fn runs(memory: &MemoryDir) -> bool {
+    connect(memory).is_ok()
+}
+
+/// Gets the task's network namespace back from its pause container.
+pub(super) fn netns(memory: &MemoryDir) -> io::Result<NetNs> {
+    let stream = connect(memory)?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    process::receive_netns(&stream)
+}
+
+fn connect(memory: &MemoryDir) -> io::Result<BlockingStream> {
+    if !memory.is_trusted() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    BlockingStream::connect(memory.path().join(process::NETNS_SOCKET))
+}
+
+/// Returns whether the pause process is visible.
+async fn hand_over(listener: &UnixListener, netns: &NetNs) -> io::Result<bool> {
+    let (mut stream, _) = listener.accept().await?;
+    let pid = stream.peer_cred()?.pid();
+    process::send_netns(&stream, netns)?;
+
+    let mut report = String::new();
+    (&mut stream).take(1024).read_to_string(&mut report).await?;
+    if report != process::READY {
+        return Err(io::Error::other(format!("not ready: {report}")));
+    }
+    Ok(pid.is_some_and(|pid| pid != 0))
+}
+
+/// Returns if the pause container ends or takes too long.
+async fn failure(client: &Client, id: &str) -> String {
+    // Usually it is ready before this request is needed.
+    tokio::time::sleep(ANSWER_TIMEOUT).await;
+
+    match client.post(&format!("/containers/{id}/wait")).send().await {
+        Ok(answer) => format!("it has ended: {}", String::from_utf8_lossy(&answer).trim()),
+        Err(error) => error.to_string(),
+    }
+}
+
+/// Creates the image too, if it is missing. `docker image prune` can remove it at any time.
+async fn create(
+    shared: &Shared,
+    client: &Client,
+    task: &str,
+    body: &Value,
+) -> Result<String, ApiError> {
+    let name = format!("swarm-pause.{task}");
+    match create_container(client, &name, body).await {
+        Err(error) if error.is_not_found() => {}
+        result => return result,
+    }
+
+    let one_at_a_time = shared.pause_image.lock().await;
+    let image = client.get(&format!("/images/{IMAGE}/json"));
+    if image.find::<Value>().await?.is_none() {
+        let import = client.post("/images/create").query("fromSrc", "-");
+        let import = import.query("repo", IMAGE);
+        let import = import.body("application/x-tar", EMPTY_ARCHIVE.into());
+        import.send().await?;
+    }
+    drop(one_at_a_time);
+
+    create_container(client, &name, body).await
+}
+
+/// Returns the id of the new container.
+pub(super) async fn create_container(
+    client: &Client,
+    name: &str,
+    body: &Value,
+) -> Result<String, ApiError> {
+    let request = client.post("/containers/create").query("name", name);
+    let created: Created = request.json(body).timeout(LONG_TIMEOUT).parse().await?;
+
+    for warning in created.warnings.unwrap_or_default() {
+        tracing::warn!(container = name, warning, "the container engine warns");
+    }
+    Ok(created.id)
+}
+
+fn create_request(
+    shared: &Shared,
+    engine: &Engine,
+    launch: &LaunchSpec,
+    api_socket: Option<&Path>,
+) -> io::Result<Value> {
+    let memory = shared.memory_dir(&launch.task);
+    let mut mounts = vec![
+        bind(&own_executable()?, PROGRAM),
+        json!({"Type": "bind", "Source": memory.path().to_string_lossy(), "Target": process::DIR}),
+    ];
+    for dir in LIBRARY_DIRS {
+        if Path::new(dir).exists() {
+            mounts.push(bind(Path::new(dir), dir));
+        }
+    }
+
+    let mut instructions = Instructions::default();
+    for (index, file) in launch.files.iter().enumerate() {
+        instructions.owners.push(FileOwner {
+            name: MemoryDir::file_name(index),
+            uid: file.uid,
+            gid: file.gid,
+        });
+    }
+
+    // The directory is mounted, not the socket, which the next daemon creates again.
+    if let Some(socket) = api_socket {
+        let socket = std::path::absolute(socket)?;
+        let mut mount = bind(socket.parent().unwrap_or(&socket), API_DIR);
+        mount["BindOptions"] = json!({"NonRecursive": true});
+        mounts.push(mount);
+
+        instructions.api = Some(ApiRelay {
+            target: Path::new(API_DIR).join(socket.file_name().unwrap_or_default()),
+            gid: fs::metadata(&engine.status.socket)?.gid(),
+        });
+    }
+
+    let mut labels = shared.labels(&launch.task);
+    labels.insert(ROLE_LABEL.to_owned(), "pause".to_owned());
+
+    // Docker gives the task the host name of this container. `host` is the cheapest network with
+    // which `docker stats` works for the task.
+    Ok(json!({
+        "Image": format!("{IMAGE}:latest"),
+        "Hostname": launch.hostname,
+        "Entrypoint": [PROGRAM, process::COMMAND, serde_json::to_string(&instructions)?],
+        "Labels": labels,
+        "StopSignal": "SIGKILL",
+        "HostConfig": {
+            "NetworkMode": "host",
+            "Init": false,
+            "CapDrop": ["ALL"],
+            "CapAdd": ["SYS_ADMIN", "CHOWN", "DAC_OVERRIDE"],
+            "SecurityOpt": ["label=disable"],
+            "LogConfig": {"Type": "none"},
+            "Mounts": mounts,
+        },
+    }))
+}
+
+fn bind(source: &Path, target: &str) -> Value {
+    json!({"Type": "bind", "Source": source.to_string_lossy(), "Target": target, "ReadOnly": true})
+}
+
+/// After an upgrade of the program, this is its new file.
+fn own_executable() -> io::Result<PathBuf> {
+    let path = env::current_exe()?;
+    let replaced = path.to_str().and_then(|it| it.strip_suffix(" (deleted)"));
+    Ok(replaced.map_or(path.clone(), PathBuf::from))
+}
+
+/// An image without files. With a registry in its name, both engines call it the same.
+const IMAGE: &str = "localhost/swarm-pause";
+const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+
+const PROGRAM: &str = "/swarm-pause";
+const API_DIR: &str = "/.api";
+/// Where the dynamic linker and the C library of the daemon's executable can be.
+const LIBRARY_DIRS: [&str; 5] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/nix/store"];
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

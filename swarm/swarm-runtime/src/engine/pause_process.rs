@@ -1,0 +1,175 @@
+//! The program of a pause container. It runs as the engine's root, and outlives the daemon.
+//!
+//! | socket in the task's directory | who listens | purpose |
+//! |---|---|---|
+//! | [`HANDOVER_SOCKET`] | the daemon, once | sends the network namespace, and gets a report |
+//! | [`NETNS_SOCKET`] | this program | returns the namespace to a restarted daemon |
+//! | [`API_SOCKET`] | this program | the task's `/var/run/docker.sock` |
+
+use std::{
+    ffi::OsString,
+    fs,
+    io::{self, IoSlice, IoSliceMut, Write},
+    net::Shutdown,
+    os::{
+        fd::{AsFd, AsRawFd, RawFd},
+        unix::{
+            fs::{PermissionsExt, lchown},
+            net::{UnixListener, UnixStream},
+        },
+    },
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use overlay_linux::netns::NetNs;
+use serde::{Deserialize, Serialize};
+
+/// First argument of the process.
+pub(crate) const COMMAND: &str = "task-pause";
+
+/// Where the container has the task's [`MemoryDir`](super::memory_dir::MemoryDir).
+pub(super) const DIR: &str = "/.swarm";
+pub(super) const HANDOVER_SOCKET: &str = "handover.sock";
+pub(super) const NETNS_SOCKET: &str = "netns.sock";
+pub(super) const API_SOCKET: &str = "docker.sock";
+/// The report of success. Any other text is an error.
+pub(super) const READY: &str = "ready";
+
+/// What the program does before it reports.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Instructions {
+    pub(super) owners: Vec<FileOwner>,
+    pub(super) api: Option<ApiRelay>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct FileOwner {
+    pub(super) name: String,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct ApiRelay {
+    /// The daemon's socket.
+    pub(super) target: PathBuf,
+    /// The group of the engine's socket, which stack files give to their tasks.
+    pub(super) gid: u32,
+}
+
+/// `task-pause <instructions as JSON>`. Runs until it is killed.
+pub(crate) fn main(args: &[OsString]) -> i32 {
+    let json = args.first().and_then(|json| json.to_str());
+    let Some(Ok(instructions)) = json.map(serde_json::from_str) else {
+        return 2;
+    };
+    let Ok(mut daemon) = UnixStream::connect(Path::new(DIR).join(HANDOVER_SOCKET)) else {
+        return 1;
+    };
+
+    let (netns, listener) = match set_up(&daemon, instructions) {
+        Ok(ready) => ready,
+        Err(error) => {
+            let _ = write!(daemon, "{error}");
+            return 1;
+        }
+    };
+    if daemon.write_all(READY.as_bytes()).is_err() {
+        return 1;
+    }
+    drop(daemon);
+
+    loop {
+        let _ = send_netns(&accept(&listener), &netns);
+    }
+}
+
+fn set_up(daemon: &UnixStream, instructions: Instructions) -> io::Result<(NetNs, UnixListener)> {
+    // On the main thread, whose namespace the engine joins.
+    let netns = receive_netns(daemon)?;
+    netns.enter()?;
+
+    let dir = Path::new(DIR);
+    for FileOwner { name, uid, gid } in instructions.owners {
+        lchown(dir.join(name), Some(uid), Some(gid))?;
+    }
+
+    if let Some(ApiRelay { target, gid }) = instructions.api {
+        let listener = listen(&dir.join(API_SOCKET), 0o660)?;
+        lchown(dir.join(API_SOCKET), None, Some(gid))?;
+        thread::Builder::new().spawn(move || relay_all(&listener, &target))?;
+    }
+
+    // The directory admits only the daemon's user, which may not be root.
+    let listener = listen(&dir.join(NETNS_SOCKET), 0o666)?;
+    Ok((netns, listener))
+}
+
+fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+    Ok(listener)
+}
+
+/// Waits out errors, such as too many open files.
+fn accept(listener: &UnixListener) -> UnixStream {
+    loop {
+        match listener.accept() {
+            Ok((stream, _)) => return stream,
+            Err(_) => thread::sleep(Duration::from_millis(100)),
+        }
+    }
+}
+
+/// While the daemon is down, its clients are disconnected.
+fn relay_all(listener: &UnixListener, target: &Path) {
+    loop {
+        let client = accept(listener);
+        let target = target.to_owned();
+        let _ = thread::Builder::new().spawn(move || relay(&client, &target));
+    }
+}
+
+fn relay(mut client: &UnixStream, target: &Path) -> io::Result<()> {
+    let daemon = UnixStream::connect(target)?;
+    thread::scope(|scope| {
+        let mut sender = client;
+        let daemon = &daemon;
+        thread::Builder::new().spawn_scoped(scope, move || {
+            let _ = io::copy(&mut sender, &mut &*daemon);
+            daemon.shutdown(Shutdown::Write)
+        })?;
+
+        let _ = io::copy(&mut &*daemon, &mut client);
+        client.shutdown(Shutdown::Both)
+    })
+}
+
+pub(super) fn send_netns(socket: &impl AsRawFd, netns: &NetNs) -> io::Result<()> {
+    let descriptors = [netns.as_fd().as_raw_fd()];
+    let rights = [ControlMessage::ScmRights(&descriptors)];
+    let data = [IoSlice::new(&[0])];
+    let flags = MsgFlags::MSG_NOSIGNAL;
+    sendmsg::<()>(socket.as_raw_fd(), &data, &rights, flags, None)?;
+    Ok(())
+}
+
+pub(super) fn receive_netns(socket: &UnixStream) -> io::Result<NetNs> {
+    let mut byte = [0];
+    let mut data = [IoSliceMut::new(&mut byte)];
+    let mut control = nix::cmsg_space!(RawFd);
+    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
+    let message = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut control), flags)?;
+
+    let mut netns = Err(io::Error::other("got no network namespace"));
+    if let Some(ControlMessageOwned::ScmRights(descriptors)) = message.cmsgs()?.next() {
+        for descriptor in descriptors {
+            netns = NetNs::open(format!("/proc/thread-self/fd/{descriptor}"));
+            nix::unistd::close(descriptor)?;
+        }
+    }
+    netns
+}

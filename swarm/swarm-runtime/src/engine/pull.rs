@@ -1,0 +1,217 @@
+//! Pulls an image from its registry. Tasks that need the same image share one pull.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+
+use serde::Deserialize;
+use swarm_state::spec::RegistryAuth;
+use tokio::{sync::watch, task::AbortHandle, time::timeout};
+
+use super::{
+    client::{ApiError, Client},
+    credentials,
+    reference::Reference,
+    shared::lock,
+};
+
+/// The pulls in progress.
+#[derive(Debug, Default)]
+pub(super) struct Pulls(Mutex<Vec<Weak<Pull>>>);
+
+/// A pull. It is cancelled when nobody has it any more.
+#[derive(Debug)]
+pub(super) struct Pull {
+    image: String,
+    auth: Option<RegistryAuth>,
+    state: watch::Receiver<PullState>,
+    worker: AbortHandle,
+}
+
+#[derive(Clone, Debug, Default)]
+struct PullState {
+    /// `None` until the registry has answered.
+    progress: Option<String>,
+    result: Option<Result<(), String>>,
+}
+
+impl Pulls {
+    /// Starts a pull, or joins one with the same credentials.
+    pub(super) fn join(
+        &self,
+        client: &Client,
+        image: &str,
+        auth: Option<&RegistryAuth>,
+    ) -> Arc<Pull> {
+        let mut pulls = lock(&self.0);
+        pulls.retain(|pull| pull.strong_count() > 0);
+        for pull in pulls.iter().filter_map(Weak::upgrade) {
+            let is_running = pull.state.borrow().result.is_none();
+            if is_running && pull.image == image && pull.auth.as_ref() == auth {
+                return pull;
+            }
+        }
+
+        let (sender, state) = watch::channel(PullState::default());
+        let puller = Puller {
+            client: client.clone(),
+            image: image.to_owned(),
+            state: sender,
+        };
+        let pull = Arc::new(Pull {
+            image: image.to_owned(),
+            auth: auth.cloned(),
+            state,
+            worker: tokio::spawn(puller.run(auth.cloned())).abort_handle(),
+        });
+        pulls.push(Arc::downgrade(&pull));
+        pull
+    }
+}
+
+impl Pull {
+    /// Waits for the end. The registry has `patience` for its first answer, if that is given. An
+    /// error is a text for users.
+    pub(super) async fn finish(
+        &self,
+        patience: Option<Duration>,
+        progress: &(dyn Fn(String) + Sync),
+    ) -> Result<(), String> {
+        let mut states = self.state.clone();
+        if let Some(patience) = patience {
+            let answer = states.wait_for(|it| it.progress.is_some() || it.result.is_some());
+            if timeout(patience, answer).await.is_err() {
+                let seconds = patience.as_secs();
+                return Err(format!("the registry has not answered within {seconds} s"));
+            }
+        }
+
+        loop {
+            let state = states.borrow_and_update().clone();
+            if let Some(result) = state.result {
+                return result;
+            }
+
+            let name = Reference::parse(&self.image).repository;
+            let amount = state.progress.unwrap_or_default();
+            progress(format!("pulling {name}{amount}"));
+            states.changed().await.map_err(|_| "it was cancelled")?;
+        }
+    }
+}
+
+impl Drop for Pull {
+    fn drop(&mut self) {
+        self.worker.abort();
+    }
+}
+
+struct Puller {
+    client: Client,
+    image: String,
+    state: watch::Sender<PullState>,
+}
+
+impl Puller {
+    async fn run(self, auth: Option<RegistryAuth>) {
+        let result = self.try_credentials(auth).await;
+        self.state.send_modify(|state| state.result = Some(result));
+    }
+
+    /// The token of a service can have expired. The engines have no status code for that.
+    async fn try_credentials(&self, of_service: Option<RegistryAuth>) -> Result<(), String> {
+        let mut first_error = None;
+        if of_service.is_some() {
+            match self.pull(of_service.as_ref()).await {
+                Ok(()) => return Ok(()),
+                Err(error) => first_error = Some(error),
+            }
+        }
+
+        let of_node = credentials::find(Reference::parse(&self.image).registry()).await;
+        let result = self.pull(of_node.as_ref()).await;
+        result.map_err(|error| first_error.unwrap_or(error))
+    }
+
+    async fn pull(&self, auth: Option<&RegistryAuth>) -> Result<(), String> {
+        let reference = Reference::parse(&self.image);
+        let mut request = self.client.post("/images/create").timeout(MAX_SILENCE);
+        request = request.query("fromImage", reference.repository);
+        request = request.query("tag", reference.version());
+        if let Some(RegistryAuth(auth)) = auth {
+            request = request.header("X-Registry-Auth", auth);
+        }
+
+        let mut messages = request.stream().await.map_err(|error| error.to_string())?;
+        let mut layers = Layers::default();
+        loop {
+            let next = timeout(MAX_SILENCE, messages.message::<Message>()).await;
+            let next = next.unwrap_or(Err(ApiError::Timeout(MAX_SILENCE)));
+            let Some(message) = next.map_err(|error| error.to_string())? else {
+                return Ok(());
+            };
+            if let Some(error) = message.error_detail {
+                return Err(error.message);
+            }
+
+            layers.update(message);
+            let progress = Some(layers.describe());
+            if self.state.borrow().progress != progress {
+                self.state.send_modify(|state| state.progress = progress);
+            }
+        }
+    }
+}
+
+/// The downloads of a pull, by the id of their layer.
+#[derive(Default)]
+struct Layers(BTreeMap<String, Amount>);
+
+impl Layers {
+    fn update(&mut self, message: Message) {
+        let amount = message.progress_detail.unwrap_or_default();
+        if message.status == "Downloading" && self.0.len() < MAX_LAYERS {
+            self.0.insert(message.id, amount);
+        } else if let Some(layer) = self.0.get_mut(&message.id) {
+            layer.current = layer.total;
+        }
+    }
+
+    /// Such as `: 12 of 70 MB`. The total grows when further downloads begin.
+    fn describe(&self) -> String {
+        let current: f64 = self.0.values().map(|layer| layer.current).sum();
+        let total: f64 = self.0.values().map(|layer| layer.total).sum();
+        if total <= 0.0 {
+            return String::new();
+        }
+        format!(": {:.0} of {:.0} MB", current / 1e6, total / 1e6)
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Message {
+    id: String,
+    status: String,
+    progress_detail: Option<Amount>,
+    error_detail: Option<ErrorDetail>,
+}
+
+/// In bytes.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Amount {
+    current: f64,
+    total: f64,
+}
+
+#[derive(Deserialize)]
+struct ErrorDetail {
+    message: String,
+}
+
+/// Podman says nothing while it unpacks a layer.
+const MAX_SILENCE: Duration = Duration::from_secs(600);
+const MAX_LAYERS: usize = 1024;

@@ -1,0 +1,389 @@
+//! The runtime that gives each task to the engine or to a [`ProcessRuntime`].
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::PathBuf,
+    sync::{Arc, Mutex, Once},
+    time::Duration,
+};
+
+use futures_util::future::{BoxFuture, FutureExt};
+use overlay_linux::netns::NetNs;
+use swarm_state::spec::BuiltInImage;
+use tokio::time::timeout;
+
+use super::{
+    client::engine_error,
+    container_logs,
+    discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
+    exec,
+    images::{ImageRequest, Images},
+    monitor, mounts,
+    options::{self, Options},
+    shared::{Shared, lock, saved_socket},
+    start, supervisor, sweep,
+    task::Task,
+};
+use crate::{
+    launch::LaunchSpec,
+    logs::{LogOptions, LogReader},
+    process::ProcessRuntime,
+    status::EngineStatus,
+    task_runtime::{
+        AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime,
+    },
+};
+
+/// Settings of an [`EngineRuntime`]. [`EngineConfig::new`] sets the defaults.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct EngineConfig {
+    /// The node's data directory. The engine must see it at the same path.
+    pub data_dir: PathBuf,
+    /// The engine. By default the first that is found.
+    pub engine: EngineChoice,
+    /// The socket that tasks get if they bind `/var/run/docker.sock`. By default they get what is
+    /// at that path.
+    pub api_socket: Option<PathBuf>,
+}
+
+impl EngineConfig {
+    /// The defaults for a node with this data directory.
+    pub fn new(data_dir: impl Into<PathBuf>) -> Self {
+        Self {
+            data_dir: data_dir.into(),
+            engine: EngineChoice::Auto,
+            api_socket: None,
+        }
+    }
+}
+
+/// Runs images with Docker or Podman, and built-in images as a [`ProcessRuntime`] does. Without an
+/// engine, it is the same as that runtime.
+///
+/// ```no_run
+/// use swarm_runtime::{EngineConfig, EngineRuntime, TaskRuntime};
+///
+/// # async fn example() {
+/// let runtime = EngineRuntime::connect(EngineConfig::new("/var/lib/my-node")).await;
+/// match runtime.engine() {
+///     Some(engine) => println!("{} {}", engine.name, engine.version),
+///     None => println!("only built-in images"),
+/// }
+/// # }
+/// ```
+///
+/// The program must call [`run_helper_process`](crate::run_helper_process). The engine must run as
+/// root, and see the program's executable and `/dev/shm`. Containers keep running when the runtime is
+/// dropped.
+///
+#[doc = include_str!("fields.md")]
+#[derive(Debug)]
+pub struct EngineRuntime {
+    shared: Arc<Shared>,
+    processes: ProcessRuntime,
+    images: Images,
+    /// The images of the tasks that are prepared for the engine and not started.
+    prepared: Mutex<BTreeMap<String, Vec<String>>>,
+    recovery: Once,
+}
+
+/// Where a task runs.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Place {
+    Process,
+    Engine,
+    /// In the engine if that can get the image.
+    EngineOrStandIn,
+}
+
+impl EngineRuntime {
+    /// Looks for the engine, for a few seconds at most, and keeps watching it in the background. An
+    /// engine that starts later is found too. It changes nothing yet.
+    pub async fn connect(config: EngineConfig) -> Self {
+        let processes = ProcessRuntime::new(config.data_dir.join("tasks"));
+        let images = Images::new(config.data_dir.join("pulled-images"));
+        let shared = Arc::new(Shared::new(config));
+
+        if shared.config.engine != EngineChoice::None {
+            monitor::connect(&shared, FIRST_TIMEOUT).await;
+            shared.spawn(monitor::run(Arc::clone(&shared)));
+        }
+        Self {
+            shared,
+            processes,
+            images,
+            prepared: Mutex::default(),
+            recovery: Once::new(),
+        }
+    }
+
+    /// Takes over the containers of an earlier daemon, and begins to remove those without a task.
+    ///
+    /// The first use of a task does that too. Call it when the node has locked its data directory,
+    /// so that a node outside of a swarm also cleans up.
+    pub fn recover(&self) {
+        self.recovery.call_once(|| {
+            let shared = &self.shared;
+            if self.has_changed_engine() {
+                sweep::remove_containers(&shared.config.data_dir);
+            }
+            if shared.config.engine != EngineChoice::None {
+                start::recover(shared);
+                shared.spawn(sweep::run(Arc::clone(shared)));
+            }
+        });
+    }
+
+    /// Gives the engine 5 s to remove the containers of removed tasks. Call it before the program
+    /// ends; otherwise they stay until the next daemon starts.
+    pub async fn flush(&self) {
+        let engine = self.shared.engine().filter(Engine::works);
+        if let Some(engine) = engine.filter(|_| self.recovery.is_completed()) {
+            let _ = timeout(FLUSH_TIMEOUT, sweep::sweep(&self.shared, &engine.client)).await;
+        }
+    }
+
+    /// Whether the user has chosen another engine than the one with the node's containers.
+    fn has_changed_engine(&self) -> bool {
+        let config = &self.shared.config;
+        let Some(saved) = saved_socket(&config.data_dir) else {
+            return false;
+        };
+
+        match &config.engine {
+            EngineChoice::Auto => false,
+            EngineChoice::None => true,
+            EngineChoice::Socket(socket) => {
+                *socket != saved && socket.canonicalize().ok() != saved.canonicalize().ok()
+            }
+        }
+    }
+
+    fn containers(&self) -> &Arc<Shared> {
+        self.recover();
+        &self.shared
+    }
+
+    fn container(&self, task: &str) -> Option<Arc<Task>> {
+        self.containers().task(task)
+    }
+
+    fn place(&self, launch: &LaunchSpec) -> Place {
+        let Some(engine) = self.shared.engine() else {
+            return Place::Process;
+        };
+
+        match BuiltInImage::parse(&launch.image) {
+            None => Place::Engine,
+            Some(BuiltInImage::HelloWorld) if launch.spec.needs_engine() => Place::Engine,
+            Some(BuiltInImage::HelloWorld) if engine.works() => Place::EngineOrStandIn,
+            Some(_) => Place::Process,
+        }
+    }
+
+    async fn prepare_images(
+        &self,
+        launch: &LaunchSpec,
+        progress: &(dyn Fn(String) + Sync),
+        has_stand_in: bool,
+    ) -> Result<PreparedTask, RuntimeError> {
+        let engine = self.shared.require_engine().await?;
+        for mount in &Options::parse(&launch.spec)?.container.mounts {
+            mounts::check_support(&engine, mount)?;
+        }
+
+        let images = options::images(launch);
+        let mut prepared = PreparedTask::default();
+        for image in &images {
+            // The service's credentials must not reach the registry of another image.
+            let is_own = *image == launch.image;
+            let request = ImageRequest {
+                client: &engine.client,
+                image,
+                auth: launch.registry_auth.as_ref().filter(|_| is_own),
+                has_stand_in,
+                progress,
+            };
+            let found = self.images.get(&request).await?;
+            if is_own {
+                prepared.health_check = found.health_check();
+            }
+        }
+
+        lock(&self.prepared).insert(launch.task.clone(), images);
+        Ok(prepared)
+    }
+}
+
+impl Drop for EngineRuntime {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+impl TaskRuntime for EngineRuntime {
+    fn check(&self, launch: &LaunchSpec) -> Result<(), RuntimeError> {
+        match self.place(launch) {
+            Place::Engine => options::check_spec(&launch.spec),
+            Place::Process | Place::EngineOrStandIn => self.processes.check(launch),
+        }
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        progress: &'a (dyn Fn(String) + Sync),
+    ) -> BoxFuture<'a, Result<PreparedTask, RuntimeError>> {
+        match self.place(launch) {
+            Place::Process => self.processes.prepare(launch, progress),
+            Place::Engine => self.prepare_images(launch, progress, false).boxed(),
+            Place::EngineOrStandIn => async move {
+                if let Ok(prepared) = self.prepare_images(launch, progress, true).await {
+                    return Ok(prepared);
+                }
+
+                let mut prepared = self.processes.prepare(launch, progress).await?;
+                prepared.note = Some(STAND_IN_NOTE.to_owned());
+                Ok(prepared)
+            }
+            .boxed(),
+        }
+    }
+
+    fn start<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        netns: &'a NetNs,
+    ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
+        let is_prepared = lock(&self.prepared).remove(&launch.task).is_some();
+        if is_prepared || self.place(launch) == Place::Engine {
+            start::start(self.containers(), launch, netns).boxed()
+        } else {
+            self.processes.start(launch, netns)
+        }
+    }
+
+    fn wait<'a>(&'a self, task: &'a str) -> BoxFuture<'a, TaskExit> {
+        match self.container(task) {
+            Some(task) => async move { task.wait().await }.boxed(),
+            None => self.processes.wait(task),
+        }
+    }
+
+    fn stop<'a>(
+        &'a self,
+        task: &'a str,
+        signal: &'a str,
+        grace: Duration,
+    ) -> BoxFuture<'a, TaskExit> {
+        match self.container(task) {
+            Some(task) => {
+                async move { supervisor::stop(&self.shared, &task, signal, grace).await }.boxed()
+            }
+            None => self.processes.stop(task, signal, grace),
+        }
+    }
+
+    fn exec<'a>(
+        &'a self,
+        task: &'a str,
+        command: &'a [String],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<ExecOutput, RuntimeError>> {
+        let Some(task) = self.container(task) else {
+            return self.processes.exec(task, command, timeout);
+        };
+
+        async move {
+            let client = self.shared.require_engine().await?.client;
+            let output = exec::exec(&client, &task, command, timeout).await;
+            output.map_err(engine_error("run the health check"))
+        }
+        .boxed()
+    }
+
+    fn past_exit(&self, task: &str) -> Option<TaskExit> {
+        match self.container(task) {
+            Some(task) => task.exit(),
+            None => self.processes.past_exit(task),
+        }
+    }
+
+    fn remove(&self, task: &str) {
+        lock(&self.prepared).remove(task);
+        self.containers().remove(task);
+        self.processes.remove(task);
+    }
+
+    fn adopt(&self) -> Vec<AdoptedTask> {
+        let containers = self.containers().tasks();
+        let mut adopted = self.processes.adopt();
+        adopted.extend(containers.iter().filter_map(|task| start::adopt(task)));
+        adopted
+    }
+
+    fn ended(&self) -> Vec<String> {
+        // A container that is being killed will never be adopted.
+        let mut containers = self.containers().tasks();
+        containers.retain(|task| task.exit().is_some() || task.state.borrow().kill.is_some());
+
+        // The directory was last modified when the exit was stored.
+        containers.sort_by_cached_key(|task| {
+            let metadata = fs::metadata(task.dir.path());
+            metadata.and_then(|metadata| metadata.modified()).ok()
+        });
+
+        let mut ended = self.processes.ended();
+        ended.extend(containers.iter().map(|task| task.id.clone()));
+        ended
+    }
+
+    fn engine(&self) -> Option<EngineStatus> {
+        self.shared.engine().map(|engine| engine.status)
+    }
+
+    fn engine_changed<'a>(&'a self, known: Option<&'a EngineStatus>) -> BoxFuture<'a, ()> {
+        async move {
+            let mut engines = self.shared.engine.subscribe();
+            let changed = engines.wait_for(|now| now.as_ref().map(|it| &it.status) != known);
+            let _ = changed.await;
+        }
+        .boxed()
+    }
+
+    fn unused_images(&self) -> Vec<String> {
+        let mut used: Vec<String> = lock(&self.prepared).values().flatten().cloned().collect();
+        for task in self.containers().tasks() {
+            used.extend(task.images.iter().cloned());
+        }
+
+        let pulled = self.images.pulled().into_iter();
+        pulled.filter(|image| !used.contains(image)).collect()
+    }
+
+    fn remove_image<'a>(&'a self, image: &'a str) -> BoxFuture<'a, ()> {
+        async move {
+            if let Some(engine) = self.shared.engine().filter(Engine::works)
+                && let Err(error) = self.images.remove(&engine.client, image).await
+            {
+                tracing::debug!(image, %error, "an unused image stays");
+            }
+        }
+        .boxed()
+    }
+
+    fn logs(&self, task: &str, options: LogOptions) -> io::Result<LogReader> {
+        let Some(task) = self.container(task) else {
+            return self.processes.logs(task, options);
+        };
+
+        let container = task.container().ok_or(io::ErrorKind::NotFound)?;
+        let engine = self.shared.engine().ok_or(io::ErrorKind::NotConnected)?;
+        Ok(container_logs::read(engine.client, container, options))
+    }
+}
+
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+const STAND_IN_NOTE: &str = "the image cannot be pulled, so the built-in stand-in runs";

@@ -1,0 +1,204 @@
+//! Finds out when a container has ended, and stops it.
+//!
+//! A task has ended only if the engine says so, or if its process is gone. An engine that does not
+//! answer is no proof: containers can outlive it.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use nix::sys::signal::Signal;
+use serde::Deserialize;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    client::{ApiError, Client},
+    discovery::Engine,
+    pause,
+    shared::Shared,
+    task::{LOST, Task},
+};
+use crate::{ExitCause, process::parse_signal, task_runtime::TaskExit};
+
+/// The part of `GET /containers/ID/json` that the runtime needs.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Inspection {
+    pub(super) state: ContainerState,
+    pub(super) config: ContainerConfig,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct ContainerState {
+    status: String,
+    pub(super) pid: u32,
+    exit_code: i32,
+    #[serde(default, rename = "OOMKilled")]
+    is_oom_killed: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct ContainerConfig {
+    pub(super) stop_signal: Option<String>,
+}
+
+/// Waits until the container of a task has ended, and records that.
+pub(super) async fn run(shared: Arc<Shared>, task: Arc<Task>) {
+    let exit = tokio::select! {
+        exit = ask_engine(&shared, &task) => exit,
+        exit = watch_process(&shared, &task) => exit,
+    };
+    finish(&shared, &task, exit);
+}
+
+pub(super) fn finish(shared: &Shared, task: &Task, exit: TaskExit) {
+    // The directory of a removed task does not exist.
+    let _ = task.dir.save_exit(exit);
+    task.memory.remove();
+    task.state.send_modify(|state| state.exit = Some(exit));
+    shared.request_sweep();
+}
+
+/// Sends `signal`, or the container's stop signal if it is empty. Kills after `grace`.
+pub(super) async fn stop(shared: &Shared, task: &Task, signal: &str, grace: Duration) -> TaskExit {
+    let graceful = async {
+        let Some(container) = task.container() else {
+            return task.abandon();
+        };
+
+        let mut signals = [signal, &container.stop_signal].into_iter();
+        let signal = signals.find(|name| !name.is_empty()).unwrap_or("SIGTERM");
+        send_signal(shared, task, signal).await;
+        sleep(grace).await;
+    };
+    tokio::select! {
+        biased;
+        exit = task.wait() => return exit,
+        () = graceful => {}
+    }
+
+    task.kill(ExitCause::StopTimeout);
+    if let Some(process) = task.process() {
+        process.signal(Signal::SIGKILL);
+    }
+    task.wait().await
+}
+
+/// Uses the engine if it works, so that its events show the signal.
+async fn send_signal(shared: &Shared, task: &Task, signal: &str) {
+    if let Some(engine) = shared.engine().filter(Engine::works) {
+        let result = request_signal(&engine.client, task, signal).await;
+        if result.is_ok() {
+            return;
+        }
+    }
+
+    if let Some(process) = task.process() {
+        process.signal(parse_signal(signal));
+    }
+}
+
+async fn request_signal(client: &Client, task: &Task, signal: &str) -> Result<(), ApiError> {
+    let request = client.post(&task.path("/kill")).query("signal", signal);
+    request.timeout(SIGNAL_TIMEOUT).send().await.map(drop)
+}
+
+async fn ask_engine(shared: &Shared, task: &Task) -> TaskExit {
+    loop {
+        let client = shared.working_engine().await.client;
+        let inspection = match client.get(&task.path("/json")).find().await {
+            Ok(Some(Inspection { state, .. })) => state,
+            Ok(None) => return LOST,
+            Err(error) => {
+                tracing::debug!(task = task.id, %error, "cannot inspect a container");
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        if let Some(exit) = exit_of(task, &inspection) {
+            return exit;
+        }
+
+        // After `docker restart`, as in Docker's swarm mode.
+        let first_pid = task.container().map(|container| container.pid);
+        if inspection.pid != 0 && first_pid != Some(inspection.pid) {
+            task.state
+                .send_modify(|state| state.kill = state.kill.or(Some(ExitCause::Engine)));
+        }
+
+        let must_die = task.state.borrow().kill.is_some();
+        if must_die {
+            let _ = request_signal(&client, task, "SIGKILL").await;
+        }
+
+        // Events can be lost. `watch_process` notices that, if the process is visible.
+        let request = task.inspect_requests.notified();
+        if must_die {
+            let _ = timeout(RETRY_INTERVAL, request).await;
+        } else if task.process().is_none() {
+            let _ = timeout(INSPECT_INTERVAL, request).await;
+        } else {
+            request.await;
+        }
+    }
+}
+
+/// `None` while the container runs.
+fn exit_of(task: &Task, state: &ContainerState) -> Option<TaskExit> {
+    match state.status.as_str() {
+        "exited" | "stopped" | "dead" | "removing" => {}
+        // It has never started, or Podman has reset it after a reboot.
+        "created" | "configured" | "initialized" => return Some(LOST),
+        _ => return None,
+    }
+
+    let code = state.exit_code;
+    let kill = task.state.borrow().kill.filter(|_| code == KILLED_CODE);
+    let cause = if code == 0 {
+        ExitCause::Program
+    } else if state.is_oom_killed {
+        ExitCause::OutOfMemory
+    } else if let Some(cause) = kill {
+        cause
+    } else if pause::runs(&task.memory) {
+        ExitCause::Program
+    } else {
+        // Both containers have ended together.
+        ExitCause::Engine
+    };
+    Some(TaskExit { code, cause })
+}
+
+/// Returns when the process has ended and the engine does not tell how.
+async fn watch_process(shared: &Shared, task: &Task) -> TaskExit {
+    let Some(process) = task.process() else {
+        return pending().await;
+    };
+    while !process.has_ended() {
+        sleep(POLL_INTERVAL).await;
+    }
+
+    for _ in 0..MAX_POLLS_AFTER_END {
+        task.inspect_soon();
+        sleep(POLL_INTERVAL).await;
+        if !shared.engine().is_some_and(|engine| engine.works()) {
+            break;
+        }
+    }
+
+    match task.state.borrow().kill {
+        Some(cause) => TaskExit {
+            code: KILLED_CODE,
+            cause,
+        },
+        None => LOST,
+    }
+}
+
+const KILLED_CODE: i32 = 137;
+
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const INSPECT_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_POLLS_AFTER_END: usize = 30;

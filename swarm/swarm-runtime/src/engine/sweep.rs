@@ -1,0 +1,135 @@
+//! Removes the containers that no task needs. This is the only place that does, so it makes no
+//! difference whether a task was removed just now, before a crash, or while the engine was down.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc, thread, time::Duration};
+
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    client::{ApiError, Client},
+    discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
+    memory_dir::MemoryDir,
+    runtime::EngineConfig,
+    shared::{NODE_LABEL, ROLE_LABEL, Shared, TASK_LABEL, saved_socket},
+};
+
+/// Sweeps whenever it is requested, and again after a failure. Never returns.
+pub(super) async fn run(shared: Arc<Shared>) {
+    let mut delay = FIRST_RETRY_DELAY;
+    loop {
+        let engine = shared.working_engine().await;
+        match sweep(&shared, &engine.client).await {
+            Ok(()) => {
+                delay = FIRST_RETRY_DELAY;
+                shared.sweep_requests.notified().await;
+
+                // Tasks often end together, and listing containers is expensive.
+                sleep(BATCH_DELAY).await;
+            }
+            Err(error) => {
+                if delay == LAST_RETRY_DELAY {
+                    tracing::warn!(%error, "cannot remove the containers of ended tasks");
+                }
+                let _ = timeout(delay, shared.sweep_requests.notified()).await;
+                delay = LAST_RETRY_DELAY.min(delay * 2);
+            }
+        }
+    }
+}
+
+/// Removes the containers and secrets of a node that will not use its engine again. It blocks.
+pub(crate) fn remove_containers(data_dir: &Path) {
+    let Some(socket) = saved_socket(data_dir) else {
+        return;
+    };
+    let shared = Shared::new(EngineConfig::new(data_dir));
+
+    // On a thread, because the caller may be inside of another asynchronous runtime.
+    let sweeper = thread::Builder::new().spawn(move || {
+        MemoryDir::remove_others(&shared.node(), &[]);
+
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().ok()?;
+        let engine = runtime.block_on(EngineChoice::Socket(socket).connect(FIRST_TIMEOUT));
+        let client = engine.filter(Engine::works)?.client;
+        runtime.block_on(sweep(&shared, &client)).ok()?;
+
+        std::fs::remove_dir_all(shared.root()).ok()
+    });
+    if let Ok(sweeper) = sweeper {
+        let _ = sweeper.join();
+    }
+}
+
+/// Removes the containers of unknown tasks, and kills those of ended tasks.
+pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), ApiError> {
+    let label = format!("{NODE_LABEL}={}", shared.node());
+    let request = client.get("/containers/json").query("all", 1);
+    let request = request.query("filters", json!({"label": [label]}));
+    let containers: Vec<Listed> = request.parse().await?;
+
+    // Podman refuses to remove a pause container before its task's container.
+    let (pauses, programs) = containers
+        .into_iter()
+        .partition(|container| container.labels.contains_key(ROLE_LABEL));
+
+    let mut result = Ok(());
+    for group in [programs, pauses] {
+        let group: Vec<Listed> = group;
+        let mut results = stream::iter(group)
+            .map(|container| clean_up(shared, client, container))
+            .buffer_unordered(MAX_CONCURRENT_REQUESTS);
+        while let Some(next) = results.next().await {
+            result = result.and(next);
+        }
+    }
+    result
+}
+
+async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result<(), ApiError> {
+    let Some(task) = container.task() else {
+        return Ok(());
+    };
+
+    let path = format!("/containers/{}", container.id);
+    let request = match shared.task(task) {
+        // Without `v`, so its volumes stay, also anonymous ones.
+        None => client.delete(&path).query("force", 1),
+        Some(task) if task.exit().is_some() && container.state == "running" => {
+            client.post(&format!("{path}/kill"))
+        }
+        Some(_) => return Ok(()),
+    };
+
+    match request.send().await {
+        Err(error) if !error.is_not_found() => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listed {
+    id: String,
+    names: Vec<String>,
+    state: String,
+    labels: BTreeMap<String, String>,
+}
+
+impl Listed {
+    /// The labels alone prove nothing: after `docker commit`, a user's container inherits them.
+    fn task(&self) -> Option<&str> {
+        let task = self.labels.get(TASK_LABEL)?;
+        let suffix = format!(".{task}");
+        let has_name = self.names.iter().any(|name| name.ends_with(&suffix));
+        has_name.then_some(task)
+    }
+}
+
+const BATCH_DELAY: Duration = Duration::from_millis(100);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
+const LAST_RETRY_DELAY: Duration = Duration::from_secs(60);
+const MAX_CONCURRENT_REQUESTS: usize = 8;

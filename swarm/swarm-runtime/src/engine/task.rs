@@ -1,0 +1,178 @@
+//! What the runtime knows about the container of one task.
+
+use std::{fs, sync::Mutex};
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+
+use super::{memory_dir::MemoryDir, shared::Shared};
+use crate::{
+    ExitCause,
+    launch::LaunchSpec,
+    task_dir::{TaskDir, is_running, start_time},
+    task_runtime::{RunningTask, TaskExit},
+};
+
+/// The exit of a container whose exit code is unknown. Docker uses the same code.
+pub(super) const LOST: TaskExit = TaskExit {
+    code: 255,
+    cause: ExitCause::Engine,
+};
+
+/// A task from its start until it is removed.
+#[derive(Debug)]
+pub(super) struct Task {
+    pub(super) id: String,
+    /// The name of its container.
+    pub(super) name: String,
+    /// The images that it needs, as its service names them.
+    pub(super) images: Vec<String>,
+    pub(super) dir: TaskDir,
+    pub(super) memory: MemoryDir,
+    pub(super) state: watch::Sender<State>,
+    pub(super) inspect_requests: Notify,
+    /// The id of a health check that has not ended in time and could not be killed.
+    pub(super) stuck_exec: Mutex<Option<String>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct State {
+    /// `None` until the container has started.
+    pub(super) container: Option<Container>,
+    pub(super) exit: Option<TaskExit>,
+    /// Why the container must be killed, if it must.
+    pub(super) kill: Option<ExitCause>,
+}
+
+/// A container that has started. It is stored in the task's directory.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Container {
+    pub(super) id: String,
+    /// Its first process, in the PID namespace of the engine.
+    pub(super) pid: u32,
+    /// The same process, if the daemon shares that namespace.
+    pub(super) process: Option<Process>,
+    /// That of the service or the image; may be empty.
+    pub(super) stop_signal: String,
+    pub(super) has_tty: bool,
+}
+
+/// A process that cannot be confused with a later one that has its id.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Process {
+    pub(super) pid: u32,
+    started: u64,
+    boot_id: String,
+}
+
+impl Task {
+    /// A task with the state that its directory has, if there is one.
+    pub(super) fn new(shared: &Shared, launch: &LaunchSpec) -> Self {
+        let dir = shared.task_dir(&launch.task);
+        let state = State {
+            container: dir.load(CONTAINER_FILE).ok(),
+            exit: dir.exit(),
+            kill: None,
+        };
+
+        Self {
+            id: launch.task.clone(),
+            name: format!("{}.{}", launch.name, launch.task),
+            images: super::options::images(launch),
+            dir,
+            memory: shared.memory_dir(&launch.task),
+            state: watch::Sender::new(state),
+            inspect_requests: Notify::new(),
+            stuck_exec: Mutex::default(),
+        }
+    }
+
+    pub(super) fn container(&self) -> Option<Container> {
+        self.state.borrow().container.clone()
+    }
+
+    pub(super) fn process(&self) -> Option<Process> {
+        self.container()?.process
+    }
+
+    pub(super) fn exit(&self) -> Option<TaskExit> {
+        self.state.borrow().exit
+    }
+
+    /// The path of a request about the container, such as `/containers/ID/json` for `/json`.
+    pub(super) fn path(&self, suffix: &str) -> String {
+        let id = self.container().map(|container| container.id);
+        format!("/containers/{}{suffix}", id.as_ref().unwrap_or(&self.name))
+    }
+
+    pub(super) async fn wait(&self) -> TaskExit {
+        let mut states = self.state.subscribe();
+        let ended = states.wait_for(|state| state.exit.is_some()).await;
+        ended.ok().and_then(|state| state.exit).unwrap_or(LOST)
+    }
+
+    /// Makes the supervisor ask the engine about the container.
+    pub(super) fn inspect_soon(&self) {
+        self.inspect_requests.notify_one();
+    }
+
+    /// Makes the supervisor kill the container, and try until it has ended.
+    pub(super) fn kill(&self, cause: ExitCause) {
+        self.state
+            .send_modify(|state| state.kill = state.kill.or(Some(cause)));
+        self.inspect_soon();
+    }
+
+    /// Kills a container that the node does not want or cannot use.
+    pub(super) fn abandon(&self) {
+        self.kill(ExitCause::Engine);
+    }
+}
+
+impl Container {
+    pub(super) fn running_task(&self) -> RunningTask {
+        RunningTask {
+            pid: self.pid,
+            container_id: self.id.clone(),
+        }
+    }
+}
+
+impl Process {
+    pub(super) fn find(pid: u32) -> Option<Self> {
+        Some(Self {
+            pid,
+            started: start_time(pid).ok()??,
+            boot_id: boot_id()?,
+        })
+    }
+
+    /// False if the answer is unknown.
+    pub(super) fn has_ended(&self) -> bool {
+        !is_running(self.pid, self.started) || boot_id().is_some_and(|id| id != self.boot_id)
+    }
+
+    /// False if the answer is unknown.
+    pub(super) fn runs(&self) -> bool {
+        Self::find(self.pid)
+            .is_some_and(|now| now.started == self.started && now.boot_id == self.boot_id)
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        if self.runs()
+            && let Ok(pid) = i32::try_from(self.pid)
+        {
+            let _ = kill(Pid::from_raw(pid), signal);
+        }
+    }
+}
+
+fn boot_id() -> Option<String> {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+}
+
+pub(super) const CONTAINER_FILE: &str = "container.json";
