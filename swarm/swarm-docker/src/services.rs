@@ -1,11 +1,11 @@
 //! Handlers below `/services`.
 
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
 use serde::Serialize;
-use swarm_node::unsupported_option;
-use swarm_state::spec::ServiceSpec;
+use swarm_state::object::Service;
+use swarm_state::spec::{RegistryAuth, ServiceSpec};
 use swarm_state::{Operation, Reply, ServiceId};
 
 use crate::app::{AppState, warning};
@@ -67,6 +67,7 @@ pub(crate) async fn inspect(
 /// `docker service create`.
 pub(crate) async fn create(
     State(app): State<AppState>,
+    headers: HeaderMap,
     Spec(mut spec): Spec<ServiceSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     let id = ServiceId::from_random(rand::random());
@@ -74,6 +75,7 @@ pub(crate) async fn create(
         spec.name = format!("service_{:.12}", id.as_str()); // Docker, too, invents a name
     }
 
+    spec.registry_auth = registry_auth(&headers)?;
     let spec = Box::new(normalise(&app, spec)?);
     let rejection = rejection_warning(&app, &spec);
 
@@ -90,17 +92,20 @@ pub(crate) async fn update(
     State(app): State<AppState>,
     Path(term): Path<String>,
     params: Params,
+    headers: HeaderMap,
     client: Option<Extension<ApiVersion>>,
     Spec(mut spec): Spec<ServiceSpec>,
 ) -> Result<Json<UpdateResponse>, ApiError> {
     let version = params.version("service")?;
     let rollback = is_rollback(params.text("rollback"))?;
 
-    let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
+    let service = app.find(|state| state.find_service(&term).cloned())?;
+    let id = service.id;
     if let Some(Extension(client)) = client {
-        let current = app.find(|state| Ok(state.find_service(id.as_str())?.spec.clone()))?;
-        spec = with_newer_fields(&spec, &current, client)?;
+        spec = with_newer_fields(&spec, &service.spec, client)?;
     }
+    let stored_auth = stored_registry_auth(&service, params.text("registryAuthFrom"));
+    spec.registry_auth = registry_auth(&headers)?.or(stored_auth);
     let spec = Box::new(normalise(&app, spec)?);
 
     // A rollback ignores the specification in the request.
@@ -147,22 +152,35 @@ fn is_rollback(option: &str) -> Result<bool, ApiError> {
 
 /// Why nodes will reject the tasks of a service.
 fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
-    if let Some(reason) = unsupported_option(&spec.task_template) {
-        return Some(format!(
-            "no node can run this service. Each will answer: {reason}"
-        ));
-    }
-
-    let image = &spec.task_template.container_spec.as_ref()?.image;
-    if !spec.has_image() || app.node.knows_image(image) {
+    if !spec.has_image() {
         return None;
     }
-    Some(format!(
-        "the image {} is unknown, so its tasks will be rejected. Images of registries are not \
-         supported: use `hello`, or a program of the nodes as `host:///PATH`",
-        truncated(image)
-    ))
+    app.node.why_not_runnable(&spec.task_template)
 }
+
+/// The credentials of `--with-registry-auth`.
+fn registry_auth(headers: &HeaderMap) -> Result<Option<RegistryAuth>, ApiError> {
+    let Some(value) = headers.get("X-Registry-Auth").filter(|it| !it.is_empty()) else {
+        return Ok(None);
+    };
+
+    match value.to_str() {
+        Ok(text) if text.len() <= MAX_REGISTRY_AUTH_LEN => Ok(Some(RegistryAuth(text.to_owned()))),
+        Ok(_) | Err(_) => Err(ApiError::bad_request("invalid header X-Registry-Auth")),
+    }
+}
+
+/// The credentials that an update without new ones keeps.
+fn stored_registry_auth(service: &Service, from: &str) -> Option<RegistryAuth> {
+    let spec = match &service.previous_spec {
+        Some(previous) if from == "previous-spec" => previous,
+        Some(_) | None => &service.spec,
+    };
+    spec.registry_auth.clone()
+}
+
+/// The tokens of cloud registries have a few KiB.
+const MAX_REGISTRY_AUTH_LEN: usize = 64 << 10;
 
 /// The warning of the managers, and the one of [`rejection_warning`].
 fn warnings(reply: Reply, rejection: Option<String>) -> Option<Vec<String>> {

@@ -5,7 +5,8 @@
 use std::net::IpAddr;
 
 use swarm_state::spec::{
-    DnsConfig, Nanos, Placeholders, ResourceLimits, ServiceSpec, UpdateConfig,
+    ContainerSpec, DnsConfig, HealthCheck, Nanos, Placeholders, ResourceLimits, ServiceSpec,
+    UpdateConfig,
 };
 use swarm_state::{RequestError, RequestErrorKind};
 
@@ -37,6 +38,8 @@ pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
         if let Some(dns) = &container.dns_config {
             check_dns(dns)?;
         }
+        check_files(container)?;
+        check_health_check(container)?;
     }
 
     if spec.mode.is_job() && spec.update_config.is_some() {
@@ -74,6 +77,53 @@ fn check_dns(dns: &DnsConfig) -> Result<(), RequestError> {
         if server.parse::<IpAddr>().is_err() {
             return Err(invalid(format!("invalid DNS server address {server:?}")));
         }
+    }
+    Ok(())
+}
+
+fn check_files(container: &ContainerSpec) -> Result<(), RequestError> {
+    let secrets = container.secrets.iter().map(|it| (true, &it.file));
+    let configs = container.configs.iter().map(|it| (false, &it.file));
+
+    for (is_secret, file) in secrets.chain(configs) {
+        if let Some(file) = file.as_ref().filter(|it| !it.name.is_empty()) {
+            file.path(is_secret).map_err(invalid)?;
+            file.owner().map_err(invalid)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_health_check(container: &ContainerSpec) -> Result<(), RequestError> {
+    let mut fields = container.extra.iter();
+    let Some((_, value)) = fields.find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck")) else {
+        return Ok(());
+    };
+    let check: Option<HealthCheck> = serde_json::from_value(value.clone())
+        .map_err(|error| invalid(format!("ContainerSpec: invalid health check: {error}")))?;
+    let check = check.unwrap_or_default();
+
+    for (name, duration) in [
+        ("Interval", check.interval),
+        ("Timeout", check.timeout),
+        ("StartPeriod", check.start_period),
+        ("StartInterval", check.start_interval),
+    ] {
+        if duration.0 != 0 && duration.0 < 1_000_000 {
+            let text = format!("ContainerSpec: {name} in HealthConfig cannot be less than 1ms");
+            return Err(invalid(text));
+        }
+    }
+    if check.retries < 0 {
+        return Err(invalid(
+            "ContainerSpec: Retries in HealthConfig cannot be negative",
+        ));
+    }
+
+    let is_disabled = check.test.first().is_none_or(|kind| kind == "NONE");
+    if !is_disabled && check.command().is_none() {
+        let text = "ContainerSpec: the test of a health check must be NONE, or CMD or CMD-SHELL and a command";
+        return Err(invalid(text));
     }
     Ok(())
 }

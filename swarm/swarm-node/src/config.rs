@@ -25,6 +25,9 @@ pub struct NodeConfig {
     /// Interval in which the kernel's networking state is compared with the desired state, in
     /// addition to each change. 5 s.
     pub resync_interval: Duration,
+    /// Interval in which the node looks for images that it has pulled and that no present or previous
+    /// specification names. It removes those that it finds twice in a row. 1 h.
+    pub image_cleanup_interval: Duration,
     /// DNS servers for names outside of the swarm; `None`: those in `/etc/resolv.conf`.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// Version of the embedding program, which `docker version` shows.
@@ -45,6 +48,7 @@ impl NodeConfig {
             gossip_port: 7946,
             raft_tick: Duration::from_millis(100),
             resync_interval: Duration::from_secs(5),
+            image_cleanup_interval: Duration::from_secs(3600),
             upstream_dns: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }

@@ -1,7 +1,7 @@
 //! The description of this node that `docker node inspect` shows.
 
 use swarm_state::spec::{
-    EngineDescription, EnginePlugin, NodeDescription, Platform, ResourceLimits,
+    ContainerEngine, EngineDescription, EnginePlugin, NodeDescription, Platform, ResourceLimits,
 };
 
 use crate::config::NodeConfig;
@@ -13,6 +13,8 @@ impl NodeConfig {
         let nano_cpus = i64::try_from(cores)
             .unwrap_or(1)
             .saturating_mul(1_000_000_000);
+
+        let engine = self.runtime.as_ref().and_then(|runtime| runtime.engine());
 
         NodeDescription {
             hostname: self.hostname.clone(),
@@ -32,6 +34,11 @@ impl NodeConfig {
                 plugins: vec![plugin("Log", "local"), plugin("Network", "overlay")],
                 ..EngineDescription::default()
             },
+            container_engine: engine.map(|engine| ContainerEngine {
+                name: engine.name,
+                version: engine.version,
+                failure: engine.failure,
+            }),
             ..NodeDescription::default()
         }
     }

@@ -37,7 +37,6 @@ mod manager;
 mod node;
 pub mod rpc;
 pub mod security;
-mod unsupported_options;
 mod worker;
 
 pub use attachment::{
@@ -57,7 +56,7 @@ pub use swarm_state::{
     NetworkId, NodeId, RequestError, RequestErrorKind, ServiceId, TaskId,
     spec::{NodeRole, Protocol},
 };
-pub use unsupported_options::unsupported_option;
+pub use worker::health::{HealthResult, HealthStatus, TaskHealth};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -3,9 +3,9 @@
 
 use std::{env, ffi::OsString, process};
 
-use crate::{engine::pause_process, hello, init, shim};
+use crate::{engine::pause_process, hello, init, process_exec, shim};
 
-/// Runs the shim, the init process or a built-in program, if this process was started as one of
+/// Runs the shim, the init process, a health check or a built-in program, if this process was started as one of
 /// them. Otherwise it returns.
 ///
 /// Call it first in `main` of a program that uses [`ProcessRuntime`](crate::ProcessRuntime).
@@ -19,6 +19,7 @@ pub fn run_helper_process() {
         Some(pause_process::COMMAND) => pause_process::main(rest),
         Some(shim::COMMAND) => shim::main(rest),
         Some(init::COMMAND) => init::main(rest),
+        Some(process_exec::COMMAND) => process_exec::main(rest),
         Some(hello::COMMAND) => hello::main(rest),
         _ => return,
     };

@@ -23,7 +23,8 @@ use nix::{
 
 use crate::{
     catalog::{Catalog, Program},
-    launch::LaunchSpec,
+    launch::{LaunchSpec, TaskFile},
+    memory_files,
     task_dir::TaskDir,
     user::User,
 };
@@ -36,7 +37,7 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// First argument of the process.
 pub(crate) const COMMAND: &str = "task-init";
 
-/// `task-init <task directory>`. Standard input is a pipe to the shim for an error message;
+/// `task-init`, with the arguments of the shim. Standard input is a pipe to the shim for an error message;
 /// executing the program closes it.
 pub(crate) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
@@ -45,17 +46,23 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
         return 2;
     };
 
-    let Err(error) = exec_program(&TaskDir::new(dir));
+    let Err(error) = exec_program(&TaskDir::new(dir), args.get(1));
     let _ = File::from(pipe).write_all(error.to_string().as_bytes());
     127
 }
 
-fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
+fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, io::Error> {
     reset_process()?;
     let launch = dir.launch()?;
     let program = Catalog
         .resolve(&launch)
         .map_err(|error| io::Error::other(error.to_string()))?;
+
+    // The path is in the node's /proc, which the next step covers.
+    let files: Vec<TaskFile> = match files {
+        Some(path) => serde_json::from_slice(&fs::read(path)?)?,
+        None => Vec::new(),
+    };
 
     sethostname(&launch.hostname)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
@@ -73,19 +80,21 @@ fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
         None => dir.create_work_dir(user)?,
     };
 
-    let mut command = command(&program, &launch, &work_dir);
-    if let Some(user) = user {
-        command.uid(user.uid).gid(user.gid);
+    if !files.is_empty() {
+        let scratch = dir.path().canonicalize()?.join("files");
+        fs::create_dir_all(&scratch)?;
+        memory_files::install(&files, &scratch)?;
     }
-    let error = command.exec();
+
+    let error = command(&program, &launch, &work_dir, user).exec();
     Err(io::Error::other(format!(
         "cannot run {}: {error}",
         program.path
     )))
 }
 
-/// Ties this process to the shim, and undoes what it has inherited from the daemon.
-fn reset_process() -> io::Result<()> {
+/// Ties this process to its parent, and undoes what it has inherited from the daemon.
+pub(crate) fn reset_process() -> io::Result<()> {
     prctl::set_pdeathsig(Signal::SIGKILL)?;
 
     // The daemon may have blocked signals and raised its limit of open files.
@@ -119,12 +128,20 @@ fn mount_files(dir: &TaskDir) -> io::Result<()> {
     Ok(())
 }
 
-fn command(program: &Program, launch: &LaunchSpec, work_dir: &Path) -> Command {
+pub(crate) fn command(
+    program: &Program,
+    launch: &LaunchSpec,
+    work_dir: &Path,
+    user: Option<User>,
+) -> Command {
     let mut command = Command::new(&program.path);
     command
         .args(&program.args)
         .current_dir(work_dir)
         .stdin(Stdio::null());
+    if let Some(user) = user {
+        command.uid(user.uid).gid(user.gid);
+    }
 
     // The variables of the service come last, so that they replace the defaults.
     command

@@ -38,8 +38,8 @@ pub struct LaunchSpec {
     pub resolv_conf: String,
     /// The labels of its container, with Docker's `com.docker.swarm.*`.
     pub labels: BTreeMap<String, String>,
-    /// The whole specification, with the values of its placeholders. A runtime that does not
-    /// support its [`engine_options`](TaskSpec::engine_options) must refuse the task.
+    /// The whole specification, with the values of its placeholders. Only a runtime with an
+    /// [engine](crate::TaskRuntime::engine) gets tasks with [`TaskSpec::engine_options`].
     pub spec: TaskSpec,
     /// The health check that the node runs through [`exec`](crate::TaskRuntime::exec). It is set
     /// after `prepare`. A runtime only stores it, and runs no health check by itself.

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::fd::AsFd,
+    os::fd::{AsFd, AsRawFd},
     path::PathBuf,
     process::Stdio,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -17,6 +17,7 @@ use nix::{
     unistd::Pid,
 };
 use overlay_linux::netns::NetNs;
+use swarm_state::object::ExitCause;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
@@ -29,9 +30,10 @@ use crate::{
     launch::LaunchSpec,
     log_file,
     logs::{LogOptions, LogReader},
+    memory_files, process_exec,
     shim::{self, Report},
     task_dir::{Processes, TaskDir, is_running, start_time},
-    task_runtime::{AdoptedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime},
+    task_runtime::{AdoptedTask, ExecOutput, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
 
 /// Runs tasks as processes, each with a shim and a directory below `<data dir>/tasks`.
@@ -102,9 +104,20 @@ impl ProcessRuntime {
             .map_err(system_error("network namespace"))?;
         let shim_log =
             fs::File::create(dir.path().join("shim.log")).map_err(system_error("shim log"))?;
+
+        // Secrets get to the task through a file in memory, which is open until the program runs.
+        let files = (!launch.files.is_empty()).then(|| memory_files::to_memory(&launch.files));
+        let files = files
+            .transpose()
+            .map_err(system_error("secrets and configs"))?;
+        let files_path = files
+            .as_ref()
+            .map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
+
         let mut shim = Command::new("/proc/self/exe")
             .arg(shim::COMMAND)
             .arg(dir.path())
+            .args(files_path)
             .stdin(Stdio::from(netns))
             .stdout(Stdio::piped())
             .stderr(shim_log)
@@ -206,7 +219,8 @@ fn signal_init(processes: Processes, signal: Signal) {
 
 impl TaskRuntime for ProcessRuntime {
     fn check(&self, launch: &LaunchSpec) -> Result<(), RuntimeError> {
-        Catalog.resolve(launch).map(drop)
+        Catalog.resolve(launch)?;
+        RuntimeError::for_engine_options(launch).map_or(Ok(()), Err)
     }
 
     fn start<'a>(
@@ -234,7 +248,23 @@ impl TaskRuntime for ProcessRuntime {
             }
 
             self.signal(task, Signal::SIGKILL);
-            self.exit(task).await
+            TaskExit {
+                cause: ExitCause::StopTimeout,
+                ..self.exit(task).await
+            }
+        }
+        .boxed()
+    }
+
+    fn exec<'a>(
+        &'a self,
+        task: &'a str,
+        command: &'a [String],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<ExecOutput, RuntimeError>> {
+        async move {
+            let output = process_exec::run(&self.dir(task), command, timeout).await;
+            output.map_err(system_error("health check"))
         }
         .boxed()
     }

@@ -43,12 +43,12 @@ pub(crate) enum Report {
     Failed { reason: String },
 }
 
-/// `task-shim <task directory>`
+/// `task-shim <task directory> [<file with the secrets and configs>]`
 pub(crate) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
     let dir = TaskDir::new(dir);
 
-    match start(&dir) {
+    match start(&dir, args) {
         Ok((child, log)) => {
             report(&Report::Started { init: child.id() });
             run_until_exit(&dir, child, log)
@@ -63,7 +63,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
     }
 }
 
-fn start(dir: &TaskDir) -> io::Result<(Child, LogWriter)> {
+fn start(dir: &TaskDir, args: &[OsString]) -> io::Result<(Child, LogWriter)> {
     let log = LogWriter::open(dir.log())?;
 
     // This fails if the process leads a group already, which is sufficient.
@@ -76,7 +76,7 @@ fn start(dir: &TaskDir) -> io::Result<(Child, LogWriter)> {
     let (reader, writer) = io::pipe()?;
     let mut child = Command::new("/proc/self/exe")
         .arg(init::COMMAND)
-        .arg(dir.path())
+        .args(args)
         .stdin(Stdio::from(OwnedFd::from(writer)))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -158,7 +158,7 @@ fn wait_until_readable(pipes: &[Pipe]) -> nix::Result<Vec<bool>> {
     Ok(fds.iter().map(|fd| fd.any().unwrap_or(true)).collect())
 }
 
-fn exit_code(status: ExitStatus) -> i32 {
+pub(crate) fn exit_code(status: ExitStatus) -> i32 {
     status
         .code()
         .or_else(|| status.signal().map(|signal| 128 + signal))

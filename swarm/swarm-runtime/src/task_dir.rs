@@ -128,7 +128,7 @@ impl TaskDir {
         Ok(path)
     }
 
-    fn work_dir(&self) -> PathBuf {
+    pub(crate) fn work_dir(&self) -> PathBuf {
         let task = self.0.file_name().unwrap_or_default().to_string_lossy();
         // Not TMPDIR, which the task's user may be unable to enter.
         Path::new("/tmp").join(format!("swarm-task-{task}"))

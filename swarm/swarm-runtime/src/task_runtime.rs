@@ -2,8 +2,8 @@ use std::{fmt, io, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, FutureExt, pending, ready};
 use overlay_linux::netns::NetNs;
-use serde::{Deserialize, Serialize};
-use swarm_state::{object::ExitCause, spec::HealthCheck};
+pub use swarm_state::object::TaskExit;
+use swarm_state::spec::HealthCheck;
 
 use crate::{
     launch::LaunchSpec,
@@ -55,27 +55,6 @@ pub struct AdoptedTask {
     pub netns: Arc<NetNs>,
 }
 
-/// How a program ended.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct TaskExit {
-    /// Exit code; 128 + signal if a signal ended the program, as in shells.
-    pub code: i32,
-    /// What has ended it.
-    #[serde(default)]
-    pub cause: ExitCause,
-}
-
-impl TaskExit {
-    /// The end of a program by itself, or by its stop signal.
-    #[must_use]
-    pub const fn new(code: i32) -> Self {
-        Self {
-            code,
-            cause: ExitCause::Program,
-        }
-    }
-}
-
 /// Why a task could not be prepared or started.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
@@ -102,6 +81,25 @@ pub enum RuntimeError {
         what: &'static str,
         source: io::Error,
     },
+}
+
+impl RuntimeError {
+    /// The error for a task that cannot run without a container, because it has mounts, limits or
+    /// similar options; `None` if it has none.
+    #[must_use]
+    pub fn for_engine_options(launch: &LaunchSpec) -> Option<Self> {
+        let options = launch.spec.engine_options();
+        if options.is_empty() {
+            return None;
+        }
+
+        let reason = format!(
+            "this node does not support {} for {}, because it runs without a container engine",
+            options.join(", "),
+            launch.image
+        );
+        Some(Self::Unsupported { reason })
+    }
 }
 
 /// Runs tasks.
@@ -146,7 +144,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// Waits until the program has ended. Also for adopted tasks.
     fn wait<'a>(&'a self, task: &'a str) -> BoxFuture<'a, TaskExit>;
 
-    /// Sends `signal` to the program, and kills it after `grace`. Returns when it has ended.
+    /// Sends `signal` to the program, and kills it after `grace`. Returns when it has ended. An
+    /// empty `signal` means that of the image, or else SIGTERM.
     fn stop<'a>(
         &'a self,
         task: &'a str,

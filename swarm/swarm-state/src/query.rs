@@ -182,6 +182,20 @@ impl State {
         self.configs.get(&id)
     }
 
+    /// Whether any node has a container engine, even if it is down or its engine has failed.
+    pub fn has_container_engine(&self) -> bool {
+        self.nodes.find(&Key::Engine).next().is_some()
+    }
+
+    /// Whether the present or the previous specification of a service names this image.
+    pub fn needs_image(&self, image: &str) -> bool {
+        let services = self.services.values();
+        let specs = services.flat_map(|it| std::iter::once(&it.spec).chain(&it.previous_spec));
+        specs
+            .filter_map(|spec| spec.task_template.container_spec.as_ref())
+            .any(|container| container.image == image)
+    }
+
     /// The ingress network.
     pub fn ingress(&self) -> Option<&Network> {
         self.networks.find(&Key::Ingress).next()

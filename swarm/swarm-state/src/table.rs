@@ -17,6 +17,8 @@ pub(crate) enum Key {
     Name(String),
     /// The ingress network.
     Ingress,
+    /// Nodes with a container engine.
+    Engine,
     /// A published port of a service.
     Port(Protocol, u16),
     /// Services with a port in the ingress network.
@@ -351,10 +353,9 @@ where
 
 impl Indexed for Node {
     fn keys(&self) -> Vec<Key> {
-        self.attachments
-            .keys()
-            .map(|network| Key::Network(*network))
-            .collect()
+        let networks = self.attachments.keys().copied().map(Key::Network);
+        let engine = self.description.container_engine.iter();
+        networks.chain(engine.map(|_| Key::Engine)).collect()
     }
 }
 

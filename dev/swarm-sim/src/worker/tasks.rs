@@ -11,7 +11,9 @@ use swarm_state::leader::{
     Condition, EarlierTasks, EndpointPhase, LocalTasks, NodeNetwork, TaskAction, TaskHistory,
     TaskInput, TaskOutput, TaskSupervisor,
 };
-use swarm_state::object::{ContainerStatus, NetworkAttachment, Task, TaskState, TaskStatus};
+use swarm_state::object::{
+    ContainerStatus, NetworkAttachment, Task, TaskExit, TaskState, TaskStatus,
+};
 use swarm_state::{Assignment, NetworkId, TaskId};
 
 use super::{Worker, WorkerDisk, WorkerOutput};
@@ -162,7 +164,7 @@ impl Worker {
             self.out.push_back(WorkerOutput::TaskEnded { task: *id });
             if let Some(task) = self.supervised.get_mut(id) {
                 task.supervisor
-                    .handle_input(now, TaskInput::Exited(exit.code));
+                    .handle_input(now, TaskInput::Exited(TaskExit::new(exit.code)));
             }
             false
         });
@@ -173,7 +175,7 @@ impl Worker {
             return TaskHistory::Adopted(ContainerStatus::default());
         }
         match self.disk.exit_codes.get(&id) {
-            Some(code) => TaskHistory::Exited(*code),
+            Some(code) => TaskHistory::Exited(TaskExit::new(*code)),
             None => TaskHistory::Unknown,
         }
     }
@@ -240,7 +242,7 @@ impl Worker {
                         code: 0,
                     });
                 }
-                (delay, TaskInput::Stopped(0))
+                (delay, TaskInput::Stopped(TaskExit::new(0)))
             }
         }
     }

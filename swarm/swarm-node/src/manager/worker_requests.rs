@@ -6,7 +6,7 @@ use swarm_state::{AttachRequest, NodeId, Operation, ReplyValue, RequestError, Re
 use super::raft_member::Manager;
 use crate::{
     Network, Service,
-    rpc::session::{Request, Response},
+    rpc::session::{MAX_IMAGES_PER_REQUEST, Request, Response},
 };
 
 pub(super) async fn answer(
@@ -23,6 +23,11 @@ pub(super) async fn answer(
             let service = state.attachable_service(&name)?;
             Ok(Response::Service(Service::new(state, service)))
         }),
+        Request::FindObsoleteImages(mut images) => {
+            images.truncate(MAX_IMAGES_PER_REQUEST);
+            manager.read(|state| images.retain(|image| !state.needs_image(image)));
+            Ok(Response::Images(images))
+        }
         Request::UpdateAttachments { detach, attach } => {
             // The state would refuse these too, but only after they have been written to the log.
             if detach.len().max(attach.len()) > AttachRequest::MAX_PER_OPERATION {

@@ -19,6 +19,7 @@ mod manager;
 mod own_tasks;
 mod queries;
 mod role;
+mod runnable;
 mod state_file;
 mod status;
 mod stored_log;
@@ -42,7 +43,6 @@ use crate::{
     config::{InitRequest, JoinRequest, NodeConfig},
     credentials::Credentials,
     manager::Manager,
-    runtime::{LaunchSpec, RuntimeError},
     security::{DataKey, NodeIdentity, store},
 };
 use active::ActiveNode;
@@ -478,17 +478,6 @@ impl Node {
         self.set_membership(Membership::Inactive);
         tracing::info!("the node has left the swarm");
         Ok(())
-    }
-
-    /// Whether this node's runtime knows an image. It may still be unable to start it.
-    #[must_use]
-    pub fn knows_image(&self, image: &str) -> bool {
-        let launch = LaunchSpec {
-            image: image.to_owned(),
-            ..LaunchSpec::default()
-        };
-        let checked = self.inner.config.task_runtime().check(&launch);
-        !matches!(checked, Err(RuntimeError::NoSuchImage { .. }))
     }
 
     /// Stops the tasks and removes the networking state of a membership that could not be

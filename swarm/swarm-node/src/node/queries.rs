@@ -15,7 +15,7 @@ use super::{
     status::{LocalState, LocalStatus, ManagerHealth, NetworkPeer},
 };
 use crate::{
-    DataPlaneFailure,
+    DataPlaneFailure, TaskHealth,
     config::NodeConfig,
     manager::MemberContext,
     rpc::{LogOptions, TaskLine},
@@ -39,6 +39,12 @@ impl Node {
     #[must_use]
     pub fn engine(&self) -> Option<EngineStatus> {
         self.inner.config.runtime.as_ref()?.engine()
+    }
+
+    /// The health of a task that runs on this node; `None` if it has no health check.
+    #[must_use]
+    pub fn task_health(&self, task: TaskId) -> Option<TaskHealth> {
+        self.active()?.worker.health.get(task)
     }
 
     /// Whether the node is in a swarm, and its identity there.

@@ -15,6 +15,8 @@ use crate::{Network, Service};
 /// Maximum number of characters in [`WorkerMessage::Failures`]; the rest is cut off.
 pub(crate) const MAX_FAILURES_LEN: usize = 1000;
 
+pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
+
 /// From a worker to the leader.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -85,7 +87,7 @@ pub(crate) enum LeaderMessage {
     Removed,
 }
 
-/// What a worker needs for its attachments.
+/// A question or a wish of a worker.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
@@ -93,6 +95,8 @@ pub(crate) enum Request {
     FindNetwork(String),
     /// By name or id.
     FindService(String),
+    /// Which of these images does no service need? At most [`MAX_IMAGES_PER_REQUEST`].
+    FindObsoleteImages(Vec<String>),
     /// Concerns the worker's own node. Answered by [`Response::Refused`].
     UpdateAttachments {
         detach: Vec<TaskId>,
@@ -105,6 +109,7 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     Network(Network),
     Service(Service),
+    Images(Vec<String>),
     /// The attachments that were not created. The others follow in the assignment.
     Refused(Vec<(TaskId, RequestError)>),
 }

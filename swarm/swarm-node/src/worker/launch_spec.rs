@@ -5,7 +5,7 @@ use std::{fs, net::IpAddr};
 use overlay_dataplane::dns;
 use swarm_state::{
     AssignedTask, Assignment,
-    spec::{ContainerSpec, Labels, NetworkTarget, NodeDescription, Placeholders, TaskSpec},
+    spec::{Labels, NetworkTarget, Placeholders, TaskSpec},
 };
 
 use super::shared::Worker;
@@ -15,7 +15,12 @@ use crate::runtime::LaunchSpec;
 pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpec {
     let task = &assigned.task;
     let mut spec = task.spec.container_spec.clone().unwrap_or_default();
-    expand_placeholders(&mut spec, assigned, &worker.config.node.description());
+
+    // Unknown placeholders stay as they are, because the service can be older than the check of its
+    // specification.
+    if let Err(error) = with_placeholders(worker, assigned, |values| values.expand(&mut spec)) {
+        tracing::warn!(task = %task.id, %error, "a placeholder is not replaced");
+    }
 
     let expanded = TaskSpec {
         container_spec: Some(spec.clone()),
@@ -43,7 +48,7 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
         health_check: None,
         host_ports: Vec::new(),
         files: Vec::new(),
-        registry_auth: None,
+        registry_auth: assigned.registry_auth.clone(),
         task: task.id.to_string(),
         name: task.name.clone(),
         node: worker.config.node.hostname.clone(),
@@ -99,13 +104,13 @@ pub(super) fn add_own_name(launch: &mut LaunchSpec, worker: &Worker, assigned: &
     launch.hosts.splice(..0, lines);
 }
 
-/// Unknown placeholders stay as they are, because the service can be older than the check of its
-/// specification.
-fn expand_placeholders(
-    spec: &mut ContainerSpec,
+/// Calls `expand` with the values of the task's placeholders.
+pub(super) fn with_placeholders<R>(
+    worker: &Worker,
     assigned: &AssignedTask,
-    description: &NodeDescription,
-) {
+    expand: impl FnOnce(&Placeholders<'_>) -> R,
+) -> R {
+    let description = worker.config.node.description();
     let task = &assigned.task;
     let node = task
         .node_id
@@ -132,9 +137,7 @@ fn expand_placeholders(
         task_slot: &slot,
     };
 
-    if let Err(error) = values.expand(spec) {
-        tracing::warn!(task = %task.id, %error, "a placeholder is not replaced");
-    }
+    expand(&values)
 }
 
 /// The task's addresses on overlay networks, without the ingress network.

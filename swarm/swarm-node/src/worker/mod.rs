@@ -13,7 +13,10 @@ mod cluster;
 mod drain;
 mod endpoint_io;
 mod gossip;
+pub(crate) mod health;
+mod host_ports;
 pub(crate) mod host_routes;
+mod images;
 mod launch_spec;
 mod leader_requests;
 mod listening;
@@ -27,6 +30,9 @@ mod reports;
 mod saved;
 mod session;
 mod shared;
+mod task_driver;
+mod task_files;
+mod task_start;
 mod task_supervisor;
 
 use std::{
@@ -51,6 +57,7 @@ use attachments::Attachments;
 use cluster::ClusterView;
 use drain::Drains;
 pub(crate) use launch_spec::container_labels;
+use health::HealthTable;
 use leader_requests::LeaderRequests;
 use managers::ManagerAccess;
 pub(crate) use managers::RenewError;
@@ -98,6 +105,7 @@ pub(crate) fn start(
         reports: Reports::default(),
         network,
         drains: Drains::new(),
+        health: HealthTable::default(),
         removed: watch::Sender::new(false),
         leader: LeaderRequests::default(),
         attachments: Attachments::new(&config.node.data_dir),
@@ -112,6 +120,7 @@ pub(crate) fn start(
     worker.spawn(host_routes::run(Arc::clone(&worker)));
     worker.spawn(release_acks::run(Arc::clone(&worker)));
     worker.spawn(session::run(Arc::clone(&worker)));
+    worker.spawn(images::run(Arc::clone(&worker)));
     worker.spawn(saved::run(Arc::clone(&worker)));
     worker.spawn(attachments::run(Arc::clone(&worker)));
 
@@ -151,9 +160,7 @@ impl Worker {
         let mut tasks = BTreeSet::from_iter(self.network.workloads());
         tasks.extend(self.reports.tasks.borrow().keys());
         join_all(tasks.into_iter().map(|task| async move {
-            self.runtime
-                .stop(task.as_str(), "SIGTERM", STOP_GRACE)
-                .await;
+            self.runtime.stop(task.as_str(), "", STOP_GRACE).await;
             self.runtime.remove(task.as_str());
             self.network.detach(task);
         }))

@@ -53,7 +53,7 @@ pub(super) fn save_assignment(worker: &Worker) {
     };
 
     let file = assignment_file(&worker.config.node.data_dir);
-    if let Err(error) = write_assignment(&file, &assignment) {
+    if let Err(error) = write_assignment(&file, &assignment.without_secrets()) {
         tracing::warn!(file = %file.display(), %error, "cannot save the assignment for the next start");
     }
     worker

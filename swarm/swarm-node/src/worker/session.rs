@@ -67,10 +67,12 @@ pub(super) async fn run(worker: Arc<Worker>) {
         };
 
         let authority_changed = worker.managers.authority_changed(); // before the certificate is used
+        let engine = worker.runtime.engine();
         let end = tokio::select! {
             end = session.connect(manager) => end,
             () = session.manager_lost() => WorkerInput::Closed,
-            () = authority_changed => WorkerInput::CertificateChanged,
+            () = authority_changed => WorkerInput::DescriptionChanged,
+            () = worker.runtime.engine_changed(engine.as_ref()) => WorkerInput::DescriptionChanged,
         };
 
         session.machine().handle_input(clock::instant(), end);

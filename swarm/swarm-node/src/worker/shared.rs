@@ -9,8 +9,9 @@ use ipnet::IpNet;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    attachments::Attachments, cluster::ClusterView, drain::Drains, leader_requests::LeaderRequests,
-    managers::ManagerAccess, network::NodeNetwork, reports::Reports,
+    attachments::Attachments, cluster::ClusterView, drain::Drains, health::HealthTable,
+    leader_requests::LeaderRequests, managers::ManagerAccess, network::NodeNetwork,
+    reports::Reports,
 };
 use crate::{addresses::NodeAddresses, config::NodeConfig, runtime::TaskRuntime};
 
@@ -32,6 +33,7 @@ pub(crate) struct Worker {
     pub(super) reports: Reports,
     pub(crate) network: NodeNetwork,
     pub(super) drains: Drains,
+    pub(crate) health: HealthTable,
     pub(crate) leader: LeaderRequests,
     pub(crate) attachments: Attachments,
     /// Whether the managers have removed the node from the swarm.

@@ -110,17 +110,15 @@ impl State {
         addr: IpAddr,
         data_path_addr: Option<IpAddr>,
     ) -> Result<ReplyValue, RequestError> {
-        let node = self
-            .nodes
-            .get_mut(&id)
-            .ok_or_else(|| not_found(ObjectKind::Node, id))?;
+        let change = self.nodes.update(&id, |node| {
+            node.description = description.clone();
+            node.status.addr = Some(addr);
+            node.data_path_addr = data_path_addr.or(Some(addr));
+            node.meta.update(self.index, self.now);
+            set_state(node, NodeState::Ready, "", self.now)
+        });
 
-        node.description = description.clone();
-        node.status.addr = Some(addr);
-        node.data_path_addr = data_path_addr.or(Some(addr));
-        node.meta.update(self.index, self.now);
-        changes.push(set_state(node, NodeState::Ready, "", self.now));
-
+        changes.push(change.ok_or_else(|| not_found(ObjectKind::Node, id))?);
         Ok(ReplyValue::Done)
     }
 

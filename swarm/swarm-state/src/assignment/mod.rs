@@ -19,7 +19,7 @@ use crate::object::{
 use crate::quarantine::PendingReleases;
 use crate::spec::{
     Availability, EndpointMode, Labels, LbPolicy, NodeRole, NodeState, PortConfig, PublishOn,
-    is_default,
+    RegistryAuth, is_default,
 };
 use crate::table::Key;
 use crate::{
@@ -96,6 +96,18 @@ impl Assignment {
             .node(self.node)
             .and_then(|node| node.manager.as_ref());
         manager.is_some_and(|manager| manager.raft_id == raft_id)
+    }
+
+    /// A copy that may be written to a worker's disk: it has no secrets of tasks, and no credentials
+    /// for registries.
+    #[must_use]
+    pub fn without_secrets(&self) -> Self {
+        let mut copy = self.clone();
+        copy.secrets.clear();
+        for task in &mut copy.tasks {
+            task.registry_auth = None;
+        }
+        copy
     }
 
     /// The task of that id.
@@ -189,6 +201,8 @@ pub struct AssignedTask {
     pub service_labels: Labels,
     /// The service does not exist any more, so its labels are unknown.
     pub is_service_removed: bool,
+    /// Its service's credentials for the registry.
+    pub registry_auth: Option<RegistryAuth>,
 }
 
 impl AssignedTask {
@@ -243,8 +257,7 @@ pub struct AssignedService {
     pub mode: EndpointMode,
     /// Its virtual IPs; none with `dnsrr`.
     pub virtual_ips: Vec<VirtualIp>,
-    /// Its published ports. In the mode `host` the number may be 0 (see
-    /// [`PortConfig::port_on_node`]).
+    /// Its published ports. In the mode `host` the number may be 0.
     pub ports: Vec<PortConfig>,
     /// Its additional names, by network.
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
@@ -417,6 +430,7 @@ fn assigned_task(state: &State, task: &Task) -> AssignedTask {
         task: task.clone(),
         service_name: name.to_owned(),
         is_service_removed: service.is_none(),
+        registry_auth: service.and_then(|service| service.spec.registry_auth.clone()),
         service_labels: service
             .map(|service| service.spec.labels.clone())
             .unwrap_or_default(),

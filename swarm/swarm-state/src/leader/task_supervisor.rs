@@ -2,8 +2,8 @@
 //! wait, and what to report and publish.
 //!
 //! ```text
-//!   prepare ─▶ wait for the desired state ─▶ start ─▶ run ─▶ drain ─▶ stop
-//!                                      adopted tasks ───▲
+//!   prepare ─▶ wait for the desired state ─▶ start ─▶ become healthy ─▶ run ─▶ drain ─▶ stop
+//!                                            adopted tasks ───▲────────────▲
 //! ```
 //!
 //! It uses an [`EndpointSupervisor`] in the same way as the owner of an attachment does.
@@ -11,7 +11,8 @@
 //! The driver calls [`TaskSupervisor::poll_output`] after each input and at
 //! [`TaskSupervisor::poll_timeout`], and handles the outputs in their order. From
 //! [`TaskInput::Started`] or the adoption on, it also watches the program, and passes its end as
-//! [`TaskInput::Exited`].
+//! [`TaskInput::Exited`]. If the task has a health check, it runs that and passes each change of the
+//! result.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use super::endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
 };
-use crate::object::{ContainerStatus, Task, TaskState, TaskStatus};
+use crate::object::{ContainerStatus, ExitCause, Task, TaskExit, TaskState, TaskStatus};
 use crate::{AssignedTask, NetworkId};
 
 /// Brings one task to its desired state.
@@ -32,6 +33,8 @@ pub struct TaskSupervisor {
     stage: Stage,
     endpoints: EndpointSupervisor,
     container: Option<ContainerStatus>,
+    /// Why the task is stopped although it should run.
+    unhealthy: Option<String>,
     outputs: VecDeque<TaskOutput>,
 }
 
@@ -42,8 +45,10 @@ pub enum TaskHistory {
     Unknown,
     /// An earlier daemon has left its program running.
     Adopted(ContainerStatus),
-    /// Its program has ended under an earlier daemon, with this exit code.
-    Exited(i32),
+    /// The same, but it has a health check and has not been reported as running.
+    AdoptedUnchecked(ContainerStatus),
+    /// Its program has ended under an earlier daemon.
+    Exited(TaskExit),
 }
 
 /// The result of a [`TaskAction`], or the end of the program.
@@ -53,12 +58,19 @@ pub enum TaskInput {
     Prepared(Result<(), String>),
     /// Answers [`TaskAction::Start`]; an error has the reason.
     Started(Result<ContainerStatus, String>),
+    /// Answers [`TaskAction::Start`] for a task with a health check. It counts as running only when
+    /// it is healthy, so it gets no connections and an update waits for it.
+    StartedUnchecked(ContainerStatus),
+    /// The health check has succeeded.
+    Healthy,
+    /// The health check has failed too often, for this reason.
+    Unhealthy(String),
     /// Answers [`TaskAction::Await`].
     Reached(Condition),
-    /// Answers [`TaskAction::Stop`] with the exit code.
-    Stopped(i32),
-    /// The program has ended with this exit code.
-    Exited(i32),
+    /// Answers [`TaskAction::Stop`].
+    Stopped(TaskExit),
+    /// The program has ended.
+    Exited(TaskExit),
 }
 
 /// What the driver of a [`TaskSupervisor`] has to do.
@@ -82,15 +94,15 @@ pub enum TaskOutput {
 /// Something that takes time. The driver answers with a [`TaskInput`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum TaskAction {
-    /// Check that the task can run, create its sandbox, and connect the sandbox to its networks.
+    /// Check that the task can run, and get its image. It is abandoned if the task must end.
     Prepare,
-    /// Start the task's DNS server and its program.
+    /// Create the task's sandbox, connect it to its networks, and start the program.
     Start,
     /// Wait until the condition holds.
     Await(Condition),
     /// End the program.
     Stop {
-        /// The first signal.
+        /// The first signal; empty if the service names none.
         signal: String,
         /// Time from the first signal to SIGKILL.
         grace: Duration,
@@ -103,6 +115,7 @@ enum Stage {
     Preparing,
     Prepared,
     Starting,
+    AwaitingHealth,
     Running,
     /// No node may send it new connections when it gets its stop signal.
     Draining,
@@ -132,13 +145,17 @@ impl TaskSupervisor {
             stage: Stage::Preparing,
             endpoints,
             container: None,
+            unhealthy: None,
             outputs: VecDeque::new(),
         };
 
         match (history, reported_state) {
             (TaskHistory::Adopted(container), _) => supervisor.run(now, container),
+            (TaskHistory::AdoptedUnchecked(container), _) => {
+                supervisor.await_health(now, container)
+            }
             (_, None) => supervisor.finish(status(TaskState::Shutdown, "shutdown")),
-            (TaskHistory::Exited(code), _) => supervisor.finish(exit_status(code)),
+            (TaskHistory::Exited(exit), _) => supervisor.finish(exit_status(exit)),
             // A task runs at most once.
             (TaskHistory::Unknown, Some(state)) if state >= TaskState::Starting => {
                 let error = "the node restarted".to_owned();
@@ -185,14 +202,25 @@ impl TaskSupervisor {
             (Stage::Starting, TaskInput::Started(Err(error))) => {
                 self.finish(error_status(TaskState::Failed, "starting", error));
             }
+            (Stage::Starting, TaskInput::StartedUnchecked(container)) => {
+                self.await_health(now, container);
+            }
+            (Stage::AwaitingHealth, TaskInput::Healthy) => {
+                let container = self.container.take().unwrap_or_default();
+                self.run(now, container);
+            }
+            (Stage::AwaitingHealth | Stage::Running, TaskInput::Unhealthy(reason)) => {
+                self.unhealthy = Some(reason);
+                self.follow_desired_state(now);
+            }
             (Stage::Running | Stage::Draining, TaskInput::Reached(condition)) => {
                 self.endpoints.handle_reached(now, &condition);
                 self.follow_endpoints();
             }
-            (Stage::Stopping, TaskInput::Stopped(code)) => {
-                self.finish_with_exit_code(status(TaskState::Shutdown, "shutdown"), code);
+            (Stage::Stopping, TaskInput::Stopped(exit)) => {
+                self.finish_with_exit_code(self.stop_status(exit), exit.code);
             }
-            (_, TaskInput::Exited(code)) => self.handle_exit(code),
+            (_, TaskInput::Exited(exit)) => self.handle_exit(exit),
             _ => {}
         }
     }
@@ -233,30 +261,42 @@ impl TaskSupervisor {
         self.stage == Stage::Running
     }
 
-    /// Starts or stops the task, if its stage allows it. A preparation and a start are never
-    /// interrupted.
+    /// Starts or stops the task, if its stage allows it. A start is never interrupted.
     fn follow_desired_state(&mut self, now: Instant) {
-        let must_end = self.desired_state > TaskState::Running;
+        let must_end = self.desired_state > TaskState::Running || self.unhealthy.is_some();
 
-        if self.stage == Stage::Prepared {
-            if must_end {
+        match (self.stage, must_end) {
+            (Stage::Preparing | Stage::Prepared, true) => {
                 self.finish(status(TaskState::Shutdown, "shutdown before the start"));
-            } else if self.desired_state == TaskState::Running {
+            }
+            (Stage::Prepared, false) if self.desired_state == TaskState::Running => {
                 self.report(status(TaskState::Starting, "starting"));
                 self.endpoints.start();
                 self.follow_endpoints();
                 self.begin(Stage::Starting, TaskAction::Start);
             }
-        } else if self.is_running() {
-            if must_end {
+            (Stage::AwaitingHealth, true) => self.stop(),
+            (Stage::Running, true) => {
                 self.stage = Stage::Draining;
                 self.endpoints.drain(now);
-            } else {
-                self.endpoints.serve(now);
             }
+            (Stage::Running, false) => self.endpoints.serve(now),
+            _ => {}
         }
 
         self.follow_endpoints();
+    }
+
+    fn await_health(&mut self, now: Instant, container: ContainerStatus) {
+        self.container = Some(container);
+        self.report(TaskStatus {
+            container: self.container.clone(),
+            ..status(TaskState::Starting, "waiting for the health check")
+        });
+
+        self.stage = Stage::AwaitingHealth;
+        self.endpoints.start();
+        self.follow_desired_state(now);
     }
 
     /// Continues with a program that was started or adopted.
@@ -289,13 +329,13 @@ impl TaskSupervisor {
         }
     }
 
-    fn handle_exit(&mut self, code: i32) {
+    fn handle_exit(&mut self, exit: TaskExit) {
         // A program that ends while it drains has no connections to wait for. It still counts as
         // stopped, not as failed.
         if self.stage == Stage::Draining {
             self.stop();
-        } else if self.is_running() {
-            self.finish_with_exit_code(exit_status(code), code);
+        } else if matches!(self.stage, Stage::AwaitingHealth | Stage::Running) {
+            self.finish_with_exit_code(exit_status(exit), exit.code);
         }
     }
 
@@ -303,15 +343,24 @@ impl TaskSupervisor {
         let spec = self
             .task()
             .and_then(|task| task.spec.container_spec.as_ref());
-        let signal = match spec {
-            Some(spec) if !spec.stop_signal.is_empty() => spec.stop_signal.clone(),
-            Some(_) | None => DEFAULT_STOP_SIGNAL.to_owned(),
-        };
+        let signal = spec.map(|it| it.stop_signal.clone()).unwrap_or_default();
         let grace = spec
             .and_then(|spec| u64::try_from(spec.stop_grace_period?.0).ok())
             .map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);
 
         self.begin(Stage::Stopping, TaskAction::Stop { signal, grace });
+    }
+
+    /// The final status of a task that this supervisor has stopped.
+    fn stop_status(&self, exit: TaskExit) -> TaskStatus {
+        let code = exit.code;
+        if let Some(reason) = &self.unhealthy {
+            let error = format!("task: unhealthy container: {reason}");
+            return error_status(TaskState::Failed, "started", error);
+        }
+
+        let error = explain(exit.cause).map(|cause| format!("task: exit code {code}: {cause}"));
+        error_status(TaskState::Shutdown, "shutdown", error.unwrap_or_default())
     }
 
     fn finish_with_exit_code(&mut self, mut status: TaskStatus, exit_code: i32) {
@@ -355,13 +404,25 @@ fn desired_state(assigned: Option<&AssignedTask>) -> TaskState {
 }
 
 /// The final status of a task whose program has ended by itself.
-fn exit_status(code: i32) -> TaskStatus {
-    if code == 0 {
-        return status(TaskState::Complete, "finished");
-    }
-
-    let error = format!("task: non-zero exit ({code})");
+fn exit_status(TaskExit { code, cause }: TaskExit) -> TaskStatus {
+    let error = match explain(cause) {
+        None if code == 0 => return status(TaskState::Complete, "finished"),
+        None => format!("task: non-zero exit ({code})"),
+        Some(cause) if code == 0 => format!("task: {cause}"),
+        Some(cause) => format!("task: non-zero exit ({code}): {cause}"),
+    };
     error_status(TaskState::Failed, "started", error)
+}
+
+const fn explain(cause: ExitCause) -> Option<&'static str> {
+    match cause {
+        ExitCause::Program => None,
+        ExitCause::OutOfMemory => Some("killed because it was out of memory; see --limit-memory"),
+        ExitCause::StopTimeout => {
+            Some("killed because it did not stop within its grace period; see --stop-grace-period")
+        }
+        ExitCause::Engine => Some("the container engine has stopped, or has lost the container"),
+    }
 }
 
 fn status(state: TaskState, message: &str) -> TaskStatus {
@@ -377,8 +438,7 @@ fn error_status(state: TaskState, message: &str, err: String) -> TaskStatus {
     }
 }
 
-/// Used if the service does not specify them, as in Docker.
-const DEFAULT_STOP_SIGNAL: &str = "SIGTERM";
+/// Used if the service does not specify it, as in Docker.
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ pub enum WorkerInput {
     /// The connection is closed, or could not be established.
     Closed,
     /// The node has another certificate and connects to the same manager again.
-    CertificateChanged,
+    DescriptionChanged,
     /// The node was removed from the swarm. It contacts no manager any more.
     Removed,
 }
@@ -198,7 +198,7 @@ impl WorkerSession {
                 self.disconnect(now, leader.filter(|addr| *addr != manager))
             }
             WorkerInput::Closed => self.disconnect(now, None),
-            WorkerInput::CertificateChanged => self.disconnect(now, Some(manager)),
+            WorkerInput::DescriptionChanged => self.disconnect(now, Some(manager)),
             WorkerInput::Removed => {
                 self.connection = None;
                 self.is_removed = true;

@@ -17,7 +17,9 @@ pub use node::{HostNetworks, ManagerStatus, Node, NodeStatus};
 pub use secret::{Config, Secret};
 pub use service::{JobStatus, Service, ServiceEndpoint, UpdateState, UpdateStatus, VirtualIp};
 pub(crate) use task::TaskSlot;
-pub use task::{ContainerStatus, ExitCause, NetworkAttachment, Task, TaskState, TaskStatus};
+pub use task::{
+    ContainerStatus, ExitCause, NetworkAttachment, Task, TaskExit, TaskState, TaskStatus,
+};
 
 use serde::{Deserialize, Serialize};
 

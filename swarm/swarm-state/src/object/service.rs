@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::spec::{EndpointSpec, PortConfig, ServiceSpec, keywords};
+use crate::spec::{EndpointSpec, PortConfig, ServiceSpec, UpdateConfig, keywords};
 use crate::{NetworkId, ServiceId, Timestamp};
 
 /// A service.
@@ -74,6 +74,16 @@ impl Service {
             self.update_state(),
             Some(UpdateState::Updating | UpdateState::RollbackStarted)
         )
+    }
+
+    /// The configuration of the present update or rollback.
+    pub(crate) fn update_config(&self) -> UpdateConfig {
+        let config = if self.is_rolling_back() {
+            &self.spec.rollback_config
+        } else {
+            &self.spec.update_config
+        };
+        config.clone().unwrap_or_else(UpdateConfig::docker_default)
     }
 
     /// The start of the last update or rollback.

@@ -115,8 +115,28 @@ pub struct TaskStatus {
     pub err: String,
     /// Its container.
     pub container: Option<ContainerStatus>,
-    /// Not used. Docker lists the ports in host mode here.
+    /// Its ports with the mode `host`, with their numbers on its node.
     pub port_status: Vec<PortConfig>,
+}
+
+/// How a program ended.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct TaskExit {
+    /// Exit code; 128 + signal if a signal ended the program, as in shells.
+    pub code: i32,
+    /// What has ended it.
+    #[serde(default)]
+    pub cause: ExitCause,
+}
+
+impl TaskExit {
+    /// The end of a program by itself, or by its stop signal.
+    pub const fn new(code: i32) -> Self {
+        Self {
+            code,
+            cause: ExitCause::Program,
+        }
+    }
 }
 
 /// The container of a task.

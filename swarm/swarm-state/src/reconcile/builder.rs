@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::loads::Loads;
+use super::pull_first::pulls_first;
 use crate::object::{Service, Task, TaskSlot, TaskState};
 use crate::{CreateTask, PlanStep, ServiceId, State, TaskId, Timestamp};
 
@@ -65,7 +66,8 @@ impl<'a> PlanBuilder<'a> {
         not_before: Timestamp,
         runs_alongside: Option<TaskId>,
     ) {
-        let desired = if not_before > self.now {
+        let waits_for_old_task = runs_alongside.is_some() && pulls_first(self.state, service);
+        let desired = if not_before > self.now || waits_for_old_task {
             TaskState::Ready
         } else {
             TaskState::Running

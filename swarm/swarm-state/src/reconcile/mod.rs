@@ -12,6 +12,7 @@
 mod builder;
 mod dirty;
 mod global;
+mod pull_first;
 mod reap;
 mod replicated;
 mod restart;

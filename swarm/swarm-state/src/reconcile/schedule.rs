@@ -1,6 +1,7 @@
 //! Assigns pending tasks to nodes. Tasks for which no address was free when they were created first
 //! try again to get one.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +9,7 @@ use overlay_ipam::{AddressRequest, IpamError};
 
 use super::builder::PlanBuilder;
 use super::loads::{Load, Loads, host_ports};
+use super::pull_first::predecessor;
 use super::service_tasks::ServiceWithTasks;
 use crate::apply::{network_key, node_owner, task_and_node_requests};
 use crate::constraint::{label, meets_constraints};
@@ -31,9 +33,10 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
             continue;
         }
 
+        let demand = Demand::new(state, task);
         let mut candidates = match last_candidates.take() {
-            Some(candidates) if candidates.are_for(task) => candidates,
-            Some(_) | None => Candidates::new(state, &plan.loads, task),
+            Some(candidates) if candidates.are_for(&demand) => candidates,
+            Some(_) | None => Candidates::new(state, &plan.loads, demand),
         };
         let assigned = candidates.assign(state, &mut plan.loads, task);
         last_candidates = Some(candidates);
@@ -100,8 +103,8 @@ pub(super) fn deadlines(
 /// 4. the fewest tasks;
 /// 5. the earliest join: ids are random, and the same commands should give the same placement.
 struct Candidates<'a> {
-    /// The first task.
-    task: &'a Task,
+    /// That of the first task.
+    demand: Demand<'a>,
     /// Without placement preferences there is only one.
     groups: Vec<NodeGroup>,
     /// The number of the service's tasks in each branch: on the nodes that agree in the first
@@ -109,6 +112,16 @@ struct Candidates<'a> {
     branch_tasks: Vec<u64>,
     /// Why there is no suitable node.
     explanation: Option<String>,
+}
+
+/// What a task needs from its node.
+#[derive(Clone, Copy)]
+struct Demand<'a> {
+    task: &'a Task,
+    /// It ends before the task starts, so its ports and resources count as free.
+    predecessor: Option<&'a Task>,
+    /// In a swarm without any engine, the nodes decide: their runtime may have its own images.
+    needs_engine: bool,
 }
 
 /// Nodes that agree in all labels of the placement preferences.
@@ -129,8 +142,26 @@ struct Rank {
     id: NodeId,
 }
 
+impl<'a> Demand<'a> {
+    fn new(state: &'a State, task: &'a Task) -> Self {
+        Self {
+            task,
+            predecessor: predecessor(state, task),
+            needs_engine: state.has_container_engine() && task.spec.needs_engine(),
+        }
+    }
+
+    fn load_on<'l>(&self, loads: &'l Loads, node: &Node) -> Cow<'l, Load> {
+        match self.predecessor {
+            Some(old) if old.node_id == Some(node.id) => Cow::Owned(loads.on(node.id).without(old)),
+            Some(_) | None => Cow::Borrowed(loads.on(node.id)),
+        }
+    }
+}
+
 impl<'a> Candidates<'a> {
-    fn new(state: &State, loads: &Loads, task: &'a Task) -> Self {
+    fn new(state: &State, loads: &Loads, demand: Demand<'a>) -> Self {
+        let task = demand.task;
         let preferences = task
             .spec
             .placement
@@ -157,13 +188,13 @@ impl<'a> Candidates<'a> {
             }
 
             // Tasks on unsuitable nodes count for their branch, too.
-            let service_tasks = loads.on(node.id).of(task.service_id);
+            let service_tasks = demand.load_on(loads, node).of(task.service_id);
             add_tasks(&mut branch_tasks, &branches, service_tasks);
-            if unfit_reason(state, loads, task, node).is_none() {
+            if unfit_reason(state, loads, &demand, node).is_none() {
                 groups
                     .entry(branches)
                     .or_default()
-                    .insert(Rank::new(loads, task, node));
+                    .insert(Rank::new(loads, &demand, node));
             }
         }
 
@@ -172,39 +203,45 @@ impl<'a> Candidates<'a> {
             .map(|(branches, nodes)| NodeGroup { branches, nodes })
             .collect();
         Self {
-            task,
+            demand,
             groups,
             branch_tasks,
             explanation: None,
         }
     }
 
-    fn are_for(&self, task: &Task) -> bool {
-        self.task.service_id == task.service_id
-            && self.task.spec_version == task.spec_version
-            && self.task.node_id == task.node_id
+    fn are_for(&self, demand: &Demand<'_>) -> bool {
+        let first = self.demand.task;
+        first.service_id == demand.task.service_id
+            && first.spec_version == demand.task.spec_version
+            && first.node_id == demand.task.node_id
+            && self.demand.predecessor.or(demand.predecessor).is_none()
     }
 
     /// Selects the best node for a task and adds the task to its load.
     fn assign(&mut self, state: &State, loads: &mut Loads, task: &Task) -> Result<NodeId, String> {
+        let demand = Demand {
+            task,
+            ..self.demand
+        };
         while let Some(group) = best_group(&mut self.groups, &self.branch_tasks) {
             // Earlier tasks of this plan can have filled the node. Then it stays out of its group.
             let Some(node) = group.nodes.pop_first().and_then(|best| state.node(best.id)) else {
                 continue;
             };
-            if unfit_reason(state, loads, task, node).is_some() {
+            if unfit_reason(state, loads, &demand, node).is_some() {
                 continue;
             }
 
             loads.add(node.id, task);
             add_tasks(&mut self.branch_tasks, &group.branches, 1);
-            group.nodes.insert(Rank::new(loads, task, node));
+            group.nodes.insert(Rank::new(loads, &demand, node));
             return Ok(node.id);
         }
 
         let reason = self
             .explanation
-            .get_or_insert_with(|| explanation(state, loads, task));
+            .get_or_insert_with(|| explanation(state, loads, &demand));
         Err(reason.clone())
     }
 }
@@ -219,8 +256,9 @@ impl NodeGroup {
 }
 
 impl Rank {
-    fn new(loads: &Loads, task: &Task, node: &Node) -> Self {
-        let load = loads.on(node.id);
+    fn new(loads: &Loads, demand: &Demand<'_>, node: &Node) -> Self {
+        let task = demand.task;
+        let load = demand.load_on(loads, node);
         Self {
             failures: loads.recent_failures(node.id, task),
             service_tasks: load.of(task.service_id),
@@ -270,9 +308,10 @@ fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&
 /// Whether a pending task has no suitable node, and would have one without the host-mode ports or
 /// replicas of its own service.
 pub(super) fn is_blocked_by_service(state: &State, loads: &Loads, task: &Task) -> bool {
+    let demand = Demand::new(state, task);
     let mut is_blocked = false;
     for node in permitted_nodes(state, task) {
-        match unfit_reason(state, loads, task, node) {
+        match unfit_reason(state, loads, &demand, node) {
             None => return false,
             Some(UnfitReason::HostPort | UnfitReason::MaxReplicas) => {
                 is_blocked |= loads.on(node.id).of(task.service_id) > 0;
@@ -291,25 +330,38 @@ enum UnfitReason {
     Resources,
     Constraints,
     Platform,
+    NoEngine,
+    FailedEngine,
     HostPort,
     MaxReplicas,
     Addresses,
 }
 
-fn unfit_reason(state: &State, loads: &Loads, task: &Task, node: &Node) -> Option<UnfitReason> {
-    let load = loads.on(node.id);
+fn unfit_reason(
+    state: &State,
+    loads: &Loads,
+    demand: &Demand<'_>,
+    node: &Node,
+) -> Option<UnfitReason> {
+    let task = demand.task;
+    let load = demand.load_on(loads, node);
+    let engine = node.description.container_engine.as_ref();
     let placement = task.spec.placement.as_ref();
     let max_replicas = placement.map_or(0, |placement| placement.max_replicas);
     let platform = &node.description.platform;
 
     if !node.is_schedulable() {
         Some(UnfitReason::Unschedulable)
-    } else if !has_resources(load, task, node) {
+    } else if !has_resources(&load, task, node) {
         Some(UnfitReason::Resources)
     } else if !meets_constraints(node, task.spec.constraints()) {
         Some(UnfitReason::Constraints)
     } else if placement.is_some_and(|placement| !placement.permits(platform)) {
         Some(UnfitReason::Platform)
+    } else if demand.needs_engine && engine.is_none() {
+        Some(UnfitReason::NoEngine)
+    } else if demand.needs_engine && engine.is_some_and(|it| it.failure.is_some()) {
+        Some(UnfitReason::FailedEngine)
     } else if host_ports(task).any(|port| load.host_ports.contains(&port)) {
         Some(UnfitReason::HostPort)
     } else if max_replicas > 0 && load.of(task.service_id) >= max_replicas {
@@ -334,10 +386,11 @@ fn fits(needed: i64, reserved: i64, total: i64) -> bool {
 }
 
 /// Docker's text for a task without a suitable node. The most frequent reason comes first.
-fn explanation(state: &State, loads: &Loads, task: &Task) -> String {
+fn explanation(state: &State, loads: &Loads, demand: &Demand<'_>) -> String {
+    let task = demand.task;
     let mut unfit_nodes: BTreeMap<UnfitReason, usize> = BTreeMap::new();
     for node in permitted_nodes(state, task) {
-        if let Some(reason) = unfit_reason(state, loads, task, node) {
+        if let Some(reason) = unfit_reason(state, loads, demand, node) {
             *unfit_nodes.entry(reason).or_default() += 1;
         }
     }
@@ -356,6 +409,8 @@ fn explanation(state: &State, loads: &Loads, task: &Task) -> String {
             UnfitReason::Resources => format!("insufficient resources on {nodes}"),
             UnfitReason::Constraints => format!("scheduling constraints not satisfied on {nodes}"),
             UnfitReason::Platform => format!("unsupported platform on {nodes}"),
+            UnfitReason::NoEngine => format!("no container engine on {nodes}"),
+            UnfitReason::FailedEngine => format!("the container engine has failed on {nodes}"),
             UnfitReason::HostPort => format!("host-mode port already in use on {nodes}"),
             UnfitReason::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             UnfitReason::Addresses => format!("no address left for {nodes}"),

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::builder::PlanBuilder;
+use super::pull_first::predecessor;
 use super::service_tasks::ServiceWithTasks;
 use crate::object::{Task, TaskState};
 use crate::spec::NodeState;
@@ -12,7 +13,7 @@ use crate::{State, Timestamp};
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     for tasks in service_tasks.task_slots.values() {
         for task in tasks.iter().filter(|task| is_waiting(task)) {
-            if plan.now < task.not_before {
+            if plan.now < task.not_before || predecessor(plan.state, task).is_some() {
                 continue;
             }
 
@@ -46,7 +47,13 @@ pub(super) fn is_stopping(state: &State, task: &Task) -> bool {
 
 /// The time at which a task starts although the old task has not stopped.
 fn start_deadline(task: &Task) -> Timestamp {
-    task.meta.created_at.max(task.not_before).plus(STOP_TIMEOUT)
+    // A pull can take longer than the timeout, and the old task stops only after it.
+    let prepared_at = if task.status.state == TaskState::Ready {
+        task.meta.updated_at
+    } else {
+        task.meta.created_at
+    };
+    prepared_at.max(task.not_before).plus(STOP_TIMEOUT)
 }
 
 /// How long a task waits for the old task of its slot. 1 min, as Docker.

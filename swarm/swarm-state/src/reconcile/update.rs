@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::builder::PlanBuilder;
 use super::dirty::is_dirty;
+use super::pull_first::{is_predecessor_due, predecessor, pulls_first};
 use super::restart::has_given_up;
 use super::schedule::is_blocked_by_service;
 use super::service_tasks::ServiceWithTasks;
@@ -22,7 +23,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
         return;
     }
 
-    let config = config(service);
+    let config = service.update_config();
     if service.is_updating()
         && let Some(reason) = failure(service_tasks, &config, plan.now)
         && let Some(step) = reaction(service, &config, &reason)
@@ -77,7 +78,7 @@ pub(super) fn deadlines(
         return;
     }
 
-    let config = config(service);
+    let config = service.update_config();
     for slot in slot_states(state, service_tasks, now) {
         for since in slot.updated.iter().filter_map(|task| started_at(task)) {
             deadlines.extend([
@@ -100,13 +101,15 @@ struct SlotState<'a> {
     updated: Vec<&'a Task>,
     /// The last task has ended, and the restart policy allows no other one.
     has_given_up: bool,
+    /// A new task waits for the end of the old one.
+    is_old_due: bool,
 }
 
 impl SlotState<'_> {
-    /// The old tasks whose successor runs (`start-first`). The successor is outdated, too, if
-    /// another update has followed.
+    /// The old tasks whose successor runs (`start-first`) or has its image. The successor is
+    /// outdated, too, if another update has followed.
     fn superseded(&self) -> &[&Task] {
-        if self.new.iter().any(|task| is_running(task)) {
+        if self.is_old_due || self.new.iter().any(|task| is_running(task)) {
             return &self.old;
         }
 
@@ -206,6 +209,7 @@ fn slot_states<'a>(
         if can_change || new.iter().any(|task| is_running(task)) {
             slots.push(SlotState {
                 task_slot: *task_slot,
+                is_old_due: new.iter().any(|task| is_predecessor_due(state, task)),
                 old,
                 new,
                 updated: updated.collect(),
@@ -256,11 +260,14 @@ fn replace(
     slot: &SlotState<'_>,
     order: UpdateOrder,
 ) {
+    let running = slot.old.iter().rev().find(|task| is_running(task));
     let (kept, desired) = match order {
         UpdateOrder::StartFirst => {
-            let running = slot.old.iter().rev().find(|task| is_running(task));
             let kept = running.or(slot.old.last());
             (kept.map(|task| task.id), TaskState::Running)
+        }
+        UpdateOrder::StopFirst if pulls_first(plan.state, service) => {
+            (running.map(|task| task.id), TaskState::Ready)
         }
         // The new task is prepared, and `start` lets it run when the old one has stopped.
         UpdateOrder::StopFirst => (None, TaskState::Ready),
@@ -295,6 +302,7 @@ fn blocked_task<'a>(
         .iter()
         .filter(|slot| !slot.old.is_empty())
         .flat_map(|slot| &slot.new)
+        .filter(|task| predecessor(plan.state, task).is_none())
         .filter(|task| task.status.state == TaskState::Pending && !task.status.err.is_empty())
         .find(|task| is_blocked_by_service(plan.state, &plan.loads, task))
         .copied()
@@ -508,17 +516,6 @@ fn set_status(service: &Service, status: UpdateStatus) -> PlanStep {
         spec_version: service.spec_version,
         status: Some(status),
     }
-}
-
-/// The configuration of the present update or rollback.
-fn config(service: &Service) -> UpdateConfig {
-    let spec = &service.spec;
-    let config = if service.is_rolling_back() {
-        &spec.rollback_config
-    } else {
-        &spec.update_config
-    };
-    config.clone().unwrap_or_else(UpdateConfig::docker_default)
 }
 
 /// How long the last tasks are monitored: the monitor time, or the delay and a second if that is

@@ -1,9 +1,11 @@
 //! The container of a task.
 
+use std::path::{Component, Path, PathBuf};
+
 use serde::{Deserialize, Serialize};
 
 use super::lenient::{is_default, nullable};
-use super::{Extra, Labels, Nanos};
+use super::{Extra, HealthCheck, Labels, Nanos};
 
 /// The container of a task, or the process that runs in its place. Fields for container runtimes
 /// stay in `extra`.
@@ -90,6 +92,13 @@ impl ContainerSpec {
     pub fn stop_grace_period(&self) -> Nanos {
         self.stop_grace_period.unwrap_or(Nanos::from_secs(10))
     }
+
+    /// Its health check; `None` if it has none of its own, or a malformed one.
+    pub fn health_check(&self) -> Option<HealthCheck> {
+        let mut fields = self.extra.iter();
+        let (_, check) = fields.find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck"))?;
+        serde_json::from_value(check.clone()).ok()
+    }
 }
 
 /// Resolver settings of a container.
@@ -165,4 +174,40 @@ pub struct FileTarget {
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
+}
+
+impl FileTarget {
+    /// The absolute path of the file.
+    ///
+    /// # Errors
+    /// The message for the user: the name is no path of a file, or contains `..`.
+    pub fn path(&self, is_secret: bool) -> Result<PathBuf, String> {
+        let base = Path::new(if is_secret { "/run/secrets" } else { "/" });
+        let path: PathBuf = base.join(&self.name).components().collect();
+
+        let leaves_directory = path.components().any(|it| it == Component::ParentDir);
+        if leaves_directory || path == base || path.parent().is_none() || self.name.contains('\0') {
+            return Err(format!(
+                "invalid target {:?} of a secret or config",
+                self.name
+            ));
+        }
+        Ok(path)
+    }
+
+    /// The user id and the group id; root by default.
+    ///
+    /// # Errors
+    /// The message for the user: one is not a number.
+    pub fn owner(&self) -> Result<(u32, u32), String> {
+        Ok((self.parse_id(&self.uid)?, self.parse_id(&self.gid)?))
+    }
+
+    fn parse_id(&self, id: &str) -> Result<u32, String> {
+        if id.is_empty() {
+            return Ok(0);
+        }
+        id.parse()
+            .map_err(|_| format!("the owner {id:?} of {} must be a number", self.name))
+    }
 }

@@ -57,7 +57,7 @@ pub struct PortConfig {
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub target_port: u16,
     /// The port on the nodes. 0: in the mode `ingress` the cluster selects one from 30000, in the
-    /// mode `host` it is the target port.
+    /// mode `host` the node selects one from 32768.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub published_port: u16,
     /// Absent means [`PublishMode::Ingress`].
@@ -77,16 +77,6 @@ impl PortConfig {
     /// The publish mode, with Docker's default.
     pub fn mode(&self) -> PublishMode {
         self.publish_mode.unwrap_or_default()
-    }
-
-    /// The port that a task opens on its own node, in the mode `host`: without a published port,
-    /// the target port.
-    pub fn port_on_node(&self) -> u16 {
-        if self.published_port == 0 {
-            self.target_port
-        } else {
-            self.published_port
-        }
     }
 }
 

@@ -30,14 +30,14 @@ pub use lb_policy::{LbPolicy, LbPolicyError};
 pub(crate) use lenient::is_default;
 pub use network::{IpamConfig, IpamSpec, NetworkSpec, max_mtu};
 pub use node::{
-    Availability, EngineDescription, EnginePlugin, NodeDescription, NodeRole, NodeSpec, NodeState,
-    TlsInfo,
+    Availability, ContainerEngine, EngineDescription, EnginePlugin, NodeDescription, NodeRole,
+    NodeSpec, NodeState, TlsInfo,
 };
-pub use placeholders::{PlaceholderError, Placeholders};
+pub use placeholders::{PlaceholderError, Placeholders, TemplateData};
 pub use platform::Platform;
 pub use publish_on::{PublishOn, PublishOnError};
 pub use requirements::BuiltInImage;
-pub use secret::{ConfigSpec, RegistryAuth, SecretSpec};
+pub use secret::{ConfigSpec, RegistryAuth, SecretSpec, is_template};
 pub use service::{
     FailureAction, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode, ServiceSpec,
     UpdateConfig, UpdateOrder,

@@ -46,6 +46,9 @@ pub struct NodeDescription {
     /// The program that runs its tasks.
     #[serde(deserialize_with = "nullable")]
     pub engine: EngineDescription,
+    /// The engine that runs its containers, if it has one. Docker has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_engine: Option<ContainerEngine>,
     /// Its trust in certificates, and the issuer of its own certificate.
     #[serde(
         rename = "TLSInfo",
@@ -56,6 +59,19 @@ pub struct NodeDescription {
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
+}
+
+/// Docker or Podman on a node.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ContainerEngine {
+    /// Such as `Docker`.
+    pub name: String,
+    /// Its version.
+    pub version: String,
+    /// Why it does not work at present. Its node then gets no tasks that need it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// A certificate authority. Differences between a node and the swarm show that the node needs a new

@@ -1,4 +1,9 @@
-//! Placeholders such as `{{.Task.Slot}}` in the host name and the environment of a container.
+//! Placeholders such as `{{.Task.Slot}}` in the host name, the environment and the mounts of a
+//! container, and in secrets and configs that are templates.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
 
 use super::{ContainerSpec, Labels};
 
@@ -33,6 +38,19 @@ pub struct Placeholders<'a> {
     pub task_slot: &'a str,
 }
 
+/// What the template of a secret or config can read besides the [`Placeholders`]:
+/// `{{env "NAME"}}`, `{{secret "TARGET"}}` and `{{config "TARGET"}}`.
+#[derive(Clone, Default)]
+#[expect(missing_debug_implementations, reason = "it contains secrets")]
+pub struct TemplateData {
+    /// The task's environment. A missing variable is empty.
+    pub env: BTreeMap<String, String>,
+    /// The task's secrets by their targets.
+    pub secrets: BTreeMap<String, String>,
+    /// The task's configs by their targets.
+    pub configs: BTreeMap<String, String>,
+}
+
 /// A text contains an unknown placeholder, or one that Docker knows and this crate does not
 /// support.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -47,42 +65,90 @@ pub enum PlaceholderError {
     Unknown { text: String, placeholder: String },
     #[error("expanding {text:?} failed: unclosed action: \"}}}}\" is missing")]
     Unclosed { text: String },
+    #[error("the task has no {kind} with the target {target:?}")]
+    NoSuchTarget { kind: &'static str, target: String },
+    #[error("the result has more than {MAX_LEN} bytes")]
+    TooLong,
 }
 
 impl Placeholders<'_> {
-    /// Replaces the placeholders in the host name and in the values of the environment. Unknown
-    /// ones stay as they are.
+    /// Replaces the placeholders in the host name, the values of the environment and the mounts.
+    /// Unknown ones stay as they are.
     ///
     /// # Errors
     ///
     /// A placeholder is unknown. The error names the first one.
     pub fn expand(&self, spec: &mut ContainerSpec) -> Result<(), PlaceholderError> {
         let mut error = None;
-        spec.hostname = self.expand_text(&spec.hostname, &mut error);
+        spec.hostname = self.expand_text(&spec.hostname, None, &mut error);
         for variable in &mut spec.env {
             if let Some((name, value)) = variable.split_once('=') {
-                *variable = format!("{name}={}", self.expand_text(value, &mut error));
+                *variable = format!("{name}={}", self.expand_text(value, None, &mut error));
+            }
+        }
+
+        let mounts = spec.extra.get_mut("Mounts").and_then(Value::as_array_mut);
+        for mount in mounts.into_iter().flatten() {
+            for place in MOUNT_TEMPLATES {
+                self.expand_strings(mount.pointer_mut(place), &mut error);
             }
         }
         error.map_or(Ok(()), Err)
     }
 
+    /// The content of a secret or config that is a template.
+    ///
+    /// # Errors
+    ///
+    /// A placeholder is unknown, or the result is too long. The error does not contain the template.
+    pub fn render(&self, template: &str, data: &TemplateData) -> Result<String, PlaceholderError> {
+        let mut error = None;
+        let content = self.expand_text(template, Some(data), &mut error);
+        error.map_or(Ok(content), Err)
+    }
+
+    /// Expands a string, or the values of an object.
+    fn expand_strings(&self, value: Option<&mut Value>, error: &mut Option<PlaceholderError>) {
+        match value {
+            Some(Value::String(text)) => *text = self.expand_text(text, None, error),
+            Some(Value::Object(fields)) => {
+                for field in fields.values_mut() {
+                    self.expand_strings(Some(field), error);
+                }
+            }
+            Some(_) | None => {}
+        }
+    }
+
     /// The text with the values of its placeholders. Stores the first error in `error`.
-    fn expand_text(&self, text: &str, error: &mut Option<PlaceholderError>) -> String {
+    fn expand_text(
+        &self,
+        text: &str,
+        data: Option<&TemplateData>,
+        error: &mut Option<PlaceholderError>,
+    ) -> String {
+        // Errors are shown to everybody who can list tasks, and a template can be a secret.
+        let shown = if data.is_some() { "the template" } else { text };
+
         let mut expanded = String::new();
         let mut rest = text;
         while let Some((before, action)) = rest.split_once("{{") {
             let Some((action, after)) = split_action(action) else {
                 error.get_or_insert_with(|| PlaceholderError::Unclosed {
-                    text: text.to_owned(),
+                    text: shown.to_owned(),
                 });
                 break;
             };
 
             let (placeholder, trim) = strip_trim_markers(action);
-            let Some(value) = self.value(placeholder) else {
+            let value = match data.and_then(|data| data.call(placeholder)) {
+                Some(Ok(value)) => Some(value),
+                Some(Err(missing)) => Some(fail(error, missing)),
+                None => self.value(placeholder),
+            };
+            let Some(value) = value else {
                 error.get_or_insert_with(|| PlaceholderError::Unknown {
-                    text: text.to_owned(),
+                    text: shown.to_owned(),
                     placeholder: placeholder.to_owned(),
                 });
                 expanded.extend([before, "{{", action, "}}"]);
@@ -96,6 +162,9 @@ impl Placeholders<'_> {
                 before
             });
             expanded.push_str(&value);
+            if expanded.len() > MAX_LEN {
+                return fail(error, PlaceholderError::TooLong);
+            }
             rest = if trim.after {
                 after.trim_start()
             } else {
@@ -146,6 +215,41 @@ impl Placeholders<'_> {
         Some(value.to_owned())
     }
 }
+
+impl TemplateData {
+    /// `None` if the placeholder is no call of one of the three functions.
+    fn call(&self, placeholder: &str) -> Option<Result<String, PlaceholderError>> {
+        let (function, argument) = placeholder.split_once(char::is_whitespace)?;
+        let name = quoted(argument.trim_start())?;
+
+        let (kind, texts) = match function {
+            "env" => return Some(Ok(self.env.get(name).cloned().unwrap_or_default())),
+            "secret" => ("secret", &self.secrets),
+            "config" => ("config", &self.configs),
+            _ => return None,
+        };
+        let target = name.to_owned();
+        let text = texts.get(name).cloned();
+        Some(text.ok_or(PlaceholderError::NoSuchTarget { kind, target }))
+    }
+}
+
+/// Stores the error unless there is an earlier one. Returns an empty text.
+fn fail(first: &mut Option<PlaceholderError>, error: PlaceholderError) -> String {
+    first.get_or_insert(error);
+    String::new()
+}
+
+/// The fields of a mount in which Docker replaces placeholders.
+const MOUNT_TEMPLATES: [&str; 5] = [
+    "/Source",
+    "/Target",
+    "/VolumeOptions/Subpath",
+    "/VolumeOptions/Labels",
+    "/VolumeOptions/DriverConfig/Options",
+];
+/// A template can repeat a large secret many times.
+const MAX_LEN: usize = 8 << 20;
 
 /// The sides of an action on which the white space of the surrounding text is removed.
 struct Trim {

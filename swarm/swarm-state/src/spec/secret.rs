@@ -36,6 +36,14 @@ impl fmt::Debug for SecretSpec {
     }
 }
 
+/// Whether the [`extra`](SecretSpec::extra) fields of a secret or config name a template driver.
+pub fn is_template(extra: &Extra) -> bool {
+    let driver = extra
+        .get("Templating")
+        .and_then(|it| it.get("Name")?.as_str());
+    driver.is_some_and(|name| !name.is_empty())
+}
+
 /// Credentials for a registry: the value of the header `X-Registry-Auth`. `Debug` hides it.
 #[derive(Clone, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]

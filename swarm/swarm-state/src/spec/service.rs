@@ -5,7 +5,7 @@ use serde_json::Number;
 
 use super::keyword::keywords;
 use super::lenient::{is_default, nullable};
-use super::{EndpointSpec, Extra, Labels, Nanos, NetworkTarget, TaskSpec};
+use super::{EndpointSpec, Extra, Labels, Nanos, NetworkTarget, RegistryAuth, TaskSpec};
 
 /// The body of `POST /services/create` and of updates.
 ///
@@ -44,6 +44,10 @@ pub struct ServiceSpec {
     /// Endpoint mode and published ports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint_spec: Option<EndpointSpec>,
+    /// The credentials with which nodes pull its image (`--with-registry-auth`). The API has them
+    /// in a header, and never returns them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registry_auth: Option<RegistryAuth>,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,

@@ -44,6 +44,25 @@ impl Load {
         self.services.get(&service).copied().unwrap_or(0)
     }
 
+    /// The load after one of its tasks has ended.
+    pub(crate) fn without(&self, task: &Task) -> Self {
+        let mut load = self.clone();
+        if task.should_run() {
+            load.tasks = load.tasks.saturating_sub(1);
+            if let Some(count) = load.services.get_mut(&task.service_id) {
+                *count = count.saturating_sub(1);
+            }
+        }
+
+        let needed = task.spec.reservations();
+        load.nano_cpus = load.nano_cpus.saturating_sub(needed.nano_cpus);
+        load.memory_bytes = load.memory_bytes.saturating_sub(needed.memory_bytes);
+        for port in host_ports(task) {
+            load.host_ports.remove(&port);
+        }
+        load
+    }
+
     fn add(&mut self, task: &Task) {
         if task.should_run() {
             self.tasks += 1;
@@ -135,13 +154,13 @@ impl Loads {
     }
 }
 
-/// The ports that a task opens on its node.
+/// The ports that a task opens on its node, except those whose numbers the node selects.
 pub(crate) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> {
     task.endpoint_spec
         .ports
         .iter()
-        .filter(|port| port.mode() == PublishMode::Host)
-        .map(|port| (port.protocol(), port.port_on_node()))
+        .filter(|port| port.mode() == PublishMode::Host && port.published_port != 0)
+        .map(|port| (port.protocol(), port.published_port))
 }
 
 /// [`Loads::min_failures`] within [`FAILURE_WINDOW`]: 5 in 5 minutes, as Docker.

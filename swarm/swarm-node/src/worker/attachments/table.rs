@@ -202,10 +202,10 @@ impl Entry {
     pub(super) fn workload(&self) -> LocalWorkload {
         LocalWorkload {
             device: self.device.to_local(),
+            host_ports: self.options.host_ports.clone(),
             attachment: Some(AttachmentSettings {
                 interface: self.slot.interface.clone(),
                 dns_addr: self.slot.dns_addr,
-                host_ports: self.options.host_ports.clone(),
                 runtime_holds_ports: self.options.runtime_holds_ports,
                 dns_servers: self.options.dns_servers.clone(),
             }),

@@ -23,11 +23,12 @@ use overlay_gossip::tokio::Agent;
 use swarm_state::{Assignment, NetworkId, NodeId, TaskId};
 use tokio::sync::watch;
 
-use self::{endpoints::Endpoints, profiles::Profiles};
 pub(super) use self::{
+    describe::protocol,
     endpoints::publish_endpoints,
     workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
 };
+use self::{endpoints::Endpoints, profiles::Profiles};
 use super::{host_routes, shared::WorkerConfig};
 
 /// The data plane of this node, and what it has been told.

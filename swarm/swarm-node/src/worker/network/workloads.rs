@@ -10,7 +10,7 @@ use overlay_dataplane::{LinkName, NetNs, PortKey, PublishOn, PublishedPort, Work
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
     object::Attachment,
-    spec::{self, PublishMode},
+    spec::{self, PortConfig},
 };
 
 use super::describe::{interface, protocol, publish_on};
@@ -20,6 +20,7 @@ use crate::HostPort;
 #[derive(Clone, Debug)]
 pub(in crate::worker) struct LocalWorkload {
     pub(in crate::worker) device: LocalDevice,
+    pub(in crate::worker) host_ports: Vec<HostPort>,
     /// `None` for a task, whose specification has its settings.
     pub(in crate::worker) attachment: Option<AttachmentSettings>,
 }
@@ -35,14 +36,21 @@ pub(in crate::worker) struct AttachmentSettings {
     /// `None` for a TAP device.
     pub(in crate::worker) interface: Option<LinkName>,
     pub(in crate::worker) dns_addr: Ipv4Addr,
-    pub(in crate::worker) host_ports: Vec<HostPort>,
     pub(in crate::worker) runtime_holds_ports: bool,
     pub(in crate::worker) dns_servers: Vec<IpAddr>,
 }
 
 impl LocalWorkload {
-    pub(in crate::worker) const fn task(netns: Arc<NetNs>) -> Self {
+    pub(in crate::worker) fn task(netns: Arc<NetNs>, ports: &[PortConfig]) -> Self {
+        let host_ports = ports.iter().map(|port| HostPort {
+            protocol: port.protocol(),
+            host_port: port.published_port,
+            target_port: port.target_port,
+            host_addr: None,
+        });
+
         Self {
+            host_ports: host_ports.collect(),
             device: LocalDevice::Namespace(netns),
             attachment: None,
         }
@@ -59,9 +67,11 @@ impl LocalWorkload {
             settings.apply(&mut workload);
             if let Some(attachment) = assignment.and_then(|it| it.attachment(id)) {
                 add_attachment(&mut workload, attachment, settings);
+                add_host_ports(&mut workload, &self.host_ports, None);
             }
         } else if let Some(task) = assignment.and_then(|it| it.task(id)) {
             add_task(&mut workload, task);
+            add_host_ports(&mut workload, &self.host_ports, limit_of(task).as_ref());
         }
         workload
     }
@@ -87,16 +97,21 @@ fn add_attachment(workload: &mut Workload, attachment: &Attachment, settings: &A
         let network = attachment.interface.network_id.as_str().into();
         workload.interface_names.insert(network, name.clone());
     }
+}
 
-    for port in &settings.host_ports {
+/// `limit` applies to the ports without an address of their own.
+fn add_host_ports(workload: &mut Workload, ports: &[HostPort], limit: Option<&PublishOn>) {
+    for port in ports {
         let key = port_key(port);
         let published = PublishedPort::new(key.protocol, key.port, port.target_port);
         workload.host_ports.push(published);
 
         if let Some(addr) = port.host_addr.filter(|addr| !addr.is_unspecified()) {
-            let mut limit = PublishOn::default();
-            limit.networks.insert(IpNet::from(addr));
-            workload.publish_on.insert(key, limit);
+            let mut own_limit = PublishOn::default();
+            own_limit.networks.insert(IpNet::from(addr));
+            workload.publish_on.insert(key, own_limit);
+        } else if let Some(limit) = limit {
+            workload.publish_on.insert(key, limit.clone());
         }
     }
 }
@@ -105,24 +120,17 @@ fn add_task(workload: &mut Workload, assigned: &AssignedTask) {
     workload.interfaces = assigned.task.networks.iter().map(interface).collect();
     workload.service = Some(assigned.task.service_id.as_str().into());
     workload.dns_servers = dns_servers(assigned);
+}
 
+/// Where the host ports of a task are open; `None` means at all addresses.
+fn limit_of(assigned: &AssignedTask) -> Option<PublishOn> {
     // The label of a removed service is unknown, so its ports are closed.
-    let limit = if assigned.is_service_removed {
-        Some(PublishOn::default())
-    } else {
-        let label = assigned.service_labels.get(spec::PublishOn::LABEL);
-        label.and_then(|label| publish_on(&label.parse().unwrap_or_default()))
-    };
-
-    let ports = assigned.task.endpoint_spec.ports.iter();
-    for port in ports.filter(|port| port.mode() == PublishMode::Host) {
-        let key = PortKey::new(protocol(port.protocol()), port.port_on_node());
-        let published = PublishedPort::new(key.protocol, key.port, port.target_port);
-        workload.host_ports.push(published);
-        workload
-            .publish_on
-            .extend(limit.clone().map(|it| (key, it)));
+    if assigned.is_service_removed {
+        return Some(PublishOn::default());
     }
+
+    let label = assigned.service_labels.get(spec::PublishOn::LABEL)?;
+    publish_on(&label.parse().unwrap_or_default())
 }
 
 /// The servers of `--dns`.

@@ -47,7 +47,7 @@ fn a_task_drains_on_all_nodes_before_it_gets_its_signal() {
     assert_eq!(run.time_out(), DRAIN_TIME);
     assert_eq!(run.outputs(), [STOP]);
 
-    run.input(TaskInput::Stopped(143));
+    run.input(TaskInput::Stopped(TaskExit::new(143)));
     assert_eq!(run.outputs(), ["Gone in front ingress", "Finish Shutdown"]);
 }
 
@@ -55,8 +55,8 @@ fn a_task_drains_on_all_nodes_before_it_gets_its_signal() {
 fn a_program_that_ends_while_it_drains_has_not_failed() {
     let mut run = Run::draining();
 
-    run.input(TaskInput::Exited(1));
-    run.input(TaskInput::Stopped(1));
+    run.input(TaskInput::Exited(TaskExit::new(1)));
+    run.input(TaskInput::Stopped(TaskExit::new(1)));
 
     let ends = [STOP, "Gone in front ingress", "Finish Shutdown"];
     assert_eq!(run.outputs(), ends);
@@ -69,10 +69,10 @@ fn a_task_that_is_removed_during_its_start_withdraws_its_endpoints() {
     run.supervisor.set_assigned(run.now, None);
     run.input(TaskInput::Started(Ok(ContainerStatus::default())));
     run.reach(Condition::DataPlaneEnabled);
-    run.input(TaskInput::Exited(0));
+    run.input(TaskInput::Exited(TaskExit::new(0)));
     run.outputs();
 
-    run.input(TaskInput::Stopped(0));
+    run.input(TaskInput::Stopped(TaskExit::new(0)));
     assert_eq!(run.outputs(), ["Gone in front ingress", "Finish Shutdown"]);
 }
 
@@ -87,11 +87,47 @@ fn an_adopted_task_is_published_when_the_gossip_has_started() {
 
 #[test]
 fn a_task_that_has_ended_under_an_earlier_daemon_does_not_run_again() {
-    let mut run = Run::new(TaskHistory::Exited(0), true);
+    let mut run = Run::new(TaskHistory::Exited(TaskExit::new(0)), true);
     assert_eq!(run.outputs(), ["Finish Complete"]);
 }
 
-const STOP: &str = r#"Stop { signal: "SIGTERM", grace: 10s }"#;
+#[test]
+fn a_task_with_a_health_check_runs_and_serves_only_while_it_is_healthy() {
+    let mut run = Run::new(TaskHistory::Unknown, true);
+    run.input(TaskInput::Prepared(Ok(())));
+    run.outputs();
+
+    run.input(TaskInput::StartedUnchecked(ContainerStatus::default()));
+    assert_eq!(run.outputs(), ["Starting"]);
+
+    run.input(TaskInput::Healthy);
+    assert_eq!(
+        run.outputs(),
+        ["Running", "Await(Listening({80}))", "Ready in front"]
+    );
+
+    run.input(TaskInput::Unhealthy("no answer".to_owned()));
+    run.reach(Condition::DataPlaneEnabled);
+    assert!(run.outputs().contains(&"Draining in front".to_owned()));
+
+    run.input(TaskInput::Exited(TaskExit::new(0)));
+    run.input(TaskInput::Stopped(TaskExit::new(0)));
+    assert_eq!(
+        run.outputs(),
+        [STOP, "Gone in front ingress", "Finish Failed"]
+    );
+}
+
+#[test]
+fn a_pull_is_abandoned_when_its_task_is_removed() {
+    let mut run = Run::new(TaskHistory::Unknown, true);
+    run.outputs();
+
+    run.supervisor.set_assigned(run.now, None);
+    assert_eq!(run.outputs(), ["Finish Shutdown"]);
+}
+
+const STOP: &str = r#"Stop { signal: "", grace: 10s }"#;
 
 /// A task in the network `front` that publishes its port 80.
 struct Run {
@@ -200,6 +236,7 @@ fn assigned_task() -> AssignedTask {
         service_name: "web".to_owned(),
         service_labels: Labels::default(),
         is_service_removed: false,
+        registry_auth: None,
     }
 }
 

@@ -1,0 +1,64 @@
+//! Whether any node can run the tasks of a service.
+
+use swarm_state::spec::{BuiltInImage, TaskSpec};
+
+use super::Node;
+use crate::runtime::{LaunchSpec, RuntimeError};
+
+impl Node {
+    /// Why no node of the swarm can run such tasks at present, with the remedy; `None` if one may.
+    /// Nodes without a container engine are assumed to have the same runtime as this manager.
+    #[must_use]
+    pub fn why_not_runnable(&self, spec: &TaskSpec) -> Option<String> {
+        if spec.has_generic_resources() {
+            return Some("no node has generic resources; remove them from the service".to_owned());
+        }
+
+        let image = &spec.container_spec.as_ref()?.image;
+        let options = spec.engine_options().join(", ");
+        let built_in = BuiltInImage::parse(image);
+        if !options.is_empty()
+            && built_in
+                .as_ref()
+                .is_some_and(|it| *it != BuiltInImage::HelloWorld)
+        {
+            return Some(format!(
+                "no node can run this service: {image:.200} runs without a container, so it does \
+                 not support {options}; use an image of a registry, or remove these options"
+            ));
+        }
+
+        if !spec.needs_engine() || self.read(swarm_state::State::has_container_engine).ok()? {
+            return None;
+        }
+
+        let mut needs = Vec::new();
+        if built_in.is_none() && !self.has_image(image) {
+            needs.push(format!("the image {image:.200}"));
+        }
+        if !options.is_empty() {
+            needs.push(options);
+        }
+        if needs.is_empty() {
+            return None;
+        }
+
+        Some(format!(
+            "no node can run this service, because no node has a container engine, which is needed \
+             for {}. Install one on at least one node: `apt install docker.io`, or \
+             `apt install podman` and `systemctl enable --now podman.socket`. Without an engine, \
+             the images are `hello` and `host:///PATH`",
+            needs.join(" and for ")
+        ))
+    }
+
+    /// The runtime of an embedding program can have images of its own.
+    fn has_image(&self, image: &str) -> bool {
+        let launch = LaunchSpec {
+            image: image.to_owned(),
+            ..LaunchSpec::default()
+        };
+        let checked = self.inner.config.task_runtime().check(&launch);
+        !matches!(checked, Err(RuntimeError::NoSuchImage { .. }))
+    }
+}

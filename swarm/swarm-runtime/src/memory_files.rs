@@ -1,0 +1,131 @@
+//! Shows secrets and configs to a program of the host, without changing the host's files.
+//!
+//! A new file needs a directory that can be written. So its nearest existing directory is covered
+//! by a tmpfs, in which all entries of the real one are mounted again. This happens in the task's
+//! own mount namespace, and the kernel frees the memory with it.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, Permissions},
+    io::{self, Seek, Write},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown, chroot, fchown, symlink},
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sys::memfd::{MFdFlags, memfd_create},
+};
+
+use crate::launch::TaskFile;
+
+/// Writes the files into memory, from where [`install`] reads them.
+pub(crate) fn to_memory(files: &[TaskFile]) -> io::Result<File> {
+    let mut memory = File::from(memfd_create("task-files", MFdFlags::MFD_CLOEXEC)?);
+    memory.write_all(&serde_json::to_vec(files)?)?;
+    memory.rewind()?;
+    Ok(memory)
+}
+
+/// Creates the files in this process's mount namespace. `scratch` is the absolute path of an empty
+/// directory.
+pub(crate) fn install(files: &[TaskFile], scratch: &Path) -> io::Result<()> {
+    let mut own_devices = BTreeSet::new();
+    for file in files {
+        install_one(file, scratch, &mut own_devices).map_err(|error| {
+            io::Error::other(format!("create {}: {error}", file.path.display()))
+        })?;
+    }
+    Ok(())
+}
+
+fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>) -> io::Result<()> {
+    let parent = file.path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let existing = parent.ancestors().find(|dir| dir.is_dir());
+    let existing = existing.ok_or(io::ErrorKind::NotFound)?.canonicalize()?;
+
+    if !own_devices.contains(&existing.metadata()?.dev()) {
+        cover(&existing, scratch)?;
+        own_devices.insert(existing.metadata()?.dev());
+    }
+
+    // Whatever the umask is, every user of the task must get to the file.
+    let missing: Vec<PathBuf> = parent
+        .ancestors()
+        .take_while(|dir| !dir.is_dir())
+        .map(Path::to_owned)
+        .collect();
+    for dir in missing.iter().rev() {
+        fs::create_dir(dir)?;
+        fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+    }
+
+    // The host's file of this name is only mounted here.
+    while umount2(&file.path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+    let _ = fs::remove_file(&file.path);
+
+    let mut created = File::create_new(&file.path)?;
+    created.write_all(&file.content)?;
+    created.set_permissions(Permissions::from_mode(file.mode))?;
+    match fchown(&created, Some(file.uid), Some(file.gid)) {
+        // The user namespace of an ordinary user has only one id, with which the program runs.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+        result => result?,
+    }
+    drop(created);
+
+    make_read_only(&file.path)
+}
+
+/// Replaces a directory by one in memory with the same entries.
+fn cover(dir: &Path, scratch: &Path) -> io::Result<()> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount(Some("tmpfs"), scratch, Some("tmpfs"), flags, NONE)?;
+
+    // One of the entries may contain `scratch`, which must not be copied into itself.
+    mount(NONE, scratch, NONE, MsFlags::MS_UNBINDABLE, NONE)?;
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let copy = scratch.join(entry.file_name());
+        let copied = if entry.file_type()?.is_symlink() {
+            fs::read_link(entry.path()).and_then(|target| symlink(target, copy))
+        } else {
+            overlay_linux::mount::bind(&entry.path(), &copy)
+        };
+
+        match copied {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // deleted meanwhile
+            result => result?,
+        }
+    }
+    mount(NONE, scratch, NONE, MsFlags::MS_PRIVATE, NONE)?;
+
+    let original = dir.metadata()?;
+    fs::set_permissions(scratch, original.permissions())?;
+    let _ = chown(scratch, Some(original.uid()), Some(original.gid())); // the ids may be unmapped
+
+    // A mount on `/` takes effect only with a new root directory.
+    std::env::set_current_dir(scratch)?;
+    mount(Some("."), dir, NONE, MsFlags::MS_MOVE, NONE)?;
+    if dir == Path::new("/") {
+        chroot(".")?;
+    }
+    std::env::set_current_dir("/")
+}
+
+fn make_read_only(path: &Path) -> io::Result<()> {
+    mount(Some(path), path, NONE, MsFlags::MS_BIND, NONE)?;
+
+    let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+    mount(
+        NONE,
+        path,
+        NONE,
+        flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
+        NONE,
+    )?;
+    Ok(())
+}
+
+/// An unused argument of `mount(2)`.
+const NONE: Option<&str> = None;

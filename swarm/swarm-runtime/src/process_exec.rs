@@ -1,0 +1,147 @@
+//! Runs a health check in the namespaces of a task that is a process.
+
+use std::{
+    ffi::OsString,
+    fs::File,
+    io::{self, Write},
+    os::fd::OwnedFd,
+    process::Stdio,
+    time::Duration,
+};
+
+use nix::{
+    sched::{CloneFlags, setns},
+    sys::signal::{Signal, killpg},
+    unistd::Pid,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt},
+    net::unix::pipe,
+    process::Command,
+    time::timeout,
+};
+
+use crate::{
+    catalog::Program, init, shim::exit_code, task_dir::TaskDir, task_runtime::ExecOutput,
+    user::User,
+};
+
+/// First argument of the process.
+pub(crate) const COMMAND: &str = "task-exec";
+/// The exit code of the process if it cannot enter the task.
+const NOT_ENTERED: i32 = 125;
+
+/// The processes of one check, which are killed when it ends in any way.
+struct ProcessGroup(Option<Pid>);
+
+/// The daemon's side.
+pub(crate) async fn run(
+    dir: &TaskDir,
+    command: &[String],
+    limit: Duration,
+) -> io::Result<ExecOutput> {
+    let (reader, writer) = io::pipe()?;
+    let mut child = Command::new("/proc/self/exe")
+        .arg(COMMAND)
+        .arg(dir.path())
+        .args(command)
+        .stdin(Stdio::null())
+        .stdout(writer.try_clone()?)
+        .stderr(writer)
+        .process_group(0)
+        .spawn()?;
+    let pid = child.id().and_then(|id| i32::try_from(id).ok());
+    let _group = ProcessGroup(pid.map(Pid::from_raw));
+
+    // A background process of the check may keep the pipe open after the check has ended.
+    let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
+    let mut output = Vec::new();
+    let status = timeout(limit, async {
+        tokio::select! {
+            biased;
+            () = read_beginning(&mut reader, &mut output) => child.wait().await,
+            status = child.wait() => status,
+        }
+    })
+    .await;
+
+    Ok(ExecOutput {
+        code: status.ok().transpose()?.map(exit_code),
+        output: String::from_utf8_lossy(&output).into_owned(),
+    })
+}
+
+/// Reads to the end, so that the writer never blocks, and keeps the beginning.
+async fn read_beginning(reader: &mut (impl AsyncRead + Unpin), output: &mut Vec<u8>) {
+    let mut chunk = [0; 1024];
+    while let Ok(len @ 1..) = reader.read(&mut chunk).await {
+        let room = ExecOutput::MAX_LEN.saturating_sub(output.len());
+        output.extend(chunk.iter().take(len.min(room)));
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            let _ = killpg(group, Signal::SIGKILL);
+        }
+    }
+}
+
+/// `task-exec <task directory> <program> <arguments…>`
+pub(crate) fn main(args: &[OsString]) -> i32 {
+    let [dir, path, args @ ..] = args else {
+        return 2;
+    };
+    let program = Program {
+        path: path.to_string_lossy().into_owned(),
+        args: args
+            .iter()
+            .map(|it| it.to_string_lossy().into_owned())
+            .collect(),
+    };
+
+    let mut command = match enter(&TaskDir::new(dir), &program) {
+        Ok(command) => command,
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "cannot enter the task: {error}");
+            return NOT_ENTERED;
+        }
+    };
+
+    // Only a child is in the task's PID namespace.
+    command.status().map_or_else(
+        |error| {
+            let _ = writeln!(io::stderr(), "cannot run {}: {error}", program.path);
+            if error.kind() == io::ErrorKind::NotFound {
+                127
+            } else {
+                126
+            }
+        },
+        exit_code,
+    )
+}
+
+/// Enters the task's namespaces. Returns the command with the task's user and environment.
+fn enter(dir: &TaskDir, program: &Program) -> io::Result<std::process::Command> {
+    let launch = dir.launch()?;
+    let user = User::of(&launch)?;
+    let processes = dir.running_processes().ok_or(io::ErrorKind::NotFound)?;
+    init::reset_process()?;
+
+    // All are opened first, because the task has another /proc.
+    let mut namespaces = Vec::new();
+    for name in ["net", "uts", "ipc", "pid", "mnt"] {
+        namespaces.push(File::open(format!("/proc/{}/ns/{name}", processes.init))?);
+    }
+    for namespace in namespaces {
+        setns(namespace, CloneFlags::empty())?;
+    }
+
+    let work_dir = launch
+        .dir
+        .as_ref()
+        .map_or_else(|| dir.work_dir(), Into::into);
+    Ok(init::command(program, &launch, &work_dir, user))
+}
