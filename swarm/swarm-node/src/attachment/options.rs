@@ -23,7 +23,7 @@ use swarm_state::{AttachRequest, TaskId, spec::Protocol};
 #[non_exhaustive]
 pub struct AttachOptions {
     /// Its DNS name on all nodes: letters, digits, `-`, `_` and `.`. Several attachments may have
-    /// the same name, but not that of a service in the network which they do not join.
+    /// the same name, but not that of a service which they do not join.
     pub name: String,
     /// What gets the interface.
     pub device: Device,

@@ -33,7 +33,8 @@ pub struct AttachmentStatus {
     pub addresses: Vec<IpNet>,
     /// The gateways of its default routes; none in an internal network.
     pub gateways: Vec<IpAddr>,
-    /// The MTU of its interface in bytes.
+    /// The MTU of its interface in bytes. Like `gateways`, it can be 0 or empty in the first moments
+    /// after a restart of the node.
     pub mtu: u16,
     /// The DNS server that knows the names of the swarm.
     pub dns_server: IpAddr,

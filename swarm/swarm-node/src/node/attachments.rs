@@ -87,7 +87,7 @@ impl Node {
             return Vec::new();
         };
 
-        let statuses = node.worker.attachments.statuses();
+        let statuses = attachments::statuses(&node.worker);
         statuses.into_iter().map(|it| self.handle_of(it)).collect()
     }
 
@@ -118,7 +118,10 @@ impl Node {
                 worker.spawn(async move {
                     let _ = reply.send(running.await);
                 });
-                if let Ok(result) = result.await {
+                // An operation that runs while the worker stops can fail because of that.
+                if let Ok(result) = result.await
+                    && !worker.has_stopped()
+                {
                     return Ok(result);
                 }
 

@@ -13,7 +13,10 @@ use swarm_state::{Assignment, NodeId, TaskId};
 use tokio::time::timeout;
 
 use super::Node;
-use crate::{AttachmentStatus, DataPlaneFailure, worker::Worker};
+use crate::{
+    AttachmentStatus, DataPlaneFailure,
+    worker::{Worker, attachments},
+};
 
 /// A subscription: see [`Node::events`].
 #[derive(Debug)]
@@ -158,7 +161,7 @@ impl Events {
 impl Snapshot {
     fn of(worker: &Worker) -> Self {
         let mut snapshot = Self::default();
-        for status in worker.attachments.statuses() {
+        for status in attachments::statuses(worker) {
             snapshot.attachments.insert(status.id, Box::new(status));
         }
         for failure in &worker.network.data_plane.reports().borrow().failures {

@@ -106,5 +106,6 @@ fn with_service(state: &State, task: &Task) -> AssignedTask {
         service_name: spec.map(|it| it.name.clone()).unwrap_or_default(),
         service_labels: spec.map(|it| it.labels.clone()).unwrap_or_default(),
         is_service_removed: spec.is_none(),
+        registry_auth: None,
     }
 }

@@ -49,15 +49,14 @@ use swarm_state::NodeId;
 use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},
-    time::timeout,
 };
 
 use crate::credentials::Credentials;
 use attachments::Attachments;
 use cluster::ClusterView;
 use drain::Drains;
-pub(crate) use launch_spec::container_labels;
 use health::HealthTable;
+pub(crate) use launch_spec::container_labels;
 use leader_requests::LeaderRequests;
 use managers::ManagerAccess;
 pub(crate) use managers::RenewError;
@@ -145,11 +144,6 @@ impl Worker {
     /// data directory.
     pub(crate) async fn remove(&self) {
         self.abort_background_tasks();
-
-        // The namespaces of attachments live on, and only the data plane can clean them.
-        if self.network.detach_attachments() {
-            let _ = timeout(STOP_GRACE, self.network.data_plane.sync()).await;
-        }
         self.network.data_plane.stop().await;
         if let Some(agent) = self.cluster.gossip() {
             agent.leave().await;

@@ -59,6 +59,10 @@ impl Worker {
         }
     }
 
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.background_tasks().is_none()
+    }
+
     pub(super) fn abort_background_tasks(&self) {
         self.background_tasks().take();
     }

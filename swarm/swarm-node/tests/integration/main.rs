@@ -33,6 +33,7 @@ mod recovery;
 mod security;
 mod services;
 mod specs;
+mod task_options;
 mod timeline;
 
 fn main() -> std::process::ExitCode {

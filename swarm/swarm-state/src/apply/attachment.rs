@@ -126,6 +126,7 @@ impl State {
             node_id: node,
             owner: request.owner.clone(),
             name: request.name.clone(),
+            requested_names: request.names().cloned().collect(),
             interface,
             service_name: service.map(|it| it.spec.name.clone()),
             service_id: checked.service,
@@ -239,7 +240,7 @@ impl State {
         }
     }
 
-    /// A requested MAC address must not get the frames of another endpoint, now or later.
+    /// A requested MAC address must not get the frames of another endpoint of the present subnets.
     fn check_mac(&self, checked: &Checked<'_>, addresses: &[IpAddr]) -> Result<(), RequestError> {
         let (Some(mac), Some(network)) = (checked.request.mac, self.network(checked.network))
         else {

@@ -1,6 +1,8 @@
 //! What an attachment may take from services: the membership of one that allows it, and none of
 //! their names. This is decided when it is attached, and again whenever a service changes.
 
+use std::sync::Arc;
+
 use overlay_ipam::{AddressRequest, Lease};
 
 use super::address::{network_attachment, request, task_owner};
@@ -47,24 +49,17 @@ impl State {
         network: &Network,
         own_service: Option<ServiceId>,
     ) -> Result<Vec<String>, RequestError> {
-        let mut names = Vec::new();
         for name in request.names() {
-            let mut services = self.services.find(&Key::Network(network.id));
-            match services.find(|service| is_name_of(service, network, name)) {
-                Some(service) if Some(service.id) == own_service => {}
-                Some(service) => {
-                    let text = format!(
-                        "the name {name} belongs to service {} in network {}; \
-                         use another name, or join the service",
-                        service.spec.name, network.spec.name
-                    );
-                    return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
-                }
-                None if names.contains(name) => {}
-                None => names.push(name.clone()),
+            let mut services = self.services_named(network.id, name);
+            if let Some(service) = services.find(|it| Some(it.id) != own_service) {
+                let text = format!(
+                    "the name {name} belongs to service {}; use another name, or join the service",
+                    service.spec.name
+                );
+                return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
             }
         }
-        Ok(names)
+        Ok(self.free_names(network.id, request.names()))
     }
 
     /// Requests for the ingress addresses of the members that a new or changed service will have.
@@ -92,8 +87,6 @@ impl State {
                 ingress.and_then(|ingress| network_attachment(attachment.id, ingress, leases));
             self.store_membership(attachment);
         }
-
-        self.take_names_for(service);
     }
 
     /// The members of a removed service stay in their networks.
@@ -127,26 +120,77 @@ impl State {
         self.attachments.insert(attachment.id, attachment);
     }
 
-    /// Attachments lose the names that the service has got.
-    fn take_names_for(&mut self, service: &Service) {
-        let mut taken: Vec<(TaskId, String)> = Vec::new();
-        for target in service.spec.task_networks() {
-            let Some(network) = target.target.parse().ok().and_then(|id| self.network(id)) else {
-                continue;
+    /// Attachments lose the names that a service has got, and get back those that it has lost.
+    /// `versions` are the service before and after its change.
+    pub(super) fn update_attachment_names(&mut self, versions: &[Arc<Service>]) {
+        let mut changed: Vec<(TaskId, Vec<String>)> = Vec::new();
+        for attachment in self.attachments.values() {
+            let network = attachment.interface.network_id;
+            let requested = attachment.requested_names.iter();
+            let is_concerned = requested.clone().any(|name| {
+                let mut versions = versions.iter();
+                versions.any(|service| self.is_name_of(service, network, name))
+            });
+
+            if is_concerned {
+                changed.push((attachment.id, self.free_names(network, requested)));
+            }
+        }
+
+        for (id, names) in changed {
+            if self.attachments[&id].interface.aliases != names
+                && let Some(attachment) = self.attachments.get_mut(&id)
+            {
+                attachment.interface.aliases = names;
+            }
+        }
+    }
+
+    /// The names that no service has, each once.
+    fn free_names<'n>(
+        &self,
+        network: NetworkId,
+        names: impl Iterator<Item = &'n String>,
+    ) -> Vec<String> {
+        let mut free = Vec::new();
+        for name in names {
+            if !free.contains(name) && self.services_named(network, name).next().is_none() {
+                free.push(name.clone());
+            }
+        }
+        free
+    }
+
+    fn services_named(&self, network: NetworkId, name: &str) -> impl Iterator<Item = &Service> {
+        let services = self.services.values();
+        services.filter(move |service| self.is_name_of(service, network, name))
+    }
+
+    /// Whether an attachment of `network` with this name could get the traffic of the service.
+    ///
+    /// A client that is in two networks takes the first answer, so the service's name is reserved in
+    /// all networks. Its aliases are not unique: many stacks have a `db`. They are reserved in their
+    /// own network, and everywhere with that network's name as a suffix.
+    fn is_name_of(&self, service: &Service, network: NetworkId, name: &str) -> bool {
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        if is_form_of(&service.spec.name, &name) {
+            return true;
+        }
+
+        service.spec.task_networks().iter().any(|target| {
+            let Some(own) = target.target.parse().ok().and_then(|id| self.network(id)) else {
+                return false;
             };
+            let qualified = name
+                .rsplit_once('.')
+                .filter(|(_, suffix)| suffix.eq_ignore_ascii_case(&own.spec.name));
 
-            for attachment in self.attachments.find(&Key::Network(network.id)) {
-                let names = attachment.interface.aliases.iter();
-                let lost = names.filter(|name| is_name_of(service, network, name));
-                taken.extend(lost.map(|name| (attachment.id, name.clone())));
-            }
-        }
-
-        for (id, name) in taken {
-            if let Some(attachment) = self.attachments.get_mut(&id) {
-                attachment.interface.aliases.retain(|it| *it != name);
-            }
-        }
+            let mut own_names = std::iter::once(&service.spec.name).chain(&target.aliases);
+            own_names.any(|own_name| {
+                (own.id == network && is_form_of(own_name, &name))
+                    || qualified.is_some_and(|(short, _)| is_form_of(own_name, short))
+            })
+        })
     }
 }
 
@@ -155,26 +199,10 @@ fn accepts_members_in(spec: &ServiceSpec, network: NetworkId) -> bool {
     spec.is_attachable() && targets.any(|it| it.target == network.as_str())
 }
 
-/// Whether DNS answers the name for this service or one of its tasks: `web`, `tasks.web`, `1.web`,
-/// `web.1.ID`, the same with an alias, and each of them followed by the network's name.
-fn is_name_of(service: &Service, network: &Network, name: &str) -> bool {
-    let name = name.trim_end_matches('.').to_ascii_lowercase();
-    let suffix = format!(".{}", network.spec.name.to_ascii_lowercase());
-    let short_name = name.strip_suffix(&suffix).unwrap_or(&name);
-
-    let targets = service.spec.task_networks().iter();
-    let aliases = targets
-        .filter(|target| target.target == network.id.as_str())
-        .flat_map(|target| &target.aliases);
-
-    let mut own_names = std::iter::once(&service.spec.name).chain(aliases);
-    own_names.any(|own| {
-        let own = own.to_ascii_lowercase();
-        is_form_of(&own, &name) || is_form_of(&own, short_name)
-    })
-}
-
+/// Whether DNS answers a name in lower case for this service or one of its tasks: `web`,
+/// `tasks.web`, `1.web` or `web.1.ID`.
 fn is_form_of(service: &str, name: &str) -> bool {
+    let service = service.to_ascii_lowercase();
     if name == service {
         return true;
     }
@@ -186,7 +214,7 @@ fn is_form_of(service: &str, name: &str) -> bool {
 
     // The name of a task has its slot or its node after the name of the service, and then its id.
     let after_service = name
-        .strip_prefix(service)
+        .strip_prefix(&service)
         .and_then(|it| it.strip_prefix('.'));
     after_service
         .and_then(|rest| rest.split_once('.'))

@@ -65,6 +65,7 @@ impl State {
         Ok(Reply { value, changes })
     }
 
+    #[expect(clippy::too_many_lines, reason = "one line for each operation")]
     fn dispatch(
         &mut self,
         changes: &mut Vec<Change>,

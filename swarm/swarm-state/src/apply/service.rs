@@ -1,5 +1,7 @@
 //! Creates, updates and removes services.
 
+use std::sync::Arc;
+
 use super::address::{network_key, vip_owner, virtual_ips};
 use super::names::check_dns_name;
 use super::{check_version, failed_precondition, invalid_argument, not_found};
@@ -98,6 +100,7 @@ impl State {
         self.release_all(vip_owner(id));
         self.release_ports(&service.endpoint);
         self.release_members(&service);
+        self.update_attachment_names(&[Arc::clone(&service)]);
 
         // The tasks stay in the state until their nodes have stopped them.
         let tasks: Vec<TaskId> = self.tasks_of(id).map(|task| task.id).collect();
@@ -227,7 +230,12 @@ impl State {
             virtual_ips,
         };
         self.update_members(&service, &leases);
-        self.services.insert(service.id, service);
+
+        let id = service.id;
+        let before = self.services.share(&id);
+        self.services.insert(id, service);
+        let versions: Vec<_> = before.into_iter().chain(self.services.share(&id)).collect();
+        self.update_attachment_names(&versions);
         Ok(())
     }
 

@@ -81,7 +81,8 @@ pub enum WorkerInput {
     Redirected(Option<SocketAddr>),
     /// The connection is closed, or could not be established.
     Closed,
-    /// The node has another certificate and connects to the same manager again.
+    /// The node's certificate or container engine has changed. It registers again at the same
+    /// manager.
     DescriptionChanged,
     /// The node was removed from the swarm. It contacts no manager any more.
     Removed,

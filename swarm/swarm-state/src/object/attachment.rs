@@ -19,7 +19,9 @@ pub struct Attachment {
     pub owner: String,
     /// Its name for people.
     pub name: String,
-    /// Its addresses. The aliases are all its DNS names, `name` included, except those of services.
+    /// The DNS names that it has asked for, `name` included.
+    pub requested_names: Vec<String>,
+    /// Its addresses. The aliases are those of `requested_names` that no service has at present.
     pub interface: NetworkAttachment,
     /// The name of the service that it has asked to join. It joins again if that service is removed
     /// and created again.

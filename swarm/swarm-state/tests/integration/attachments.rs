@@ -211,12 +211,40 @@ fn members_follow_the_changes_of_their_service() {
 }
 
 #[test]
-fn a_new_service_takes_its_name_from_attachments() {
+fn a_service_takes_its_name_from_attachments_while_it_exists() {
     let (mut world, _) = swarm();
     let id = attach(&mut world, 0, "web", |it| it.aliases = vec!["mine".into()]).id;
 
-    create_web(&mut world);
+    let service = create_web(&mut world);
     assert_eq!(world.state.attachments()[&id].interface.aliases, ["mine"]);
+
+    world.ok(Operation::RemoveService { id: service });
+    assert_eq!(
+        world.state.attachments()[&id].interface.aliases,
+        ["web", "mine"]
+    );
+}
+
+#[test]
+fn the_names_of_a_service_in_another_network_cannot_be_taken() {
+    let (mut world, _) = swarm();
+    world.create_network(json!({"Name": "back"}));
+    let service = world.create_service(web("shop_db", 0, 0, &["back"]));
+    world.update_service(service, |spec| {
+        spec.task_template.networks[0].aliases = vec!["db".to_owned()];
+    });
+
+    for name in [
+        "shop_db",
+        "tasks.shop_db",
+        "shop_db.back",
+        "db.back",
+        "tasks.DB.back",
+    ] {
+        let request = world.attach_request(name, "app");
+        assert_refused(&mut world, 1, request, "belongs to service shop_db");
+    }
+    attach(&mut world, 1, "db", |_| {});
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod attachments;
 mod audit;
 mod cluster_keys;
 mod dual;
+mod engines;
 mod failed_updates;
 mod golden;
 mod jobs;

@@ -6,15 +6,16 @@ use swarm_state::{Assignment, NetworkId, RequestError, RequestErrorKind, TaskId}
 use tokio::time::timeout;
 
 use super::{
-    detach::{disconnect, sweep},
+    detach::{disconnect, sweep, sync},
     device::OpenDevice,
     readiness::wait_for_tables,
     reserve::reserve,
+    status::{new_status, refresh},
     supervisor,
     table::Entry,
 };
 use crate::{
-    AttachOptions, AttachmentStatus, Device, clock,
+    AttachOptions, AttachmentStatus, clock,
     worker::{endpoint_io::connect, shared::Worker},
 };
 
@@ -33,6 +34,11 @@ pub(crate) async fn attach(
     // Runtimes often do not detach a container before they start its successor, which needs its
     // addresses and ports.
     sweep(&worker).await;
+
+    // After a restart, the namespace may still have the interface of a former attachment.
+    if !worker.network.is_enabled() {
+        sync(&worker).await;
+    }
 
     let owner = options.owner_or_name();
     let _lock = worker.attachments.lock_owner(owner).await;
@@ -54,7 +60,7 @@ pub(crate) async fn attach(
         }
         Err(_) => {
             disconnect(&worker, &entry).await;
-            worker.network.data_plane.sync().await;
+            sync(&worker).await;
         }
     }
     result
@@ -68,7 +74,8 @@ fn is_assigned(worker: &Worker, id: TaskId) -> bool {
 /// Answers a repeated call, also without a leader.
 async fn repeat(worker: &Worker, entry: &Entry) -> Result<AttachmentStatus, RequestError> {
     connect(worker, entry.id, entry.workload()).await?;
-    entry.status().ok_or_else(lost)
+    let status = entry.status().ok_or_else(lost)?;
+    Ok(refresh(worker, status))
 }
 
 /// The steps after which the caller has to disconnect the entry if they fail.
@@ -82,9 +89,13 @@ async fn complete(
         disconnect(worker, &replaced).await;
     }
 
+    // The record comes first: if this worker stops, the next one must know the namespace.
+    let status = new_status(entry, &assignment).ok_or_else(lost)?;
+    worker.attachments.save(entry, &status).await?;
     connect(worker, entry.id, entry.workload()).await?;
-    let status = new_status(worker, entry, &assignment).ok_or_else(lost)?;
-    worker.attachments.set_status(entry, status.clone()).await?;
+
+    let status = refresh(worker, status);
+    worker.attachments.set_saved_status(entry, status.clone());
     worker.spawn(supervisor::run(
         Arc::clone(worker),
         Arc::clone(entry),
@@ -136,34 +147,6 @@ async fn wait_for_grant(worker: &Worker, entry: &Entry) -> Result<Arc<Assignment
         };
         let text = format!("{reason}; try again");
         Err(RequestError::new(RequestErrorKind::Unavailable, text))
-    })
-}
-
-fn new_status(worker: &Worker, entry: &Entry, assignment: &Assignment) -> Option<AttachmentStatus> {
-    let interface = &assignment.attachment(entry.id)?.interface;
-    let mut networks = assignment.networks.iter();
-    let network = networks.find(|it| it.id == interface.network_id)?;
-    let settings = worker.network.data_plane.settings(entry.id.as_str())?;
-
-    let interface_name = match (&entry.slot.interface, &entry.options.device) {
-        (Some(name), _) => name.to_string(),
-        (None, Device::Tap(name)) => name.clone(),
-        (None, Device::Namespace(_)) => return None,
-    };
-
-    Some(AttachmentStatus {
-        id: entry.id,
-        options: entry.options.clone(),
-        owner: entry.options.owner_or_name().to_owned(),
-        network: network.name.clone(),
-        network_id: network.id,
-        interface: interface_name,
-        mac: interface.mac,
-        addresses: interface.addresses.clone(),
-        gateways: settings.gateways,
-        mtu: settings.mtu,
-        dns_server: settings.dns_server,
-        is_ready: entry.options.is_ready_at_first(),
     })
 }
 

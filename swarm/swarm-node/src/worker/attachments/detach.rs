@@ -19,20 +19,40 @@ pub(crate) async fn detach(worker: Arc<Worker>, owner: String, network: String) 
 
     disconnect(&worker, &entry).await;
     tracing::info!(attachment = entry.options.name, network, "detached");
+    wait_until_removed(&worker, &[entry]).await;
+}
 
-    // A data plane that has never got an assignment has nothing to remove, and does not answer.
-    if worker.cluster.assignment().is_some() {
-        worker.network.data_plane.sync().await;
+/// For a node that leaves the swarm. Its namespaces live on, and the managers should free their
+/// addresses.
+pub(crate) async fn detach_all(worker: &Worker) {
+    let entries = worker.attachments.all();
+    for entry in &entries {
+        disconnect(worker, entry).await;
     }
 
-    // The caller may remove the network next.
+    if !entries.is_empty() {
+        wait_until_removed(worker, &entries).await;
+    }
+}
+
+/// Waits for the kernel, and briefly for the managers: the caller may remove the network next.
+async fn wait_until_removed(worker: &Worker, entries: &[Arc<Entry>]) {
+    sync(worker).await;
+
     if worker.leader.has_session() {
         let mut assignments = worker.cluster.assignment.subscribe();
-        let confirmed = assignments.wait_for(|it| {
-            it.as_ref()
-                .is_none_or(|it| it.attachment(entry.id).is_none())
+        let confirmed = assignments.wait_for(|assignment| {
+            let mut known = assignment.iter().flat_map(|it| it.own_attachments());
+            known.all(|it| entries.iter().all(|entry| entry.id != it.id))
         });
         let _ = timeout(CONFIRMATION_TIMEOUT, confirmed).await;
+    }
+}
+
+/// A data plane that has never got an assignment has nothing to remove, and does not answer.
+pub(super) async fn sync(worker: &Worker) {
+    if worker.cluster.assignment().is_some() {
+        let _ = timeout(SYNC_TIMEOUT, worker.network.data_plane.sync()).await;
     }
 }
 
@@ -78,8 +98,8 @@ pub(super) async fn sweep(worker: &Worker) {
         }
     }
 
-    if has_removed && worker.cluster.assignment().is_some() {
-        worker.network.data_plane.sync().await;
+    if has_removed {
+        sync(worker).await;
     }
 }
 
@@ -91,6 +111,8 @@ pub(super) async fn sweep_regularly(worker: &Worker) {
     }
 }
 
+/// A restarted data plane answers when the gossip runs, which another program can prevent.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A leader that works confirms within milliseconds.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);

@@ -17,6 +17,7 @@ mod leader_sync;
 mod readiness;
 mod records;
 mod reserve;
+mod status;
 mod supervisor;
 mod table;
 
@@ -25,9 +26,10 @@ use std::sync::Arc;
 use self::table::Entry;
 pub(crate) use self::{
     attach::{LEADER_TIMEOUT, attach},
-    detach::detach,
+    detach::{detach, detach_all},
     readiness::{check, drain, set_ready},
     records::Records,
+    status::statuses,
     table::Attachments,
 };
 use super::shared::Worker;

@@ -79,12 +79,6 @@ impl Attachments {
         }
     }
 
-    /// The connected attachments.
-    pub(crate) fn statuses(&self) -> Vec<AttachmentStatus> {
-        let entries = self.entries.borrow();
-        entries.values().filter_map(|it| it.status()).collect()
-    }
-
     /// Waits until an attachment was added or removed after this call.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut entries = self.entries.subscribe();
@@ -137,6 +131,16 @@ impl Attachments {
         entry: &Entry,
         status: AttachmentStatus,
     ) -> Result<(), RequestError> {
+        self.save(entry, &status).await?;
+        self.set_saved_status(entry, status);
+        Ok(())
+    }
+
+    pub(super) async fn save(
+        &self,
+        entry: &Entry,
+        status: &AttachmentStatus,
+    ) -> Result<(), RequestError> {
         let records = self.records.clone();
         let record = Record {
             status: status.clone(),
@@ -148,13 +152,15 @@ impl Attachments {
             let text = format!("cannot save the attachment in the data directory: {error}");
             return Err(RequestError::new(RequestErrorKind::Internal, text));
         }
+        Ok(())
+    }
 
+    pub(super) fn set_saved_status(&self, entry: &Entry, status: AttachmentStatus) {
         entry.state.send_modify(|state| {
             state.is_drained &= !status.is_ready;
             state.status = Some(status);
         });
         self.entries.send_modify(|_| ());
-        Ok(())
     }
 }
 

@@ -154,17 +154,6 @@ impl NodeNetwork {
         }
     }
 
-    /// Detaches the workloads that are not tasks. Returns whether there were any.
-    pub(super) fn detach_attachments(&self) -> bool {
-        let mut attachments = self.described().workloads.clone();
-        attachments.retain(|_, local| local.attachment.is_some());
-
-        for id in attachments.keys() {
-            self.detach(*id);
-        }
-        !attachments.is_empty()
-    }
-
     /// The attached workloads.
     pub(super) fn workloads(&self) -> Vec<TaskId> {
         self.described().workloads.keys().copied().collect()

@@ -167,3 +167,36 @@ fn a_detach_directly_after_a_restart_leaves_no_rules() {
     assert_eq!(db.links(), set([]));
     assert_eq!(tables(&db), "");
 }
+
+#[test(namespaces)]
+fn a_node_that_leaves_frees_its_attachments() {
+    let cluster = Cluster::with_app(1);
+    let db = Container::new("db");
+    cluster.attach(1, db.options("app"));
+
+    cluster.leave(1);
+    assert_eq!(db.links(), set([]));
+    wait_until("the managers know it", TIMEOUT, || {
+        cluster.attached().is_empty()
+    });
+}
+
+#[test(namespaces)]
+fn an_attach_that_a_crash_has_interrupted_can_be_repeated() {
+    let mut cluster = Cluster::with_app(1);
+    let db = Container::new("db");
+    let mut options = db.options("app");
+    options.interface = Some("eth0".to_owned());
+
+    let first_attempt = options.clone();
+    cluster.call(1, async |node| {
+        tokio::spawn(async move { node.attach(first_attempt).await.map(drop) });
+    });
+    let has_interface = (0..100_000).any(|_| db.links().contains("eth0"));
+    assert!(has_interface);
+    cluster.crash_daemon(1);
+    cluster.restart_daemon(1);
+
+    assert_ne!(cluster.attach(1, options).mtu, 0);
+    assert_eq!(db.links(), set(["eth0", "gw0"]));
+}

@@ -97,6 +97,7 @@ fn host_ports_are_open_at_their_own_addresses() {
 }
 
 #[test(namespaces)]
+#[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn bad_input_names_its_cause_and_changes_nothing() {
     use RequestErrorKind::{AlreadyExists, InvalidArgument, NotFound, PermissionDenied};
 

@@ -1,0 +1,56 @@
+//! What an attachment has got from the managers and from the data plane.
+
+use swarm_state::Assignment;
+
+use super::table::Entry;
+use crate::{AttachmentStatus, Device, worker::shared::Worker};
+
+/// The connected attachments.
+pub(crate) fn statuses(worker: &Worker) -> Vec<AttachmentStatus> {
+    let entries = worker.attachments.all();
+    let statuses = entries.iter().filter_map(|entry| entry.status());
+    statuses.map(|status| refresh(worker, status)).collect()
+}
+
+/// The status of an attachment that was granted, before the data plane has added its part.
+pub(super) fn new_status(entry: &Entry, assignment: &Assignment) -> Option<AttachmentStatus> {
+    let interface = &assignment.attachment(entry.id)?.interface;
+    let mut networks = assignment.networks.iter();
+    let network = networks.find(|it| it.id == interface.network_id)?;
+
+    let interface_name = match &entry.options.device {
+        Device::Namespace(_) => entry.slot.interface.as_ref()?.to_string(),
+        Device::Tap(name) => name.clone(),
+    };
+
+    Some(AttachmentStatus {
+        id: entry.id,
+        options: entry.options.clone(),
+        owner: entry.options.owner_or_name().to_owned(),
+        network: network.name.clone(),
+        network_id: network.id,
+        interface: interface_name,
+        mac: interface.mac,
+        addresses: interface.addresses.clone(),
+        gateways: Vec::new(),
+        mtu: 0,
+        dns_server: entry.slot.dns_addr.into(),
+        is_ready: entry.options.is_ready_at_first(),
+    })
+}
+
+/// Sets the values that can change: a subnet grows, and the MTU follows the path between the nodes.
+pub(super) fn refresh(worker: &Worker, mut status: AttachmentStatus) -> AttachmentStatus {
+    if let Some(assignment) = worker.cluster.assignment()
+        && let Some(attachment) = assignment.attachment(status.id)
+    {
+        status.addresses.clone_from(&attachment.interface.addresses);
+    }
+
+    if let Some(settings) = worker.network.data_plane.settings(status.id.as_str()) {
+        status.gateways = settings.gateways;
+        status.mtu = settings.mtu;
+        status.dns_server = settings.dns_server;
+    }
+    status
+}
