@@ -523,24 +523,19 @@ fn an_assignment_contains_everything_that_a_worker_needs() {
 
 #[test]
 fn tasks_that_open_the_same_port_run_on_different_nodes() {
-    // Without a published port, a task opens the target port on its node.
-    for port in [
-        json!({"TargetPort": 80}),
-        json!({"TargetPort": 80, "PublishedPort": 8080}),
+    // Without a published port, the node selects a free one for each task.
+    for (mut port, running) in [
+        (json!({"TargetPort": 80}), 3),
+        (json!({"TargetPort": 80, "PublishedPort": 8080}), 2),
     ] {
         let mut world = World::new(2);
-        let mut port = port;
         port["PublishMode"] = json!("host");
         let service = world.create_service(json!({
             "Name": "web", "Mode": {"Replicated": {"Replicas": 3}},
             "TaskTemplate": {"ContainerSpec": {"Image": "sleep"}}, "EndpointSpec": {"Ports": [port]},
         }));
         world.settle();
-        assert_eq!(
-            world.running(service).len(),
-            2,
-            "the third one finds no free node"
-        );
+        assert_eq!(world.running(service).len(), running);
     }
 }
 
