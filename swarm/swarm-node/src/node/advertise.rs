@@ -107,10 +107,18 @@ pub(super) async fn check_gossip_port(
     let bound = tokio::try_join!(UdpSocket::bind(addr), TcpListener::bind(addr));
     match bound {
         Ok(_) => Ok(()),
-        Err(error) => Err(internal(format!(
-            "listen on {addr} for the gossip: {error}"
-        ))),
+        Err(error) => Err(listen_error(&format!("{addr} for the gossip"), &error)),
     }
+}
+
+/// The error of a port of the swarm that cannot be opened.
+pub(super) fn listen_error(what: &str, error: &std::io::Error) -> RequestError {
+    let mut text = format!("listen on {what}: {error}");
+    if error.kind() == std::io::ErrorKind::AddrInUse {
+        text += "; if Docker's own swarm mode is active on this host, end it with \
+                 `docker -H unix:///run/docker.sock swarm leave`";
+    }
+    internal(text)
 }
 
 /// Whether `--listen-addr` has the value that the Docker CLI sends by itself.

@@ -48,7 +48,7 @@ pub(super) async fn listen(
     let addr = state.addresses.listen;
     Listener::bind(addr, Arc::clone(&credentials.server))
         .await
-        .map_err(|error| internal(format!("listen on {addr}: {error}")))
+        .map_err(|error| super::advertise::listen_error(&addr.to_string(), &error))
 }
 
 /// Why a manager does not start.
