@@ -6,7 +6,7 @@ use swarm_state::{AttachRequest, NodeId, Operation, ReplyValue, RequestError, Re
 use super::raft_member::Manager;
 use crate::{
     Network, Service,
-    rpc::session::{MAX_IMAGES_PER_REQUEST, Request, Response},
+    rpc::session::{MAX_IMAGES_PER_REQUEST, MAX_TASKS_PER_REQUEST, Request, Response},
 };
 
 pub(super) async fn answer(
@@ -27,6 +27,11 @@ pub(super) async fn answer(
             images.truncate(MAX_IMAGES_PER_REQUEST);
             manager.read(|state| images.retain(|image| !state.needs_image(image)));
             Ok(Response::Images(images))
+        }
+        Request::FindDeletedTasks(mut tasks) => {
+            tasks.truncate(MAX_TASKS_PER_REQUEST);
+            manager.read(|state| tasks.retain(|task| state.task(*task).is_none()));
+            Ok(Response::Tasks(tasks))
         }
         Request::UpdateAttachments { detach, attach } => {
             // The state would refuse these too, but only after they have been written to the log.

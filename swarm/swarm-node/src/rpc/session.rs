@@ -16,6 +16,7 @@ use crate::{Network, Service};
 pub(crate) const MAX_FAILURES_LEN: usize = 1000;
 
 pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
+pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;
 
 /// From a worker to the leader.
 #[derive(Debug, Deserialize, Serialize)]
@@ -97,6 +98,8 @@ pub(crate) enum Request {
     FindService(String),
     /// Which of these images does no service need? At most [`MAX_IMAGES_PER_REQUEST`].
     FindObsoleteImages(Vec<String>),
+    /// Which of these tasks do not exist any more? At most [`MAX_TASKS_PER_REQUEST`].
+    FindDeletedTasks(Vec<TaskId>),
     /// Concerns the worker's own node. Answered by [`Response::Refused`].
     UpdateAttachments {
         detach: Vec<TaskId>,
@@ -110,6 +113,7 @@ pub(crate) enum Response {
     Network(Network),
     Service(Service),
     Images(Vec<String>),
+    Tasks(Vec<TaskId>),
     /// The attachments that were not created. The others follow in the assignment.
     Refused(Vec<(TaskId, RequestError)>),
 }

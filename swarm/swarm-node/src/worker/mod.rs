@@ -10,6 +10,7 @@
 
 pub(crate) mod attachments;
 mod cluster;
+mod deleted_tasks;
 mod drain;
 mod endpoint_io;
 mod gossip;
@@ -119,6 +120,7 @@ pub(crate) fn start(
     worker.spawn(host_routes::run(Arc::clone(&worker)));
     worker.spawn(release_acks::run(Arc::clone(&worker)));
     worker.spawn(session::run(Arc::clone(&worker)));
+    worker.spawn(deleted_tasks::run(Arc::clone(&worker)));
     worker.spawn(images::run(Arc::clone(&worker)));
     worker.spawn(saved::run(Arc::clone(&worker)));
     worker.spawn(attachments::run(Arc::clone(&worker)));
