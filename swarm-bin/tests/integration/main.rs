@@ -18,6 +18,7 @@ mod common;
 mod demo;
 mod failures;
 mod machine;
+mod one_socket;
 mod plugins;
 mod readme;
 mod recovery;

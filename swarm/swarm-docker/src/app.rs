@@ -6,7 +6,9 @@ use axum::extract::FromRef;
 use sha2::{Digest as _, Sha256};
 use swarm_node::Node;
 use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Timestamp};
+use tokio::sync::watch;
 
+use crate::attached::{self, Records};
 use crate::attachments::DetachNotes;
 use crate::clock;
 use crate::error::ApiError;
@@ -18,6 +20,10 @@ pub(crate) struct AppState {
     pub(crate) node: Node,
     pub(crate) event_log: Arc<EventLog>,
     pub(crate) detach_notes: Arc<DetachNotes>,
+    /// The engine's containers that have overlay networks.
+    pub(crate) containers: Arc<Records>,
+    /// Background tasks subscribe to it. It closes with the last clone.
+    pub(crate) lifetime: watch::Sender<()>,
     /// Start of this server.
     pub(crate) started: Timestamp,
 }
@@ -25,12 +31,18 @@ pub(crate) struct AppState {
 impl AppState {
     pub(crate) fn start(node: Node, detach_notes: DetachNotes) -> Self {
         let event_log = EventLog::start(node.changes());
-        Self {
+        let containers = Arc::new(Records::load(&node.config().data_dir));
+        let app = Self {
+            containers,
+            lifetime: watch::Sender::default(),
             node,
             event_log,
             detach_notes: Arc::new(detach_notes),
             started: clock::now(),
-        }
+        };
+
+        attached::watch(&app);
+        app
     }
 
     /// Reads the swarm's state. Fails if this node is not a manager.

@@ -24,6 +24,22 @@ pub(crate) trait Fields {
         self.at(place).as_array().map_or(&[], Vec::as_slice)
     }
 
+    fn texts(&self, place: &str) -> impl Iterator<Item = &str> {
+        self.items(place).iter().filter_map(Value::as_str)
+    }
+
+    /// Whether it differs from what clients send for an option that is not set.
+    fn is_set(&self, place: &str) -> bool {
+        match self.at(place) {
+            Value::Null => false,
+            Value::Bool(value) => *value,
+            Value::Number(number) => number.as_i64() != Some(0),
+            Value::String(text) => !text.is_empty(),
+            Value::Array(items) => !items.is_empty(),
+            Value::Object(fields) => !fields.is_empty(),
+        }
+    }
+
     fn entries(&self, place: &str) -> impl Iterator<Item = (&String, &Value)> {
         self.at(place).as_object().into_iter().flatten()
     }

@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod app;
+mod attached;
 mod attachments;
 mod backup;
 mod clock;

@@ -9,8 +9,8 @@ use axum::routing::{any, get, post};
 use crate::app::AppState;
 use crate::error::ApiError;
 use crate::{
-    attachments, backup, configs, containers, distribution, engine, events, ipam, logs, networks,
-    nodes, secrets, services, swarm, system, tasks, unsupported,
+    attached, attachments, backup, configs, containers, distribution, engine, events, ipam, logs,
+    networks, nodes, secrets, services, swarm, system, tasks, unsupported,
 };
 
 /// Returns all routes, without the prefix `/v1.NN`.
@@ -152,6 +152,7 @@ fn secret_routes() -> Router<AppState> {
 fn container_routes() -> Router<AppState> {
     Router::new()
         .route("/containers/json", get(containers::list))
+        .route("/containers/create", post(attached::create))
         .route("/containers/prune", post(containers::prune))
         .route("/containers/{*rest}", any(containers::request))
         .route("/system/df", get(containers::disk_usage))
@@ -161,7 +162,6 @@ fn container_routes() -> Router<AppState> {
 /// The requests that the engine answers. These handlers are for nodes without one.
 fn engine_routes(app: &AppState) -> Router<AppState> {
     Router::new()
-        .route("/containers/create", post(unsupported::other))
         .route("/images/json", get(unsupported::empty_list))
         .route("/images/search", get(unsupported::other))
         .route("/images/prune", post(unsupported::prune))

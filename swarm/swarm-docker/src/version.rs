@@ -91,7 +91,7 @@ fn check_version(version: ApiVersion) -> Result<(), ApiError> {
 
 /// Major and minor number.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct ApiVersion(u32, u32);
+pub(crate) struct ApiVersion(pub(crate) u32, pub(crate) u32);
 
 impl FromStr for ApiVersion {
     type Err = std::num::ParseIntError;

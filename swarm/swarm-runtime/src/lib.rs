@@ -41,7 +41,7 @@ mod task_runtime;
 mod user;
 
 pub use catalog::{Catalog, Program};
-pub use engine::{EngineChoice, EngineConfig, EngineRuntime, check_spec};
+pub use engine::{EngineChoice, EngineConfig, EngineRuntime, HeldNamespace, check_spec};
 pub use functions::FunctionRuntime;
 pub use helper_process::run_helper_process;
 pub use launch::{LaunchSpec, TaskFile};

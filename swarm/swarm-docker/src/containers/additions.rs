@@ -6,12 +6,13 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use swarm_node::{HostPort, OwnTask};
+use swarm_node::{HealthStatus, HostPort, OwnTask};
 use swarm_state::AssignedNetwork;
 use swarm_state::object::NetworkAttachment;
 use swarm_state::spec::NetworkTarget;
 
 use crate::app::{AppState, sha256_hex};
+use crate::attached;
 use crate::json::Fields as _;
 
 /// The node's knowledge at one moment.
@@ -102,10 +103,17 @@ impl<'a> Additions<'a> {
         }
     }
 
-    /// `labels` is the place of the container's labels.
-    fn network(&self, container: &Value, labels: &str) -> NetworkAddition {
+    /// Also undoes our changes to the container's request. `labels` is the place of the container's labels.
+    fn network(&self, container: &mut Value, labels: &str) -> NetworkAddition {
         if let Some(own) = self.tasks.get(container.text("/Id")) {
             return self.network_of_task(own);
+        }
+
+        if let Some(record) = self.app.containers.of(container.text("/Id")) {
+            attached::restore_request(self.app, &record, container);
+            let name = container.get("Name").unwrap_or(container.at("/Names/0"));
+            let name = name.text("").trim_start_matches('/');
+            return attached::network_addition(self.app, &record, name);
         }
 
         // A worker forgets its ended tasks before the engine does.
@@ -150,8 +158,18 @@ impl<'a> Additions<'a> {
     /// Docker's `State.Health` of a running task with a health check.
     fn health(&self, container: &Value) -> Option<Value> {
         let own = self.tasks.get(container.text("/Id"))?;
-        let _ = (own, self.app);
-        None
+        let health = self.app.node.task_health(own.task.id)?;
+
+        let status = match health.status {
+            HealthStatus::Starting => "starting",
+            HealthStatus::Healthy => "healthy",
+            HealthStatus::Unhealthy => "unhealthy",
+        };
+        let log = health.log.iter().map(|it| {
+            json!({"Start": it.start, "End": it.end, "ExitCode": it.exit_code, "Output": it.output})
+        });
+        let log: Vec<Value> = log.collect();
+        Some(json!({"Status": status, "FailingStreak": health.failing_streak, "Log": log}))
     }
 }
 

@@ -11,26 +11,27 @@ mod prune;
 mod usage;
 
 use axum::Json;
-use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::Method;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 use swarm_node::OwnTask;
 
 use self::additions::Additions;
+pub(crate) use self::additions::{NetworkAddition, endpoint_settings};
 pub(crate) use self::list::{disk_usage, list};
 pub(crate) use self::prune::prune;
 use crate::app::AppState;
-use crate::engine::{Engine, encoded, read_json};
+use crate::engine::{Engine, read_json};
 use crate::error::{ApiError, truncated};
 use crate::extract::Params;
 use crate::json::Fields as _;
-use crate::unsupported;
+use crate::{attached, unsupported};
 
 /// What the name or ID of a container stands for.
 pub(crate) enum Container {
-    OfEngine(Engine),
+    /// A container of the engine, with the engine's answer to `inspect`.
+    OfEngine(Engine, Value),
     Process(Box<OwnTask>),
 }
 
@@ -45,7 +46,9 @@ pub(crate) async fn request(
     let (term, action) = path.split_once('/').unwrap_or((&path, ""));
 
     match find(&app, term).await {
-        Ok(Container::OfEngine(engine)) => forward(&app, &engine, action, request).await,
+        Ok(Container::OfEngine(engine, details)) => {
+            forward(&app, &engine, &details, action, request).await
+        }
         Ok(Container::Process(task)) => {
             let method = request.method().clone();
             unsupported::drain(request.into_body()).await;
@@ -66,16 +69,12 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
 
     // A short prefix may also be the name of one of the engine's containers.
     let is_certain = !processes.is_empty() && term.len() >= SHORT_ID_LEN;
-    if !is_certain && let Some(engine) = Engine::of(&app.node) {
-        match engine
-            .get(&format!("/containers/{}/json", encoded(term)))
-            .await
-        {
-            Ok(found) if is_hidden(app, found.at("/Config/Labels")) => {}
-            Ok(_) => return Ok(Container::OfEngine(engine)),
-            Err(error) if error.status == StatusCode::NOT_FOUND => {}
-            Err(error) => return Err(error),
-        }
+    if !is_certain
+        && let Some(engine) = Engine::of(&app.node)
+        && let Some(details) = engine.inspect(term).await?
+        && !is_hidden(app, details.at("/Config/Labels"))
+    {
+        return Ok(Container::OfEngine(engine, details));
     }
 
     let term = truncated(term);
@@ -102,11 +101,15 @@ pub(crate) fn is_hidden(app: &AppState, labels: &Value) -> bool {
 async fn forward(
     app: &AppState,
     engine: &Engine,
+    details: &Value,
     action: &str,
-    request: Request<Body>,
+    request: Request,
 ) -> Result<Response, ApiError> {
     if request.method() != Method::GET || action != "json" {
-        return engine.forward(request).await;
+        return match app.containers.of(details.text("/Id")) {
+            Some(record) => attached::forward(app, engine, &record, details, action, request).await,
+            None => engine.forward(request).await,
+        };
     }
 
     let mut container = read_json(engine.forward(request).await?).await?;

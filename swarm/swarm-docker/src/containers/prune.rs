@@ -8,6 +8,7 @@ use swarm_state::spec::Labels;
 
 use super::is_hidden;
 use crate::app::AppState;
+use crate::attached;
 use crate::engine::Engine;
 use crate::error::ApiError;
 use crate::extract::Params;
@@ -45,6 +46,8 @@ pub(crate) async fn prune(
             }
         }
     }
+
+    attached::catch_up(&app).await;
 
     let answer = json!({"ContainersDeleted": deleted, "SpaceReclaimed": reclaimed});
     Ok(Json(answer))

@@ -1,6 +1,7 @@
 //! HTTP requests to the engine. Each has its own connection, so none waits for another.
 
 use std::fmt::Display;
+use std::path::Path;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -38,6 +39,34 @@ impl Engine {
     /// Its newest API version; `None` if it has never answered.
     pub(crate) fn api_version(&self) -> Option<ApiVersion> {
         self.status.api_version.parse().ok()
+    }
+
+    pub(crate) fn socket(&self) -> &Path {
+        &self.status.socket
+    }
+
+    pub(crate) fn is_older_than(&self, major: u32, minor: u32) -> bool {
+        self.api_version()
+            .is_some_and(|it| it < ApiVersion(major, minor))
+    }
+
+    pub(crate) fn is_podman(&self) -> bool {
+        self.status.name == "Podman"
+    }
+
+    /// The details of a container; `None` if it does not exist.
+    pub(crate) async fn inspect(&self, container: &str) -> Result<Option<Value>, ApiError> {
+        if container.is_empty() {
+            return Ok(None);
+        }
+        let path = format!("/containers/{}/json", encoded(container));
+        unless_not_found(self.get(&path).await)
+    }
+
+    /// Kills and removes a container with its anonymous volumes, if it exists.
+    pub(crate) async fn remove_container(&self, container: &str) -> Result<(), ApiError> {
+        let path = format!("/containers/{}?force=1&v=1", encoded(container));
+        unless_not_found(self.call(Method::DELETE, &path, None).await).map(drop)
     }
 
     /// Requests a JSON object. Any other status than success is an error.
@@ -149,6 +178,13 @@ pub(crate) async fn read_json(response: Response) -> Result<Value, ApiError> {
 /// Escapes a name for a path or a query.
 pub(crate) fn encoded(name: &str) -> String {
     form_urlencoded::byte_serialize(name.as_bytes()).collect()
+}
+
+fn unless_not_found(answer: Result<Value, ApiError>) -> Result<Option<Value>, ApiError> {
+    match answer {
+        Err(error) if error.status == StatusCode::NOT_FOUND => Ok(None),
+        answer => answer.map(Some),
+    }
 }
 
 fn bad_answer(what: &str) -> ApiError {

@@ -122,9 +122,7 @@ impl Source {
                 self.since_ns = time.saturating_add(1);
             }
 
-            // The engine may be in a swarm of its own.
-            let is_foreign = event.text("/scope") == "swarm";
-            if is_foreign || is_hidden(&self.app, event.at("/Actor/Attributes")) {
+            if !is_shown(&self.app, &event).await {
                 continue;
             }
             if self.lines.send(format!("{event}\n").into()).await.is_err() {
@@ -132,6 +130,24 @@ impl Source {
             }
         }
     }
+}
+
+async fn is_shown(app: &AppState, event: &Value) -> bool {
+    // The engine may be in a swarm of its own.
+    let attributes = event.at("/Actor/Attributes");
+    if event.text("/scope") == "swarm" || is_hidden(app, attributes) {
+        return false;
+    }
+
+    // Pause containers start in the host's network. These events have no labels.
+    if event.text("/Type") == "network"
+        && attributes.text("/name") == "host"
+        && let Some(engine) = Engine::of(&app.node)
+        && let Ok(found) = engine.inspect(attributes.text("/container")).await
+    {
+        return found.is_some_and(|it| !is_hidden(app, it.at("/Config/Labels")));
+    }
+    true
 }
 
 const BUFFERED_EVENTS: usize = 16;

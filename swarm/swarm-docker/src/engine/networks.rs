@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::{Engine, encoded, json_request, read_json, read_request};
 use crate::app::AppState;
+use crate::attached;
 use crate::error::ApiError;
 use crate::extract::Params;
 use crate::json::Fields as _;
@@ -25,7 +26,7 @@ use crate::networks::lookup::{GATEWAY_BRIDGE, find_own, is_predefined};
 pub(crate) async fn combine(
     State(app): State<AppState>,
     params: Params,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
     let Some(engine) = Engine::of(&app.node) else {
@@ -41,11 +42,19 @@ pub(crate) async fn combine(
         (Method::GET | Method::DELETE, ["networks", term])
             if params.text("scope") != "swarm" && is_of_engine(&app, term).await =>
         {
-            engine.forward(request).await
+            forward_without_pause_containers(&engine, request).await
         }
-        (Method::POST, ["networks", term, "connect" | "disconnect"])
-            if is_of_engine(&app, term).await =>
-        {
+        (Method::DELETE, ["networks", _]) => {
+            attached::catch_up(&app).await;
+            Ok(next.run(request).await)
+        }
+        (Method::POST, ["networks", term, action @ ("connect" | "disconnect")]) => {
+            if !is_of_engine(&app, term).await {
+                return attached::change_network(&app, term, action, request).await;
+            }
+            if *action == "connect" {
+                request = attached::check_engine_network(&app, term, request).await?;
+            }
             engine.forward(request).await
         }
         _ => Ok(next.run(request).await),
@@ -65,6 +74,22 @@ pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
     let path = format!("/networks/{}", encoded(term));
     let found = timeout(QUERY_TIMEOUT, engine.get(&path)).await;
     matches!(found, Ok(Ok(network)) if is_local(&network))
+}
+
+async fn forward_without_pause_containers(
+    engine: &Engine,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let response = engine.forward(request).await?;
+    if response.status() != StatusCode::OK {
+        return Ok(response);
+    }
+
+    let mut network = read_json(response).await?;
+    if let Some(Value::Object(containers)) = network.get_mut("Containers") {
+        containers.retain(|_, it| !it.text("/Name").starts_with("swarm-pause."));
+    }
+    Ok(Json(network).into_response())
 }
 
 /// Without an answer of the engine, the list has only our networks: `stack deploy` needs it.
@@ -110,6 +135,7 @@ async fn create(
 }
 
 async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
+    attached::catch_up(app).await;
     let (own, of_engine) = ask_both(app, request, next, PRUNE_TIMEOUT).await?;
 
     let deleted = [own.items(DELETED), of_engine.items(DELETED)].concat();

@@ -20,6 +20,7 @@ mod create_request;
 mod credentials;
 mod discovery;
 mod exec;
+mod held_namespace;
 mod images;
 mod memory_dir;
 mod monitor;
@@ -40,6 +41,7 @@ mod task;
 mod tests;
 
 pub use discovery::EngineChoice;
+pub use held_namespace::HeldNamespace;
 pub use options::check_spec;
 pub use runtime::{EngineConfig, EngineRuntime};
 pub(crate) use sweep::remove_containers;

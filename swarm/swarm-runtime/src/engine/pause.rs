@@ -51,27 +51,39 @@ pub(super) async fn start(
     netns: &NetNs,
     api_socket: Option<&Path>,
 ) -> Result<Pause, RuntimeError> {
-    let memory = shared.memory_dir(&launch.task);
-    let listener = UnixListener::bind(memory.path().join(process::HANDOVER_SOCKET));
-    let listener = listener.map_err(system_error("socket for the pause container"))?;
-
     let body = create_request(shared, engine, launch, api_socket);
     let body = body.map_err(system_error("files for the pause container"))?;
     let created = create(shared, &engine.client, &launch.task, &body).await;
     let id = created.map_err(engine_error("create the pause container"))?;
 
-    let request = engine.client.post(&format!("/containers/{id}/start"));
+    let memory = shared.memory_dir(&launch.task);
+    let is_visible = run(&engine.client, &memory, &id, netns).await?;
+    Ok(Pause { id, is_visible })
+}
+
+/// Starts a pause container that exists. Returns whether its process is visible.
+pub(super) async fn run(
+    client: &Client,
+    memory: &MemoryDir,
+    id: &str,
+    netns: &NetNs,
+) -> Result<bool, RuntimeError> {
+    let listener = UnixListener::bind(memory.path().join(process::HANDOVER_SOCKET));
+    let listener = listener.map_err(system_error("socket for the pause container"))?;
+
+    let request = client.post(&format!("/containers/{id}/start"));
     let started = request.timeout(LONG_TIMEOUT).send().await;
     started.map_err(engine_error("start the pause container"))?;
 
-    let is_visible = tokio::select! {
+    tokio::select! {
         biased;
-        result = hand_over(&listener, netns) => result.map_err(system_error("pause container"))?,
-        reason = failure(&engine.client, &id) => {
-            return Err(engine_error("start the pause container")(reason));
-        }
-    };
-    Ok(Pause { id, is_visible })
+        result = hand_over(&listener, netns) => result.map_err(system_error("pause container")),
+        reason = failure(client, id) => Err(engine_error("start the pause container")(reason)),
+    }
+}
+
+pub(super) fn name(task: &str) -> String {
+    format!("swarm-pause.{task}")
 }
 
 /// Whether the pause container of a task runs.
@@ -119,13 +131,13 @@ async fn failure(client: &Client, id: &str) -> String {
 }
 
 /// Creates the image too, if it is missing. `docker image prune` can remove it at any time.
-async fn create(
+pub(super) async fn create(
     shared: &Shared,
     client: &Client,
     task: &str,
     body: &Value,
 ) -> Result<String, ApiError> {
-    let name = format!("swarm-pause.{task}");
+    let name = name(task);
     match create_container(client, &name, body).await {
         Err(error) if error.is_not_found() => {}
         result => return result,
@@ -159,7 +171,7 @@ pub(super) async fn create_container(
     Ok(created.id)
 }
 
-fn create_request(
+pub(super) fn create_request(
     shared: &Shared,
     engine: &Engine,
     launch: &LaunchSpec,

@@ -257,7 +257,7 @@ impl Starter {
 }
 
 /// Docker lets every user bind low ports and ping, but only in namespaces that it has created.
-fn set_default_sysctls() {
+pub(super) fn set_default_sysctls() {
     let dir = Path::new("/proc/sys/net/ipv4");
     let _ = fs::write(dir.join("ip_unprivileged_port_start"), "0");
     let _ = fs::write(dir.join("ping_group_range"), "0 2147483647");

@@ -1,0 +1,50 @@
+//! The `docker` command and Compose use our socket for everything, with dockerd or Podman behind it.
+
+mod forwarding;
+mod overlay_networks;
+
+use std::rc::Rc;
+
+use crate::machine::{Machine, Site};
+
+/// A web server that answers with the variable `NAME` and the client's address.
+const SERVER: &str = "busybox httpd -f -p 0.0.0.0:80 -h /var/lib/www";
+
+/// Boots a machine with an engine and our daemon. Its `docker` command uses our socket.
+fn add_node(site: &Rc<Site>, name: &str, engine: &str) -> Machine {
+    let node = site.add_machine(name, &["clients", engine]);
+    node.start_engine();
+    node.start_daemon();
+    node.sh(
+        "docker context create swarm --docker host=unix:///run/swarm-bin.sock
+         docker context use swarm
+         mkdir -p .docker/cli-plugins
+         ln -s /usr/local/bin/docker-compose /usr/local/bin/docker-buildx .docker/cli-plugins",
+    );
+    node
+}
+
+/// The only node of a swarm, with the attachable network `app`, 10.7.0.0/24.
+fn add_manager(site: &Rc<Site>, engine: &str) -> Machine {
+    let manager = add_node(site, "manager", engine);
+    manager.sh("docker swarm init --advertise-addr eth1");
+    manager.sh("docker network create -d overlay --attachable --subnet 10.7.0.0/24 app");
+    manager
+}
+
+/// Runs a script that must fail with this text.
+#[track_caller]
+fn expect_error(node: &Machine, script: &str, text: &str) {
+    println!("{}$ {script}", node.name);
+    let output = node.run(script);
+    let is_expected = !output.succeeded && output.stderr.contains(text);
+    assert!(is_expected, "{}{}", output.stdout, output.stderr);
+}
+
+/// Waits until a script prints this text.
+#[track_caller]
+fn expect_output(node: &Machine, script: &str, text: &str) {
+    node.eventually(&format!(
+        "output=$({script}); echo \"$output\"; test \"$output\" = '{text}'"
+    ));
+}

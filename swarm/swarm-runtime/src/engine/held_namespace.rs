@@ -1,0 +1,151 @@
+//! A network namespace for a container that is not a task.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use overlay_linux::netns::NetNs;
+use tokio::net::UnixStream;
+
+use super::{
+    client::engine_error,
+    discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
+    memory_dir::MemoryDir,
+    pause,
+    pause_process::NETNS_SOCKET,
+    runtime::EngineConfig,
+    shared::Shared,
+    start::set_default_sysctls,
+};
+use crate::{launch::LaunchSpec, process::system_error, task_runtime::RuntimeError};
+
+/// A pause container that holds a network namespace of this process. Containers with the network
+/// mode `container:ID` run in that namespace.
+///
+/// It can be started and stopped many times, and outlives this process. Its owner stops and removes
+/// it through the engine, by its [`name`](Self::name).
+#[derive(Debug)]
+pub struct HeldNamespace {
+    /// Of a node without tasks, so that no runtime removes the container.
+    shared: Shared,
+    key: String,
+}
+
+impl HeldNamespace {
+    /// `key` is the name of an existing directory in `dir`. It must be unique on this host, and
+    /// consist of at most 25 letters and digits.
+    #[must_use]
+    pub fn new(dir: &Path, key: &str) -> Self {
+        Self {
+            shared: Shared::new(EngineConfig::new(dir)),
+            key: key.to_owned(),
+        }
+    }
+
+    /// The name of the pause container.
+    #[must_use]
+    pub fn name(&self) -> String {
+        pause::name(&self.key)
+    }
+
+    /// Creates the pause container in the engine with this socket, and returns its id. Docker gives
+    /// its host name to the containers that join it.
+    ///
+    /// # Errors
+    /// The engine fails, or the container exists.
+    pub async fn create(&self, engine: &Path, hostname: &str) -> Result<String, RuntimeError> {
+        let engine = connect(engine).await?;
+        let launch = LaunchSpec {
+            task: self.key.clone(),
+            hostname: hostname.to_owned(),
+            ..LaunchSpec::default()
+        };
+
+        self.reset_files()?;
+        let body = pause::create_request(&self.shared, &engine, &launch, None);
+        let mut body = body.map_err(system_error("files for the pause container"))?;
+
+        // Podman starts it together with a container that joins it, also without us. That container
+        // must not get the host's network.
+        if engine.is_podman()
+            && let Some(mode) = body.pointer_mut("/HostConfig/NetworkMode")
+        {
+            *mode = "none".into();
+        }
+
+        let created = pause::create(&self.shared, &engine.client, &self.key, &body).await;
+        created.map_err(engine_error("create the pause container"))
+    }
+
+    /// Starts the pause container in a new namespace.
+    ///
+    /// # Errors
+    /// The engine fails, or the container does not exist.
+    pub async fn start(&self, engine: &Path) -> Result<(), RuntimeError> {
+        let engine = connect(engine).await?;
+        let netns = NetNs::create().map_err(system_error("network namespace"))?;
+        let _ = netns.run(set_default_sysctls);
+
+        self.reset_files()?;
+        let started = pause::run(&engine.client, &self.memory(), &self.name(), &netns).await;
+        started.map(drop)
+    }
+
+    /// Whether the pause container runs and has the namespace.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        pause::runs(&self.memory())
+    }
+
+    /// A path that leads to the namespace, in this process.
+    ///
+    /// # Errors
+    /// The pause container does not run.
+    pub async fn path(&self) -> io::Result<PathBuf> {
+        let memory = self.memory();
+        let netns = pause::netns(&memory)?;
+
+        // This path is still valid for the next daemon, and ends with the pause container.
+        let socket = UnixStream::connect(memory.path().join(NETNS_SOCKET)).await?;
+        let pid = socket.peer_cred()?.pid().unwrap_or(0);
+        let of_process = PathBuf::from(format!("/proc/{pid}/ns/net"));
+        if netns.is_at(&of_process).unwrap_or(false) {
+            return Ok(of_process);
+        }
+
+        // The process is in another PID namespace, or belongs to another user.
+        let pin = self.pin();
+        if !netns.is_at(&pin)? {
+            netns.pin(&pin)?;
+        }
+        Ok(pin)
+    }
+
+    /// Removes its files. Call it when the pause container has stopped.
+    pub fn release(&self) {
+        let _ = NetNs::unpin(&self.pin());
+        let _ = fs::remove_file(self.pin());
+        self.memory().remove();
+    }
+
+    fn reset_files(&self) -> Result<(), RuntimeError> {
+        self.release();
+        let created = self.memory().create(&[]);
+        created.map_err(system_error("directory for the pause container"))
+    }
+
+    fn memory(&self) -> MemoryDir {
+        self.shared.memory_dir(&self.key)
+    }
+
+    fn pin(&self) -> PathBuf {
+        self.shared.config.data_dir.join(&self.key).join("net")
+    }
+}
+
+async fn connect(socket: &Path) -> Result<Engine, RuntimeError> {
+    let choice = EngineChoice::Socket(socket.to_owned());
+    let engine = choice.connect(FIRST_TIMEOUT).await.filter(Engine::works);
+    engine.ok_or_else(|| engine_error("use the container engine")("it does not answer"))
+}
