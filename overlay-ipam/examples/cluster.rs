@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // The address of a stopped task is in quarantine for 30 seconds.
     apply(&mut ipam, 2_000, &Command::ReleaseOwner { owner: task });
     let mut same_addr = request("web", Owner::Task("web.2".into()));
-    same_addr.addr = Some("10.0.1.3".parse()?);
+    same_addr.addrs = vec!["10.0.1.3".parse()?];
     let acquire = Command::Acquire {
         requests: vec![same_addr],
     };

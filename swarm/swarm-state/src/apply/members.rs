@@ -132,15 +132,18 @@ impl State {
                 versions.any(|service| self.is_name_of(service, network, name))
             });
 
-            if is_concerned {
-                changed.push((attachment.id, self.free_names(network, requested)));
+            if !is_concerned {
+                continue;
+            }
+
+            let names = self.free_names(network, requested);
+            if names != attachment.interface.aliases {
+                changed.push((attachment.id, names));
             }
         }
 
         for (id, names) in changed {
-            if self.attachments[&id].interface.aliases != names
-                && let Some(attachment) = self.attachments.get_mut(&id)
-            {
+            if let Some(attachment) = self.attachments.get_mut(&id) {
                 attachment.interface.aliases = names;
             }
         }
