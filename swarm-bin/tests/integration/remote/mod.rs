@@ -2,6 +2,7 @@
 
 mod access;
 mod hostile;
+mod streams;
 
 use std::fs;
 use std::path::PathBuf;
