@@ -16,6 +16,7 @@ mod addresses;
 mod commands;
 mod common;
 mod demo;
+mod engine_info;
 mod failures;
 mod machine;
 mod one_socket;

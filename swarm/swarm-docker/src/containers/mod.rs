@@ -22,7 +22,7 @@ pub(crate) use self::additions::{NetworkAddition, endpoint_settings};
 pub(crate) use self::list::{disk_usage, list};
 pub(crate) use self::prune::prune;
 use crate::app::AppState;
-use crate::engine::{Engine, read_json};
+use crate::engine::{Engine, decoded, read_json};
 use crate::error::{ApiError, truncated};
 use crate::extract::Params;
 use crate::json::Fields as _;
@@ -45,7 +45,7 @@ pub(crate) async fn request(
     let path = path.trim_start_matches('/').to_owned();
     let (term, action) = path.split_once('/').unwrap_or((&path, ""));
 
-    match find(&app, term).await {
+    match find(&app, &decoded(term)).await {
         Ok(Container::OfEngine(engine, details)) => {
             forward(&app, &engine, &details, action, request).await
         }

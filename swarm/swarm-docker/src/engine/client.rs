@@ -177,7 +177,14 @@ pub(crate) async fn read_json(response: Response) -> Result<Value, ApiError> {
 
 /// Escapes a name for a path or a query.
 pub(crate) fn encoded(name: &str) -> String {
-    form_urlencoded::byte_serialize(name.as_bytes()).collect()
+    percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+/// Removes the escapes from a part of a path.
+pub(crate) fn decoded(segment: &str) -> String {
+    percent_encoding::percent_decode_str(segment)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 fn unless_not_found(answer: Result<Value, ApiError>) -> Result<Option<Value>, ApiError> {

@@ -17,7 +17,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 
-pub(crate) use self::client::{Engine, encoded, read_json};
+pub(crate) use self::client::{Engine, decoded, encoded, read_json};
 pub(crate) use self::forward::{json_request, read_request, with_params};
 use crate::app::AppState;
 use crate::error::ApiError;

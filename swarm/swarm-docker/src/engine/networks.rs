@@ -14,7 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Engine, encoded, json_request, read_json, read_request};
+use super::{Engine, decoded, encoded, json_request, read_json, read_request};
 use crate::app::AppState;
 use crate::attached;
 use crate::error::ApiError;
@@ -40,7 +40,7 @@ pub(crate) async fn combine(
         (Method::POST, ["networks", "create"]) => create(&app, &engine, request, next).await,
         (Method::POST, ["networks", "prune"]) => prune(&app, request, next).await,
         (Method::GET | Method::DELETE, ["networks", term])
-            if params.text("scope") != "swarm" && is_of_engine(&app, term).await =>
+            if params.text("scope") != "swarm" && is_of_engine(&app, &decoded(term)).await =>
         {
             forward_without_pause_containers(&engine, request).await
         }
@@ -49,6 +49,7 @@ pub(crate) async fn combine(
             Ok(next.run(request).await)
         }
         (Method::POST, ["networks", term, action @ ("connect" | "disconnect")]) => {
+            let term = &decoded(term);
             if !is_of_engine(&app, term).await {
                 return attached::change_network(&app, term, action, request).await;
             }

@@ -12,7 +12,10 @@ use super::swarm_info::{swarm_info, warnings};
 use super::{kernel_release, server_version};
 use crate::app::{AppState, sha256_hex};
 use crate::clock;
+use crate::containers::is_hidden;
 use crate::engine::Engine;
+use crate::error::ApiError;
+use crate::json::Fields as _;
 
 /// `docker info`.
 pub(crate) async fn info(State(app): State<AppState>) -> Json<Map<String, Value>> {
@@ -59,26 +62,46 @@ async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
 /// The engine's answer to `GET /info`, or the reason why there is none.
 async fn engine_info(app: &AppState) -> Result<Map<String, Value>, String> {
     let engine = Engine::working(&app.node).ok_or("the container engine does not work")?;
-    match timeout(ENGINE_TIMEOUT, engine.get("/info")).await {
-        Ok(answer) => answer.map(fields).map_err(|error| error.message),
+    match timeout(ENGINE_TIMEOUT, ask_engine(app, &engine)).await {
+        Ok(answer) => answer.map_err(|error| error.message),
         Err(_) => Err(format!(
             "the container engine has not answered within {ENGINE_TIMEOUT:?}, so its containers and images are not counted"
         )),
     }
 }
 
+async fn ask_engine(app: &AppState, engine: &Engine) -> Result<Map<String, Value>, ApiError> {
+    let (info, containers) =
+        tokio::try_join!(engine.get("/info"), engine.get("/containers/json?all=1"))?;
+
+    // The engine's numbers include the containers that `docker ps` does not show.
+    let mut info = fields(info);
+    info.retain(|name, _| !name.starts_with("Containers"));
+    for container in containers.items("") {
+        if !is_hidden(app, container.at("/Labels")) {
+            count_container(&mut info, container.text("/State"));
+        }
+    }
+    Ok(info)
+}
+
 /// Adds the tasks that are processes to the numbers of containers, because `docker ps` lists them.
 fn count_processes(info: &mut Map<String, Value>, app: &AppState) {
     for process in app.node.own_tasks().iter().filter(|it| it.is_process) {
-        let state = if process.task.has_ended() {
-            "ContainersStopped"
-        } else {
-            "ContainersRunning"
-        };
-        for name in ["Containers", state] {
-            let count = info.get(name).and_then(Value::as_u64).unwrap_or(0);
-            info.insert(name.to_owned(), count.saturating_add(1).into());
-        }
+        let has_ended = process.task.has_ended();
+        count_container(info, if has_ended { "exited" } else { "running" });
+    }
+}
+
+fn count_container(info: &mut Map<String, Value>, state: &str) {
+    let of_state = match state {
+        "running" | "restarting" => "ContainersRunning",
+        "paused" => "ContainersPaused",
+        _ => "ContainersStopped",
+    };
+    for name in ["Containers", of_state] {
+        let count = info.get(name).and_then(Value::as_u64).unwrap_or(0);
+        info.insert(name.to_owned(), (count + 1).into());
     }
 }
 

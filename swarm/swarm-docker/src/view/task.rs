@@ -47,7 +47,7 @@ pub struct TaskStatusView {
 }
 
 /// The container or process of a task.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerStatusView {
     #[serde(rename = "ContainerID")]
@@ -108,13 +108,7 @@ impl TaskView {
                 state: task.status.state.as_str(),
                 message: task.status.message.clone(),
                 err: task.status.err.clone(),
-                container_status: task.status.container.as_ref().map(|container| {
-                    ContainerStatusView {
-                        container_id: container.id.clone(),
-                        pid: container.pid,
-                        exit_code: container.exit_code,
-                    }
-                }),
+                container_status: container_status(task),
                 port_status: PortStatusView {
                     ports: task.status.port_status.clone(),
                 },
@@ -147,7 +141,7 @@ impl TaskView {
                 state: TaskState::Running.as_str(),
                 message: "attached".to_owned(),
                 err: String::new(),
-                container_status: None,
+                container_status: Some(ContainerStatusView::default()),
                 port_status: PortStatusView { ports: Vec::new() },
             },
             desired_state: TaskState::Running.as_str(),
@@ -155,6 +149,18 @@ impl TaskView {
             job_iteration: None,
         }
     }
+}
+
+/// As in Docker, a task on a node has this object also without a container. Ansible relies on it.
+fn container_status(task: &Task) -> Option<ContainerStatusView> {
+    let Some(container) = &task.status.container else {
+        return task.node_id.map(|_| ContainerStatusView::default());
+    };
+    Some(ContainerStatusView {
+        container_id: container.id.clone(),
+        pid: container.pid,
+        exit_code: container.exit_code,
+    })
 }
 
 fn attachment_views<'a>(

@@ -98,6 +98,19 @@ fn a_worker_shows_its_networks_and_an_ended_task_shows_its_addresses() {
 }
 
 #[test(namespaces, programs("docker"))]
+fn a_task_that_has_not_started_has_an_empty_container_status() {
+    let [master, ..] = start_nodes();
+    master.output_of("swarm init --advertise-addr eth1");
+    master.output_of("service create -d --restart-condition none host/no/such/program");
+
+    wait_until("the task has failed", TIMEOUT, || {
+        get(&master, "/tasks")[0]["Status"]["Err"].is_string()
+    });
+    let status = &get(&master, "/tasks")[0]["Status"];
+    assert_eq!(status["ContainerStatus"]["ContainerID"], "", "{status}");
+}
+
+#[test(namespaces, programs("docker"))]
 fn a_rotation_without_a_specification_keeps_the_settings() {
     let [master, ..] = start_nodes();
     master.output_of("swarm init --advertise-addr eth1 --autolock --task-history-limit 2");
