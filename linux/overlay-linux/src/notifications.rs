@@ -71,8 +71,12 @@ impl Notifications {
     /// `EPERM` without `CAP_NET_ADMIN` in the namespace; `EPROTONOSUPPORT` if the kernel has no
     /// nf_tables.
     pub fn open() -> io::Result<Self> {
-        let route = subscribe(libc::NETLINK_ROUTE, &ROUTE_GROUPS)?;
-        let netfilter = subscribe(libc::NETLINK_NETFILTER, &[NFNLGRP_NFTABLES])?;
+        let route = subscribe(libc::NETLINK_ROUTE, &ROUTE_GROUPS, RECEIVE_BUFFER_LEN)?;
+        let netfilter = subscribe(
+            libc::NETLINK_NETFILTER,
+            &[NFNLGRP_NFTABLES],
+            RECEIVE_BUFFER_LEN,
+        )?;
 
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         for socket in [&route, &netfilter] {
@@ -146,6 +150,29 @@ impl AsRawFd for Notifications {
     }
 }
 
+/// Whether links, addresses, routes or policy rules have changed, at the cost of one small socket.
+pub(crate) struct RouteChanges(Socket);
+
+impl RouteChanges {
+    /// Subscribes to the calling thread's network namespace.
+    pub(crate) fn open() -> io::Result<Self> {
+        // The kernel raises the length of the buffer to its minimum.
+        subscribe(libc::NETLINK_ROUTE, &ROUTE_GROUPS, 0).map(Self)
+    }
+
+    /// Whether anything may have changed since the last call. Does not block.
+    pub(crate) fn drain(&self) -> bool {
+        let mut has_changed = false;
+        loop {
+            match receive(&self.0) {
+                Ok(Some(_)) => has_changed = true,
+                Ok(None) => return has_changed,
+                Err(_) => return true,
+            }
+        }
+    }
+}
+
 enum Notification {
     /// The type of a message.
     Message(u16),
@@ -153,12 +180,12 @@ enum Notification {
     Dropped,
 }
 
-fn subscribe(protocol: i32, groups: &[u32]) -> io::Result<Socket> {
+fn subscribe(protocol: i32, groups: &[u32], buffer_len: usize) -> io::Result<Socket> {
     let mut socket = Socket::new(protocol as isize)?;
     socket.bind_auto()?;
 
     // A small buffer is enough: if it overflows, only the details are lost.
-    setsockopt(&socket, RcvBuf, &RECEIVE_BUFFER_LEN)?;
+    setsockopt(&socket, RcvBuf, &buffer_len)?;
 
     for group in groups {
         socket.add_membership(*group)?;

@@ -64,6 +64,9 @@ impl Netlink {
     ///
     /// Those of [`observe`](Self::observe). Failed steps are in the report.
     pub fn reconcile(&self, ownership: &Ownership, desired: &Desired) -> Result<Report, LinkError> {
+        // Only a crash leaves such links. If this fails, the steps that need their names do, too.
+        let _ = self.finish_deletions(ownership.group());
+
         let observed = self.observe(ownership, desired)?;
         let report = self.apply(&plan(ownership, &observed, desired));
         report.log_changes();
@@ -85,11 +88,25 @@ impl Netlink {
     }
 
     /// Applies the steps in order. After a failure, the steps that do not depend on the failed one
-    /// are still applied.
+    /// are still applied. Links that consecutive steps delete are deleted together.
     #[must_use = "the report has the failed steps"]
     pub fn apply(&self, ops: &[Op]) -> Report {
         let mut report = Report::default();
         let mut missing = BTreeSet::new();
+
+        for run in ops.chunk_by(|one, next| deletes_link(one) == deletes_link(next)) {
+            if run.iter().all(deletes_link) && self.delete_together(run) {
+                report.done.extend_from_slice(run);
+            } else {
+                self.apply_each(run, &mut missing, &mut report);
+            }
+        }
+
+        report
+    }
+
+    /// `missing` has the links that could not be created.
+    fn apply_each(&self, ops: &[Op], missing: &mut BTreeSet<LinkKey>, report: &mut Report) {
         let mut steps = Steps::new(self);
 
         for op in ops {
@@ -108,7 +125,11 @@ impl Netlink {
             let result = match &op.netns {
                 None => steps.apply(op),
                 Some(netns) => match self.other(netns) {
-                    Ok(other) => Steps::new(&other).apply(op),
+                    Ok(other) => {
+                        // The kernel does not announce all changes.
+                        self.forget_namespace(netns);
+                        Steps::new(&other).apply(op)
+                    }
                     Err(error) => Err(LinkError::new(op.to_string(), None, error)),
                 },
             };
@@ -120,9 +141,11 @@ impl Netlink {
                 }
             }
         }
-
-        report
     }
+}
+
+const fn deletes_link(op: &Op) -> bool {
+    matches!(op.change, Change::DeleteLink { .. })
 }
 
 /// A link, by the inode of its namespace and its name. `None` is the namespace of the [`Netlink`].

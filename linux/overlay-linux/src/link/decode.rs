@@ -170,9 +170,15 @@ pub(super) struct RawNeighbour {
 }
 
 pub(super) fn neighbour(message: &NeighbourMessage) -> Option<RawNeighbour> {
-    if message.header.state != NeighbourState::Permanent
-        || message.header.family == AddressFamily::Bridge
-    {
+    if message.header.state != NeighbourState::Permanent {
+        return None;
+    }
+    resolved_neighbour(message)
+}
+
+/// A neighbour in any state whose MAC address is known.
+pub(super) fn resolved_neighbour(message: &NeighbourMessage) -> Option<RawNeighbour> {
+    if message.header.family == AddressFamily::Bridge {
         return None;
     }
     let ip = first!(message.attributes, NeighbourAttribute::Destination(addr) => ip_addr(addr))?;

@@ -1,57 +1,179 @@
-//! Deletes links without waiting until the kernel has freed them.
+//! Deletes links together, and without waiting until the kernel has freed them.
 //!
 //! The kernel removes a link within a few milliseconds. But it answers the request only after RCU
-//! grace periods, which take about 30 ms for each link, one request after the other. So another
-//! thread sends the request and waits for the answer, and the caller waits only for the removal.
+//! grace periods, which take about 30 ms. So another thread sends the request and waits for the
+//! answer, and the caller waits only for the removal.
+//!
+//! The removal has grace periods, too, during which no other request runs. The links of one request
+//! share them. A request can name several links only by their group, so they first get the
+//! [group for deletion](LinkGroup::for_deletion) of their owner.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 use netlink_packet_route::RouteNetlinkMessage as Message;
-use netlink_packet_route::link::LinkMessage;
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use nix::errno::Errno;
 
 use super::encode;
 use super::handle::Netlink;
+use super::name::LinkName;
+use super::op::{Change, Op};
+use super::ownership::LinkGroup;
 use crate::netlink::RequestError;
 
+/// A request that another thread has sent.
+struct Deletion {
+    indexes: Vec<u32>,
+    answer: Receiver<Result<(), RequestError>>,
+}
+
 impl Netlink {
-    /// Deletes the link whose index the message has. When this returns, its name, addresses and
-    /// routes are gone, and so is the other end of a veth pair.
-    pub(super) fn delete(&self, link: LinkMessage) -> Result<(), RequestError> {
-        let query = Message::GetLink(encode::indexed_link(link.header.index));
+    /// Deletes a link if it has this group. When this returns, its name, addresses and routes are
+    /// gone, and so is the other end of a veth pair.
+    pub(super) fn delete(&self, name: &LinkName, group: LinkGroup) -> Result<(), RequestError> {
+        match self.start_deletion(&[name], group)? {
+            Some(deletion) => self.wait_for(&deletion),
+            None => Ok(()),
+        }
+    }
+
+    /// Applies steps that delete links, with one request for each namespace and group. Returns
+    /// whether all links are gone. If not, applying the steps one by one shows which one fails.
+    pub(super) fn delete_together(&self, ops: &[Op]) -> bool {
+        let mut batches: BTreeMap<_, (_, Vec<&LinkName>)> = BTreeMap::new();
+        for op in ops {
+            let Change::DeleteLink { name, group } = &op.change else {
+                return false;
+            };
+            let Ok(other) = op.netns.as_ref().map(|it| self.other(it)).transpose() else {
+                return false;
+            };
+
+            let key = (op.netns.as_ref().map(|it| it.inode()), *group);
+            let (_, names) = batches.entry(key).or_insert((other, Vec::new()));
+            names.push(name);
+        }
+
+        let mut started = Vec::new();
+        for ((_, group), (other, names)) in &batches {
+            let netlink = other.as_deref().unwrap_or(self);
+            started.push((netlink, netlink.start_deletion(names, *group)));
+        }
+
+        let mut are_gone = true;
+        for (netlink, deletion) in started {
+            are_gone &= match deletion {
+                Ok(Some(deletion)) => netlink.wait_for(&deletion).is_ok(),
+                Ok(None) => true,
+                Err(_) => false,
+            };
+        }
+        are_gone
+    }
+
+    /// Deletes the links that a process of this owner has selected for deletion before it crashed.
+    pub(super) fn finish_deletions(&self, owner: LinkGroup) -> Result<(), RequestError> {
+        let request = Message::DelLink(links_of(owner.for_deletion()));
+        allow_missing(self.request(&request, 0))
+    }
+
+    /// Returns `None` if none of the links exists with this group.
+    fn start_deletion(
+        &self,
+        names: &[&LinkName],
+        group: LinkGroup,
+    ) -> Result<Option<Deletion>, RequestError> {
+        // Another program may have replaced a link since the step was planned. Check the group,
+        // and use the index, which the kernel does not reuse as it does names.
+        let mut indexes = Vec::new();
+        for name in names {
+            let link = self.link_by_name(name)?;
+            let owned = link.filter(|it| it.group == group || it.group == group.for_deletion());
+            indexes.extend(owned.map(|it| it.index));
+        }
+
+        let links = match indexes[..] {
+            [] => return Ok(None),
+            [only] => encode::indexed_link(only),
+            _ => self.move_to_group(&indexes, group.for_deletion())?,
+        };
+
         let netns = self.netns().try_clone()?;
         let (sender, answer) = mpsc::channel();
-
         let thread = thread::Builder::new().name("delete-link".to_owned());
         thread.spawn(move || {
             let opened = netns.enter().and_then(|()| Self::open());
             let result = match opened {
-                Ok(netlink) => netlink.request(&Message::DelLink(link), 0).map(drop),
+                Ok(netlink) => allow_missing(netlink.request(&Message::DelLink(links), 0)),
                 Err(error) => Err(error.into()),
             };
             let _ = sender.send(result); // fails if the caller has seen the removal
         })?;
 
-        loop {
-            match answer.recv_timeout(POLL_INTERVAL) {
-                Ok(result) => return result,
-                Err(RecvTimeoutError::Disconnected) => return Err(io::ErrorKind::BrokenPipe.into()),
-                Err(RecvTimeoutError::Timeout) => {}
-            }
+        Ok(Some(Deletion { indexes, answer }))
+    }
 
-            // The query waits for the lock that the kernel holds during the removal.
-            if let Err(RequestError::Rejected {
-                errno: Errno::ENODEV,
-                ..
-            }) = self.request(&query, 0)
-            {
-                return Ok(());
+    /// Returns the message that names all links of the group.
+    fn move_to_group(
+        &self,
+        indexes: &[u32],
+        group: LinkGroup,
+    ) -> Result<LinkMessage, RequestError> {
+        for &index in indexes {
+            let mut link = links_of(group);
+            link.header.index = index;
+            allow_missing(self.request(&Message::SetLink(link), 0))?;
+        }
+        Ok(links_of(group))
+    }
+
+    fn wait_for(&self, deletion: &Deletion) -> Result<(), RequestError> {
+        for &index in &deletion.indexes {
+            while self.has_link(index) {
+                match deletion.answer.recv_timeout(POLL_INTERVAL) {
+                    Ok(result) => return result,
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => {
+                        return Err(io::ErrorKind::BrokenPipe.into());
+                    }
+                }
             }
         }
+        Ok(())
     }
+
+    /// The query waits for the lock that the kernel holds during a removal.
+    fn has_link(&self, index: u32) -> bool {
+        let reply = self.request(&Message::GetLink(encode::indexed_link(index)), 0);
+        !reply.is_err_and(|error| is_missing(&error))
+    }
+}
+
+fn links_of(group: LinkGroup) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.attributes.push(LinkAttribute::Group(group.into()));
+    message
+}
+
+fn allow_missing(reply: Result<Vec<Message>, RequestError>) -> Result<(), RequestError> {
+    match reply {
+        Err(error) if !is_missing(&error) => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+const fn is_missing(error: &RequestError) -> bool {
+    matches!(
+        error,
+        RequestError::Rejected {
+            errno: Errno::ENODEV,
+            ..
+        }
+    )
 }
 
 const POLL_INTERVAL: Duration = Duration::from_micros(300);

@@ -20,6 +20,7 @@ use super::encode;
 use super::error::LinkError;
 use super::name::LinkName;
 use super::route::Route;
+use super::watch::Watch;
 use crate::netlink::{self, RequestError, Socket};
 use crate::netns::NetNs;
 
@@ -47,6 +48,9 @@ pub struct Netlink {
     /// Sockets in the namespaces that the desired state names, by inode. Opening one requires a new
     /// thread.
     others: Mutex<BTreeMap<u64, Arc<Self>>>,
+    /// Whether each of `others` gets a `watch`.
+    pub(super) watches_others: bool,
+    pub(super) watch: Option<Mutex<Watch>>,
 }
 
 impl Netlink {
@@ -61,6 +65,8 @@ impl Netlink {
             netns: NetNs::current()?,
             socket,
             others: Mutex::default(),
+            watches_others: false,
+            watch: None,
         })
     }
 
@@ -229,9 +235,27 @@ impl Netlink {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let other = match others.entry(netns.inode()) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Arc::new(Self::open_in(netns)?)),
+            Entry::Vacant(entry) => entry.insert(Arc::new(self.open_other(netns)?)),
         };
         Ok(Arc::clone(other))
+    }
+
+    fn open_other(&self, netns: &NetNs) -> io::Result<Self> {
+        netns.run(|| {
+            let mut other = Self::open()?;
+            if self.watches_others {
+                other.watch = Some(Mutex::new(Watch::open()?));
+            }
+            Ok(other)
+        })?
+    }
+
+    /// Another namespace that had a desired link in the last reconciliation or update. Unlike
+    /// [`open_in`](Self::open_in), this starts no thread.
+    #[must_use]
+    pub fn opened_other(&self, netns: &NetNs) -> Option<Arc<Self>> {
+        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        others.get(&netns.inode()).cloned()
     }
 
     /// Closes the sockets in other namespaces that are not in use any more. A namespace exists as

@@ -28,8 +28,9 @@ impl Netlink {
 
         let table = self.link_table()?;
         let group = ownership.group();
-        let links = self.observe_links(&table, group, desired)?;
-        let orphan_macvlans = self.orphan_macvlans(&table, group, desired)?;
+        let mut others = OtherNamespaces::new(self);
+        let links = Self::observe_links(&table, &mut others, group, desired)?;
+        let orphan_macvlans = others.orphan_macvlans(&table, group, desired)?;
         let neighbours = self.observe_neighbours(&table, group, desired)?;
         let fdb = self.observe_fdb(&table, group, desired)?;
         let routes = self.observe_routes(&table, ownership, desired)?;
@@ -58,12 +59,11 @@ impl Netlink {
     }
 
     fn observe_links(
-        &self,
         table: &LinkTable,
+        other_namespaces: &mut OtherNamespaces<'_>,
         group: LinkGroup,
         desired: &Desired,
     ) -> Result<BTreeMap<LinkName, ObservedLink>, LinkError> {
-        let mut other_namespaces = OtherNamespaces::new(self);
         let mut links = BTreeMap::new();
 
         for raw in table.links.values() {

@@ -10,7 +10,7 @@ use netlink_packet_route::route::RouteProtocol;
 
 use super::decode::{self, RawLink};
 use super::desired::Desired;
-use super::device::{LinkKind, NetnsLink};
+use super::device::{LinkKind, Macvlan, NetnsLink};
 use super::encode;
 use super::error::LinkError;
 use super::handle::Netlink;
@@ -24,14 +24,16 @@ use crate::netns::NetNs;
 pub(super) struct OtherNamespaces<'n> {
     netlink: &'n Netlink,
     /// By inode.
-    namespaces: BTreeMap<u64, OtherNamespace>,
+    namespaces: BTreeMap<u64, Arc<OtherNamespace>>,
 }
 
-struct OtherNamespace {
+pub(super) struct OtherNamespace {
     table: LinkTable,
     routes: BTreeSet<Route>,
     /// The number that it has for our namespace.
     our_nsid: Option<i32>,
+    /// The number that our namespace has for it. `None` may be out of date.
+    nsid: Option<i32>,
 }
 
 impl<'n> OtherNamespaces<'n> {
@@ -93,19 +95,76 @@ impl<'n> OtherNamespaces<'n> {
         }))
     }
 
+    /// The owner's macvlans in other namespaces on top of `links`, without the desired ones.
+    ///
+    /// Namespaces that cannot be read, for lack of privilege or because they were deleted, are
+    /// skipped.
+    pub(super) fn orphan_macvlans(
+        &mut self,
+        links: &LinkTable,
+        owner: LinkGroup,
+        desired: &Desired,
+    ) -> Result<BTreeSet<OrphanMacvlan>, LinkError> {
+        let mut desired_links = BTreeSet::new();
+        for link in desired.links.values() {
+            let LinkKind::Macvlan(Macvlan { link, .. }) = &link.kind else {
+                continue;
+            };
+            let nsid = match self.namespace(&link.netns)?.nsid {
+                Some(nsid) => Some(nsid),
+                None => self.netlink.nsid(&link.netns)?,
+            };
+            desired_links.extend(nsid.map(|nsid| (nsid, &link.name)));
+        }
+
+        let read = self.namespaces.values();
+        let read: BTreeMap<_, _> = read.filter_map(|it| Some((it.nsid?, it))).collect();
+
+        let mut orphans = BTreeSet::new();
+        for nsid in self.netlink.nsids()? {
+            let listed;
+            let namespace: &OtherNamespace = match read.get(&nsid) {
+                Some(namespace) => namespace,
+                None => {
+                    listed = OtherNamespace::read_macvlans(nsid, self.netlink)?;
+                    &listed
+                }
+            };
+
+            for raw in namespace.table.links.values() {
+                if is_macvlan_of(owner, raw)
+                    && !desired_links.contains(&(nsid, &raw.name))
+                    && let Some(lower) = lower_device(raw, links, namespace.our_nsid)
+                {
+                    orphans.insert(OrphanMacvlan {
+                        nsid,
+                        name: raw.name.clone(),
+                        lower: lower.name.clone(),
+                    });
+                }
+            }
+        }
+
+        Ok(orphans)
+    }
+
     fn namespace(&mut self, netns: &NetNs) -> Result<&OtherNamespace, LinkError> {
-        Ok(match self.namespaces.entry(netns.inode()) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(OtherNamespace::read(netns, self.netlink)?),
-        })
+        let entry = match self.namespaces.entry(netns.inode()) {
+            Entry::Occupied(entry) => return Ok(entry.into_mut()),
+            Entry::Vacant(entry) => entry,
+        };
+
+        let ours = self.netlink;
+        let other = ours
+            .other(netns)
+            .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))?;
+        let content = other.content(|| OtherNamespace::read(&other, ours))?;
+        Ok(entry.insert(content))
     }
 }
 
 impl OtherNamespace {
-    fn read(netns: &NetNs, ours: &Netlink) -> Result<Self, LinkError> {
-        let netlink = ours
-            .other(netns)
-            .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))?;
+    fn read(netlink: &Netlink, ours: &Netlink) -> Result<Self, LinkError> {
         let table = netlink.link_table()?;
 
         let protocol = RouteProtocol::from(Ownership::PROTOCOL);
@@ -117,6 +176,35 @@ impl OtherNamespace {
             table,
             routes,
             our_nsid: netlink.nsid(ours.netns())?,
+            nsid: ours.nsid(netlink.netns())?,
+        })
+    }
+
+    /// The macvlans of a namespace of which only the number is known.
+    fn read_macvlans(nsid: i32, ours: &Netlink) -> Result<Self, LinkError> {
+        let request = Message::GetLink(encode::macvlans_in(nsid));
+
+        let mut table = LinkTable::default();
+        for message in ours.list(&request, Some).unwrap_or_default() {
+            if let Message::NewLink(message) = message
+                && let Some(raw) = decode::link(&message)
+            {
+                table.links.insert(raw.index, raw);
+            }
+        }
+
+        // Listing macvlans can give our namespace a number for itself.
+        let our_nsid = if table.links.is_empty() {
+            None
+        } else {
+            ours.nsid(ours.netns())?
+        };
+
+        Ok(Self {
+            table,
+            routes: BTreeSet::new(),
+            our_nsid,
+            nsid: Some(nsid),
         })
     }
 
@@ -155,62 +243,6 @@ impl OtherNamespace {
 }
 
 impl Netlink {
-    /// The owner's macvlans in other namespaces on top of `links`, without the desired ones.
-    ///
-    /// Namespaces that cannot be read, for lack of privilege or because they were deleted, are
-    /// skipped.
-    pub(super) fn orphan_macvlans(
-        &self,
-        links: &LinkTable,
-        owner: LinkGroup,
-        desired: &Desired,
-    ) -> Result<BTreeSet<OrphanMacvlan>, LinkError> {
-        let mut desired_links = BTreeSet::new();
-        for link in desired.links.values() {
-            if let LinkKind::Macvlan(macvlan) = &link.kind
-                && let Some(nsid) = self.nsid(&macvlan.link.netns)?
-            {
-                desired_links.insert((nsid, &macvlan.link.name));
-            }
-        }
-
-        let mut orphans = BTreeSet::new();
-        for nsid in self.nsids()? {
-            let list = self
-                .list(&Message::GetLink(encode::macvlans_in(nsid)), Some)
-                .unwrap_or_default();
-
-            // Listing macvlans can give this namespace a number for itself.
-            let our_nsid = if list.is_empty() {
-                None
-            } else {
-                self.nsid(self.netns())?
-            };
-
-            for message in list {
-                let Message::NewLink(message) = message else {
-                    continue;
-                };
-                let Some(raw) = decode::link(&message) else {
-                    continue;
-                };
-                let Some(lower) = lower_device(&raw, links, our_nsid) else {
-                    continue;
-                };
-
-                if is_macvlan_of(owner, &raw) && !desired_links.contains(&(nsid, &raw.name)) {
-                    orphans.insert(OrphanMacvlan {
-                        nsid,
-                        name: raw.name,
-                        lower: lower.name.clone(),
-                    });
-                }
-            }
-        }
-
-        Ok(orphans)
-    }
-
     /// The number that this namespace has for another one, or for itself.
     fn nsid(&self, netns: &NetNs) -> Result<Option<i32>, LinkError> {
         let reply = self

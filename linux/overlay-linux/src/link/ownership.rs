@@ -128,6 +128,12 @@ impl LinkGroup {
         Self(self.0 | 1)
     }
 
+    /// The group that links of this group get just before they are deleted together.
+    #[must_use]
+    pub const fn for_deletion(self) -> Self {
+        Self(self.0 | 0x8000_0000)
+    }
+
     /// The 32-bit FNV-1a hash of the name. It must never change: links outlive programs.
     fn of_owner(name: &str) -> Self {
         let mut hash: u32 = 0x811c_9dc5;
@@ -135,7 +141,7 @@ impl LinkGroup {
             hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
         }
 
-        // Bit 31 is clear, because `ip` treats groups as signed numbers. Bit 30 is set, to avoid
+        // Bit 31 is for `for_deletion`; `ip` shows such groups as negative. Bit 30 is set, to avoid
         // the small numbers that administrators choose. Bit 0 is for `in_other_namespaces`.
         Self(0x4000_0000 | (hash & 0x3fff_fffe))
     }

@@ -43,6 +43,12 @@ impl<'a> Steps<'a> {
                 .map_err(|error| LinkError::new(op.to_string(), None, error));
         }
 
+        if let Change::DeleteLink { name, group } = &op.change {
+            self.indexes.remove(name);
+            let result = self.netlink.delete(name, *group);
+            return result.map_err(|error| LinkError::new(op.to_string(), None, error));
+        }
+
         let message = match self.message(op) {
             Ok(Some(message)) => message,
             Ok(None) => return Ok(()),
@@ -51,12 +57,8 @@ impl<'a> Steps<'a> {
             Err(error) => return Err(error),
         };
 
-        let result = match (&op.change, message) {
-            (Change::DeleteLink { .. }, Message::DelLink(link)) => self.netlink.delete(link),
-            (change, message) => self.netlink.request(&message, flags(change)).map(drop),
-        };
-        match result {
-            Ok(()) => Ok(()),
+        match self.netlink.request(&message, flags(&op.change)) {
+            Ok(_) => Ok(()),
             Err(RequestError::Rejected { errno, .. }) if is_applied_already(&op.change, errno) => {
                 Ok(())
             }
@@ -114,7 +116,6 @@ impl<'a> Steps<'a> {
             Change::CreateLink { name, link, group } => {
                 return self.creation(op, name, link, *group);
             }
-            Change::DeleteLink { name, group } => return self.deletion(op, name, *group),
             Change::DeleteOrphanMacvlan { macvlan } => {
                 Message::DelLink(encode::orphan_macvlan(macvlan))
             }
@@ -165,7 +166,7 @@ impl<'a> Steps<'a> {
             }
             Change::AddRule { rule } => Message::NewRule(encode::new_rule(rule)),
             Change::DeleteRule { rule } => Message::DelRule(encode::rule(rule)),
-            Change::SetSysctl { .. } => return Ok(None),
+            Change::DeleteLink { .. } | Change::SetSysctl { .. } => return Ok(None),
         };
         Ok(Some(message))
     }
@@ -190,29 +191,6 @@ impl<'a> Steps<'a> {
         let lower = self.index(op, &macvlan.lower)?;
         let message = encode::new_macvlan(lower, macvlan, group);
         Ok(Some(Message::NewLink(message)))
-    }
-
-    /// The request that deletes a link; `None` if the link is gone.
-    fn deletion(
-        &mut self,
-        op: &Op,
-        name: &LinkName,
-        group: LinkGroup,
-    ) -> Result<Option<Message>, LinkError> {
-        self.indexes.remove(name);
-
-        // Another program may have replaced the link since the step was planned. Check the group,
-        // and delete by index, which the kernel does not reuse as it does names.
-        let link = self
-            .netlink
-            .link_by_name(name)
-            .map_err(|error| LinkError::new(op.to_string(), Some(name), error))?;
-        match link {
-            Some(link) if link.group == group => {
-                Ok(Some(Message::DelLink(encode::indexed_link(link.index))))
-            }
-            Some(_) | None => Ok(None),
-        }
     }
 
     fn route_index(&mut self, op: &Op, route: &Route) -> Result<Option<u32>, LinkError> {
@@ -367,7 +345,6 @@ fn flags(change: &Change) -> u16 {
 /// Whether this error means that the change is applied already.
 fn is_applied_already(change: &Change, errno: Errno) -> bool {
     match change {
-        Change::DeleteLink { .. } => errno == Errno::ENODEV,
         // EINVAL: the namespace was deleted.
         Change::DeleteOrphanMacvlan { .. } => matches!(errno, Errno::ENODEV | Errno::EINVAL),
         Change::DeleteAddress { .. } => errno == Errno::EADDRNOTAVAIL,
@@ -377,6 +354,7 @@ fn is_applied_already(change: &Change, errno: Errno) -> bool {
         Change::DeleteRoute { .. } => errno == Errno::ESRCH,
         Change::AddRule { .. } | Change::SetFdb { .. } => errno == Errno::EEXIST,
         Change::CreateLink { .. }
+        | Change::DeleteLink { .. }
         | Change::SetMac { .. }
         | Change::SetMtu { .. }
         | Change::SetGsoMaxSize { .. }

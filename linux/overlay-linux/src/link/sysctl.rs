@@ -8,8 +8,13 @@ use crate::netns::NetNs;
 /// Reads the values that exist. White space between numbers is reduced to one space.
 pub(super) fn read<'a>(
     netns: &NetNs,
-    names: impl Iterator<Item = &'a String> + Send,
+    names: impl ExactSizeIterator<Item = &'a String> + Send,
 ) -> io::Result<BTreeMap<String, String>> {
+    // Entering the namespace needs a new thread.
+    if names.len() == 0 {
+        return Ok(BTreeMap::new());
+    }
+
     netns.run(|| {
         let mut values = BTreeMap::new();
         for name in names {

@@ -330,6 +330,7 @@ impl EventLoop {
         if let Some(port) = self.ports.remove(&id) {
             // Closing the descriptor is not enough if another process has a copy of it.
             let _ = self.epoll.delete(port.fd());
+            port.close();
         }
     }
 

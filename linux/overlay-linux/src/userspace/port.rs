@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::rc::Rc;
+use std::thread;
 
 use nix::errno::Errno;
 use nix::sys::uio::writev;
@@ -69,6 +70,18 @@ impl Port {
         };
         port.reset_coalescer();
         port
+    }
+
+    /// Closing a packet socket waits for an RCU grace period. Another thread does that, so that the
+    /// other ports are served meanwhile. A TAP device is free when this returns.
+    pub(super) fn close(self) {
+        if self.interface_index.is_some() {
+            let fd = self.fd;
+
+            // If no thread starts, the socket is closed here.
+            let thread = thread::Builder::new().name("close-port".to_owned());
+            let _ = thread.spawn(move || drop(fd));
+        }
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {

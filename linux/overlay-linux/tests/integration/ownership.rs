@@ -30,6 +30,43 @@ fn foreign_links_survive_whatever_their_names() {
 }
 
 #[test(namespaces)]
+fn links_that_are_deleted_together_take_no_others_with_them() {
+    let netlink = Netlink::open_in(&netns()).unwrap();
+    create_foreign(&netlink, "foreign", Link::bridge());
+    let all = ["a", "b", "c", "kept"].map(|name| (name, Link::bridge()));
+    reconcile_fully(&netlink, &desired(all));
+
+    let group = ownership().group();
+    let ops = ["a", "foreign", "b", "missing", "c"].map(|link| {
+        let name = name(link);
+        Op::new(Change::DeleteLink { name, group })
+    });
+    assert!(netlink.apply(&ops).is_ok());
+
+    let interfaces = netlink.interfaces().unwrap();
+    let mut names: Vec<&str> = interfaces.iter().map(|it| it.name.as_str()).collect();
+    names.sort_unstable();
+    assert_eq!(names, ["foreign", "kept", "lo"]);
+}
+
+#[test(namespaces)]
+fn a_deletion_that_a_crash_has_interrupted_is_finished() {
+    let netlink = Netlink::open_in(&netns()).unwrap();
+    let ops = ["ob1", "ob2"].map(|link| {
+        Op::new(Change::CreateLink {
+            name: name(link),
+            link: Link::bridge(),
+            group: ownership().group().for_deletion(),
+        })
+    });
+    assert!(netlink.apply(&ops).is_ok());
+
+    reconcile_fully(&netlink, &desired([("ob1", Link::bridge())]));
+    assert_eq!(owned_links(&netlink, &ownership()), ["ob1"]);
+    assert_eq!(netlink.interface("ob2").unwrap(), None);
+}
+
+#[test(namespaces)]
 fn two_owners_share_a_namespace() {
     let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();

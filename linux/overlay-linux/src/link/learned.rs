@@ -1,0 +1,62 @@
+//! The neighbour entries that the kernel has learned with ARP and neighbour discovery.
+
+use std::net::IpAddr;
+
+use netlink_packet_route::RouteNetlinkMessage as Message;
+use netlink_packet_route::neighbour::{NeighbourMessage, NeighbourState};
+use nix::errno::Errno;
+use overlay_core::MacAddr;
+
+use super::error::LinkError;
+use super::handle::Netlink;
+use super::name::LinkName;
+use super::{decode, encode};
+use crate::netlink::RequestError;
+
+impl Netlink {
+    /// Deletes the learned neighbours of a link for which `keep` returns false, so that the kernel
+    /// asks for their MAC addresses again. Permanent entries stay. Returns the number of deletions.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
+    pub fn retain_learned_neighbours(
+        &self,
+        dev: &LinkName,
+        keep: impl Fn(IpAddr, MacAddr) -> bool,
+    ) -> Result<usize, LinkError> {
+        let link = self.existing_link(dev)?;
+        let request = Message::GetNeighbour(NeighbourMessage::default());
+
+        let mut count = 0;
+        for message in self.list_of("neighbours", &request)? {
+            let Message::NewNeighbour(message) = message else {
+                continue;
+            };
+            let is_learned = !matches!(
+                message.header.state,
+                NeighbourState::Permanent | NeighbourState::Noarp
+            );
+            let Some(entry) = decode::resolved_neighbour(&message) else {
+                continue;
+            };
+            if !is_learned || entry.index != link.index || keep(entry.ip, entry.mac) {
+                continue;
+            }
+
+            let deletion = Message::DelNeighbour(encode::neighbour(link.index, entry.ip, None));
+            match self.request(&deletion, 0) {
+                Ok(_) => count += 1,
+                Err(RequestError::Rejected {
+                    errno: Errno::ENOENT,
+                    ..
+                }) => {}
+                Err(error) => {
+                    let operation = format!("neighbour {} on {dev:?}: delete", entry.ip);
+                    return Err(LinkError::new(operation, Some(dev), error));
+                }
+            }
+        }
+        Ok(count)
+    }
+}
