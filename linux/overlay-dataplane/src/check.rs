@@ -26,7 +26,7 @@ use crate::{
     user_plane::UserPlaneHandle,
 };
 
-/// Programs the kernel as for a host with a workload, published ports, VIPs and networks of each
+/// Programs the kernel as for a host with two workloads in a namespace, published ports, VIPs and networks of each
 /// kind. It does so in namespaces that are deleted afterwards.
 ///
 /// Requires `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`, or a user namespace.
@@ -62,21 +62,50 @@ fn program_example() -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {
     create_uplink(&host, &neighbour).map_err(|error| failure("veth", error))?;
 
     let programmed = host.run(|| {
-        let state = example_state(workload).map_err(|error| failure("example", error))?;
-        let underlay = Underlay::read(host_addr(1), underlay::supports_vxlan())
-            .map_err(DataPlaneFailure::of_host)?;
-        let session = Session::at(Duration::from_secs(1), 1);
-        let desired = DesiredState {
-            topology: Arc::new(state.topology(underlay, Some(session))),
-            tables: state.tables(),
-        };
-
         let user_plane = UserPlaneHandle::default();
-        let report = Reconciler::new(user_plane.clone(), watch::Sender::new(None)).sync(desired);
+        let failures = program_host(workload, &user_plane);
         user_plane.stop();
-        Ok(report.failures)
+        failures
     });
     programmed.map_err(|error| failure("network namespace", error))?
+}
+
+/// Programs the namespace of the calling thread.
+fn program_host(
+    workload: Arc<NetNs>,
+    user_plane: &UserPlaneHandle,
+) -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {
+    let mut state =
+        example_state(Arc::clone(&workload)).map_err(|error| failure("example", error))?;
+    let underlay = Underlay::read(host_addr(1), underlay::supports_vxlan())
+        .map_err(DataPlaneFailure::of_host)?;
+    let mut reconciler = Reconciler::new(user_plane.clone(), watch::Sender::new(None));
+
+    let failures = reconciler.sync(desired_state(&state, &underlay)).failures;
+    if !failures.is_empty() {
+        return Ok(failures);
+    }
+
+    // The published ports of a second workload in the namespace need one more module.
+    let mut second = Workload::new(workload, []);
+    second
+        .host_ports
+        .push(PublishedPort::new(Protocol::Udp, 9002, 53));
+    state
+        .set_workload("second", second)
+        .map_err(|error| failure("example", error))?;
+
+    let report = reconciler.sync(desired_state(&state, &underlay));
+    let failures = report.failures.into_iter();
+    Ok(failures.map(|it| it.in_part("nft_socket")).collect())
+}
+
+fn desired_state(state: &State, underlay: &Underlay) -> DesiredState {
+    let session = Session::at(Duration::from_secs(1), 1);
+    DesiredState {
+        topology: Arc::new(state.topology(underlay.clone(), Some(session))),
+        tables: state.tables(),
+    }
 }
 
 fn failure(part: &str, error: impl Into<Box<dyn Error + Send + Sync>>) -> DataPlaneFailure {

@@ -36,8 +36,10 @@ pub struct Config {
     /// The DNS servers for names outside of the cluster. `None`, the default, means those in the
     /// host's `/etc/resolv.conf`.
     pub dns_servers: Option<Vec<IpAddr>>,
-    /// The time between two complete comparisons with the kernel. 5 s. Most changes by other
-    /// programs are repaired earlier, because the kernel announces them.
+    /// The time between two comparisons with the kernel. 5 s. Most changes by other programs are
+    /// repaired earlier, because the kernel announces them. With more than 16 namespaces, the
+    /// sysctls, permanent neighbours and `gso_max_size` in each are compared only with every
+    /// second to twelfth check.
     pub check_interval: Duration,
     /// Whether the kernel stays unchanged until [`resume`](crate::DataPlane::resume) is called.
     /// False: the first update is applied. Set it if, after a restart, you learn the state in

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass |
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
-//! | [`check_interval`](crate::Config::check_interval) has passed | everything |
+//! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn |
 
 use std::{
     sync::{
@@ -343,7 +343,7 @@ impl Passes {
         match cause {
             Cause::Update => {}
             Cause::Notification => self.reconciler.forget_links(),
-            Cause::Timer => self.reconciler.forget_all(),
+            Cause::Timer => self.reconciler.start_check(),
         }
         if cause != Cause::Update {
             self.built = None;

@@ -51,6 +51,7 @@ mod routing_mesh;
 mod seal_session;
 mod shared_map;
 mod stale_flows;
+mod stale_neighbours;
 mod state;
 mod tables;
 mod tap;

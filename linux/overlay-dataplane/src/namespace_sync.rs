@@ -4,9 +4,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     net::IpAddr,
+    sync::Arc,
 };
 
-use overlay_linux::nft::{Nft, NftError};
+use overlay_linux::{
+    link::{NamespaceVersion, Netlink},
+    nft::{Nft, NftError},
+};
 
 use crate::{
     DataPlaneFailure, FailedObject, NetNs, Report, WorkloadId,
@@ -18,7 +22,11 @@ use crate::{
 
 /// The namespaces that contain something of ours, by inode.
 #[derive(Debug, Default)]
-pub(crate) struct Namespaces(BTreeMap<u64, AppliedNamespace>);
+pub(crate) struct Namespaces {
+    applied: BTreeMap<u64, AppliedNamespace>,
+    /// The inode of the last namespace that a check has read because it was its turn.
+    last_turn: u64,
+}
 
 /// Namespaces whose last workload is gone. Dropping this closes their last sockets, which waits
 /// until the kernel has freed the deleted rules. So it is best dropped after other work.
@@ -32,6 +40,8 @@ struct AppliedNamespace {
     inputs: Inputs,
     /// `None` if the routes have to be read. A failure stays until then, too.
     routes: Option<Result<(), DataPlaneFailure>>,
+    /// The version at the last check. The routes were read after that.
+    checked: Option<NamespaceVersion>,
     default_sources: Vec<IpAddr>,
     /// `None` if the rules have to be read.
     rules: Option<WorkloadRules>,
@@ -46,19 +56,43 @@ struct Inputs {
 }
 
 impl Namespaces {
-    /// Makes the next pass read all routes, and the rules that another program has changed.
-    pub(crate) fn forget(&mut self) {
-        for applied in self.0.values_mut() {
-            applied.routes = None;
+    /// Makes the next pass read the routes and rules that may have changed, or have failed.
+    /// `netlink` is the socket that watches the namespaces.
+    pub(crate) fn start_check(&mut self, netlink: Option<&Netlink>) {
+        if let Some(netlink) = netlink {
+            self.forget_next_in_turn(netlink);
+        }
+
+        for applied in self.applied.values_mut() {
+            let version = netlink.and_then(|it| it.version_of(&applied.inputs.namespace.netns));
+            let is_unchanged = version.is_some() && version == applied.checked;
+            applied.checked = version;
+
+            if !is_unchanged || applied.routes != Some(Ok(())) {
+                applied.routes = None;
+            }
             if let Some(rules) = &mut applied.rules {
                 rules.forget_if_changed();
             }
         }
     }
 
+    /// Changes of sysctls and neighbours are not announced, so each check reads some namespaces
+    /// without a reason.
+    fn forget_next_in_turn(&mut self, netlink: &Netlink) {
+        let count = self.applied.len().div_ceil(MAX_CHECKS_PER_ROUND);
+        let next = self.applied.range(self.last_turn + 1..);
+        let round = next.chain(self.applied.range(..=self.last_turn));
+
+        for (inode, applied) in round.take(count.max(MIN_NAMESPACES_PER_CHECK)) {
+            netlink.forget_namespace(&applied.inputs.namespace.netns);
+            self.last_turn = *inode;
+        }
+    }
+
     /// Makes the next pass read what the kernel deletes together with links.
     pub(crate) fn forget_links(&mut self) {
-        for applied in self.0.values_mut() {
+        for applied in self.applied.values_mut() {
             applied.routes = None;
 
             // Only these have a chain that names a device.
@@ -69,19 +103,27 @@ impl Namespaces {
     }
 
     /// Deletes our routes and rules from the namespaces that have no workload any more.
-    pub(crate) fn release(&mut self, topology: &Topology, report: &mut Report) -> Released {
+    /// `host` is the socket that watches the namespaces.
+    pub(crate) fn release(
+        &mut self,
+        topology: &Topology,
+        host: Option<&Netlink>,
+        report: &mut Report,
+    ) -> Released {
         let mut sockets = Vec::new();
-        for (inode, applied) in mem::take(&mut self.0) {
+        for (inode, applied) in mem::take(&mut self.applied) {
             if topology.namespaces.contains_key(&inode) {
-                self.0.insert(inode, applied);
+                self.applied.insert(inode, applied);
                 continue;
             }
 
             let netns = applied.inputs.namespace.netns;
-            drop(applied.rules);
-
             report.changes += 1;
-            match clear(&netns) {
+
+            // Opening a socket needs a thread, and closing one may wait for the kernel.
+            let nft = applied.rules.map(WorkloadRules::into_socket);
+            let netlink = host.and_then(|host| host.opened_other(&netns));
+            match clear(&netns, nft, netlink) {
                 Ok(nft) => sockets.push(nft),
                 Err(error) => tracing::warn!(?netns, %error, "cannot clear a network namespace"),
             }
@@ -125,7 +167,7 @@ impl Namespaces {
         if !namespace.workloads.iter().any(|it| failed.contains(&it.id)) {
             return None;
         }
-        let applied = self.0.get(&namespace.netns.inode());
+        let applied = self.applied.get(&namespace.netns.inode());
         let known = applied.map_or(&[][..], |it| &it.inputs.namespace.workloads);
 
         let mut usable = namespace.clone();
@@ -142,10 +184,11 @@ impl Namespaces {
         report: &mut Report,
     ) {
         let topology = &desired.topology;
-        let entry = self.0.entry(namespace.netns.inode());
+        let entry = self.applied.entry(namespace.netns.inode());
         let applied = entry.or_insert_with(|| AppliedNamespace {
             inputs: Inputs::new(namespace, topology),
             routes: None,
+            checked: None,
             default_sources: Vec::new(),
             rules: None,
         });
@@ -238,15 +281,26 @@ impl Inputs {
 ///
 /// The namespace cannot be entered, or the kernel refuses a deletion.
 pub fn clear_namespace(netns: &NetNs) -> Result<(), DataPlaneFailure> {
-    clear(netns).map(drop)
+    clear(netns, None, None).map(drop)
 }
 
-/// Returns the socket that has deleted the rules.
-fn clear(netns: &NetNs) -> Result<Nft, DataPlaneFailure> {
-    let mut nft = Nft::open_in(netns).map_err(DataPlaneFailure::of_host)?;
+/// Opens the sockets that are not given. Returns the one that has deleted the rules.
+fn clear(
+    netns: &NetNs,
+    nft: Option<Nft>,
+    netlink: Option<Arc<Netlink>>,
+) -> Result<Nft, DataPlaneFailure> {
+    let mut nft = match nft {
+        Some(nft) => nft,
+        None => Nft::open_in(netns).map_err(DataPlaneFailure::of_host)?,
+    };
     nft.clear().map_err(DataPlaneFailure::of_host)?;
 
-    workload_routes::clear(netns).map_err(DataPlaneFailure::of_host)?;
+    let netlink = match netlink {
+        Some(netlink) => netlink,
+        None => Arc::new(Netlink::open_in(netns).map_err(DataPlaneFailure::of_host)?),
+    };
+    workload_routes::clear(&netlink).map_err(DataPlaneFailure::of_host)?;
     Ok(nft)
 }
 
@@ -259,3 +313,8 @@ fn add_failure(report: &mut Report, namespace: &LocalNamespace, failure: &DataPl
         });
     }
 }
+
+/// Each namespace is read at least once in this many checks.
+const MAX_CHECKS_PER_ROUND: usize = 12;
+/// Up to this number of namespaces, each check reads all of them. One takes about 1 ms.
+const MIN_NAMESPACES_PER_CHECK: usize = 16;

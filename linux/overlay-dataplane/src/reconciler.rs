@@ -20,6 +20,7 @@ use crate::{
     namespace_sync::Namespaces,
     reserved_ports::ReservedPorts,
     stale_flows,
+    stale_neighbours::StaleNeighbours,
     tap::Pins,
     topology::DesiredState,
     user_plane::{UserNetworks, UserPlaneHandle},
@@ -32,6 +33,7 @@ pub(crate) struct Reconciler {
     rules: HostRules,
     namespaces: Namespaces,
     user_networks: UserNetworks,
+    stale_neighbours: StaleNeighbours,
     reserved_ports: ReservedPorts,
     last: Option<LastPass>,
     /// What the kernel contains after each change, for the search for stale conntrack entries.
@@ -58,6 +60,7 @@ impl Reconciler {
             rules: HostRules::default(),
             namespaces: Namespaces::default(),
             user_networks: UserNetworks::new(user_plane),
+            stale_neighbours: StaleNeighbours::default(),
             reserved_ports: ReservedPorts::default(),
             last: None,
             applied_states,
@@ -72,11 +75,11 @@ impl Reconciler {
         }
     }
 
-    /// Makes the next pass read everything.
-    pub(crate) fn forget_all(&mut self) {
+    /// Makes the next pass read the host's namespace, and those of workloads that may have changed.
+    pub(crate) fn start_check(&mut self) {
         self.forget_links();
         self.rules.forget();
-        self.namespaces.forget();
+        self.namespaces.start_check(self.links.netlink());
     }
 
     /// Whether no other program has changed the host's rules since the last pass.
@@ -184,7 +187,10 @@ impl Reconciler {
             self.sync_rules(desired, &mut report);
         }
 
-        let _released = self.namespaces.release(&desired.topology, &mut report);
+        let netlink = self.links.netlink();
+        let _released = self
+            .namespaces
+            .release(&desired.topology, netlink, &mut report);
         if let Some(last) = last.filter(|last| last.is_trusted) {
             let before = &last.desired.topology;
             self.namespaces.sync_shrunk(before, desired, &mut report);
@@ -221,6 +227,7 @@ impl Reconciler {
         }
 
         self.user_networks.sync(desired, report);
+        self.stale_neighbours.delete(desired);
         Ok(sync)
     }
 }

@@ -30,15 +30,22 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        let (found, value) = self.first_from(key)?;
+        let (found, value) = self.iter_from(key).next()?;
         (found == key).then_some(value)
     }
 
-    /// The entry with this key, or else the next one.
-    pub(crate) fn first_from(&self, key: &K) -> Option<(&K, &V)> {
-        let chunk = self.0.get(self.chunk_of(key))?;
-        let (key, value) = chunk.get(chunk.partition_point(|(other, _)| other < key))?;
-        Some((key, value))
+    /// The entries with this key and all greater ones.
+    pub(crate) fn iter_from<'m>(
+        &'m self,
+        key: &K,
+    ) -> impl Iterator<Item = (&'m K, &'m V)> + use<'m, K, V> {
+        let mut chunks = self.0.iter().skip(self.chunk_of(key));
+        let first = chunks.next().map_or(&[][..], |chunk| chunk.as_slice());
+        let start = first.partition_point(|(other, _)| other < key);
+
+        let rest = chunks.flat_map(|chunk| chunk.iter());
+        let entries = first.iter().skip(start).chain(rest);
+        entries.map(|(key, value)| (key, value))
     }
 
     /// Adds, replaces or, with `None`, removes an entry.
@@ -160,7 +167,7 @@ mod tests {
                 map.set(key, value);
                 model.remove(&key);
                 model.extend(value.map(|value| (key, value)));
-                assert_eq!(map.first_from(&(key + 1)), model.range(key + 1..).next());
+                assert!(map.iter_from(&(key + 1)).eq(model.range(key + 1..)));
             }
             assert!(map.iter().eq(&model));
             let changed = (0..1000).filter(|key| model.get(key) != old_model.get(key));

@@ -1,11 +1,15 @@
 //! The part of the desired state that follows from endpoints. It is large and changes often.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use overlay_lb::swarm::{PortTable, VirtualIp};
 use overlay_linux::link::RemoteEndpoint;
 
-use crate::{NetworkId, PortKey, shared_map::SharedMap, topology::LocalNamespace};
+use crate::{MacAddr, NetworkId, PortKey, shared_map::SharedMap, topology::LocalNamespace};
 
 /// The ready members and the slots of each VIP of a network.
 pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<VirtualIp>>;
@@ -44,4 +48,19 @@ impl Tables {
     pub(crate) fn remote_of(&self, network: &NetworkId) -> RemoteEndpoints {
         self.remote.get(network).cloned().unwrap_or_default()
     }
+}
+
+/// The endpoints with an address. There are several while one replaces another.
+pub(crate) fn remote_with_ip(
+    all: &RemoteEndpoints,
+    ip: IpAddr,
+) -> impl Iterator<Item = &RemoteEndpoint> {
+    // The entries are sorted by their address first, and this is the lowest possible one.
+    let lowest = RemoteEndpoint {
+        ip,
+        mac: MacAddr::ZERO,
+        vtep: Ipv4Addr::UNSPECIFIED.into(),
+    };
+    let entries = all.iter_from(&lowest).map(|(remote, ())| remote);
+    entries.take_while(move |remote| remote.ip == ip)
 }

@@ -127,6 +127,9 @@ pub(crate) struct LocalInterface {
     pub(crate) name: LinkName,
     pub(crate) network: NetworkId,
     pub(crate) addresses: Vec<IpNet>,
+    /// The subnets of its network in which it has no address, of the IP versions that it has. They
+    /// are on the same link.
+    pub(crate) other_subnets: Vec<IpNet>,
     pub(crate) mac: MacAddr,
 }
 
@@ -312,6 +315,14 @@ impl LocalNamespace {
         self.gateway_interface == earlier.gateway_interface
             && self.bridge_addr == earlier.bridge_addr
             && workloads.all(|it| earlier.workloads.contains(it))
+    }
+}
+
+impl LocalInterface {
+    /// All subnets that it reaches directly, those of its addresses first.
+    pub(crate) fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        let own = self.addresses.iter().map(IpNet::trunc);
+        own.chain(self.other_subnets.iter().copied())
     }
 }
 

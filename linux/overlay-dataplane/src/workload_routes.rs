@@ -14,11 +14,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use overlay_linux::link::{
-    Change, Desired, IpVersion, LinkError, LinkName, NeighbourKey, Netlink, Op, Route,
+    self, Change, Desired, IpVersion, LinkError, LinkName, NeighbourKey, Netlink, Op, Route,
 };
 
 use crate::{
-    NetNs, links, multicast,
+    links, multicast,
     routing_mesh::{delivery, mesh_network},
     topology::{LocalNamespace, LocalWorkload, Topology},
 };
@@ -50,7 +50,9 @@ pub(crate) fn sync(
     let present = netlink.routes_of_all_tables()?;
     let has_new_link = records.take(1).any(|first| !present.contains(&first));
     let routes = initial_routes(topology, namespace);
+    let withdrawals = withdrawals(&routes, &present);
     let given = give_routes(&netlink, routes, &present, has_new_link);
+    let withdrawn = count_changes(netlink.apply(&withdrawals));
 
     let mut default_sources = Vec::new();
     if namespace.has_published_ports() {
@@ -63,15 +65,14 @@ pub(crate) fn sync(
     let owned = reconcile(&netlink, &desired)?;
 
     Ok(SyncedRoutes {
-        changes: given? + owned,
+        changes: given? + withdrawn? + owned,
         default_sources,
     })
 }
 
 /// Deletes our tables and policy rules. The other routes end with their links.
-pub(crate) fn clear(netns: &NetNs) -> Result<usize, LinkError> {
-    let netlink = Netlink::open_in(netns).map_err(links::open_error)?;
-    reconcile(&netlink, &Desired::default())
+pub(crate) fn clear(netlink: &Netlink) -> Result<usize, LinkError> {
+    reconcile(netlink, &Desired::default())
 }
 
 /// The recorded addresses on the gateway bridge, each with the first interface of its workload.
@@ -108,7 +109,11 @@ fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<usize, LinkError> {
         }
     }
     outcome.failed.extend(netlink.apply(&unused).failed);
+    count_changes(outcome)
+}
 
+/// The number of changes, or the first failure.
+fn count_changes(outcome: link::Report) -> Result<usize, LinkError> {
     match outcome.failed.into_iter().next() {
         Some((_, error)) => Err(error),
         None => Ok(outcome.done.len()),
@@ -128,6 +133,11 @@ fn default_source(netlink: &Netlink, version: IpVersion) -> Option<IpAddr> {
 /// The routes with which a namespace starts.
 fn initial_routes(topology: &Topology, namespace: &LocalNamespace) -> Vec<Route> {
     let mut routes = multicast::routes(namespace);
+    for interface in namespace.interfaces() {
+        let subnets = interface.other_subnets.iter();
+        routes.extend(subnets.map(|subnet| Route::on_link(*subnet, interface.name.clone())));
+    }
+
     if !namespace.is_on_gateway_bridge() {
         return routes;
     }
@@ -176,6 +186,26 @@ fn give_routes(
         count += 1;
     }
     Ok(count)
+}
+
+/// The steps that take back the routes to subnets that a network has no longer. All other routes
+/// end with their link or source address.
+fn withdrawals(routes: &[Route], present: &[Route]) -> Vec<Op> {
+    let mut withdrawn = Vec::new();
+    for copy in present.iter().filter(|it| it.table == GIVEN_ROUTES) {
+        let is_to_subnet = copy.src.is_none() && copy.via.is_none();
+        if !is_to_subnet || routes.iter().any(|it| it.dest == copy.dest) {
+            continue;
+        }
+
+        // If the workload has replaced the route, the kernel finds none with this device.
+        withdrawn.extend([copy.clone().in_table(Route::MAIN), copy.clone()]);
+    }
+
+    let deletions = withdrawn.into_iter();
+    deletions
+        .map(|route| Op::new(Change::DeleteRoute { route }))
+        .collect()
 }
 
 fn same_destination<'a>(all: &'a [Route], route: &Route) -> Option<&'a Route> {

@@ -35,6 +35,10 @@ impl WorkloadRules {
         })
     }
 
+    pub(crate) fn into_socket(self) -> Nft {
+        self.nft
+    }
+
     /// Makes the next [`sync`](Self::sync) compare all rules with the kernel.
     pub(crate) fn forget(&mut self) {
         self.applied = None;

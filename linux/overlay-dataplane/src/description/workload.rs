@@ -46,7 +46,9 @@ pub struct Workload {
     pub dns_addr: Ipv4Addr,
     /// The service that it belongs to. Its DNS queries prefer the names of that service's stack.
     pub service: Option<ServiceId>,
-    /// Ports that are open on this host only, and are served by this workload.
+    /// Ports that are open on this host only, and are served by this workload. Workloads of one
+    /// namespace may [share](Self::can_share_port) a port. It is served by the one that comes first
+    /// in DNS lookups, and stays open until the last one is removed.
     pub host_ports: Vec<PublishedPort>,
     /// Whether the workload's runtime holds sockets at `host_ports`, as Podman does. Then the data
     /// plane opens none to reserve them, and takes the ports although a program listens there.
@@ -122,6 +124,21 @@ impl Workload {
             WorkloadKind::Namespace(netns) => Some(netns),
             WorkloadKind::Tap(_) => None,
         }
+    }
+
+    /// Whether a workload in `netns` may have a host port that this one has, too. That requires the
+    /// same namespace, target port and addresses.
+    #[must_use]
+    pub fn can_share_port(
+        &self,
+        netns: Option<&Arc<NetNs>>,
+        port: &PublishedPort,
+        publish_on: Option<&PublishOn>,
+    ) -> bool {
+        netns.is_some()
+            && self.netns() == netns
+            && self.host_ports.contains(port)
+            && self.publish_on.get(&port.key()) == publish_on
     }
 
     fn of_kind(kind: WorkloadKind, interfaces: impl IntoIterator<Item = Interface>) -> Self {

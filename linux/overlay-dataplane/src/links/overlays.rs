@@ -6,7 +6,7 @@ use super::{ingress, set_ipv6};
 use crate::{
     Layout, MacAddr, NetworkId,
     link_names::{bridge_name, vxlan_name},
-    tables::{FloodList, RemoteEndpoints},
+    tables::{self, FloodList, RemoteEndpoints},
     topology::{DesiredState, OverlayNetwork, Topology},
     underlay::HostIpv6,
 };
@@ -84,10 +84,10 @@ pub(super) fn add_remote_endpoints(
         };
 
         let device = vxlan_name(network.vni);
-        for remote in state.tables.remote_of(id).changed_keys(&known) {
-            if known.get(remote).is_some() {
-                continue;
-            }
+        // Endpoints with the same address share a neighbour entry, so they change together.
+        let all = state.tables.remote_of(id);
+        let changed = all.changed_keys(&known).into_iter();
+        for remote in changed.flat_map(|it| tables::remote_with_ip(&all, it.ip)) {
             match ingress {
                 Some(ingress) => ingress::add_workload(desired, topology, ingress, remote),
                 None => desired.add_remote(&device, *remote),

@@ -45,6 +45,11 @@ impl HostLinks {
         self.applied = None;
     }
 
+    /// The socket that watches the namespaces of the workloads. `None` before the first pass.
+    pub(crate) const fn netlink(&self) -> Option<&Netlink> {
+        self.netlink.as_ref()
+    }
+
     /// Applies the links of a state. Single operations that fail are added to the report.
     ///
     /// # Errors
@@ -58,7 +63,7 @@ impl HostLinks {
         let applied = self.applied.take().filter(|it| it.can_become(state));
         let netlink = match self.netlink.take() {
             Some(netlink) => netlink,
-            None => open_netlink()?,
+            None => open_netlink()?.watching_other_namespaces(),
         };
         let links = super::desired(&state.topology);
 

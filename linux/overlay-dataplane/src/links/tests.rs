@@ -121,6 +121,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
             name: "eth0".parse().unwrap(),
             network: "app".into(),
             addresses: vec!["10.0.1.5/24".parse().unwrap()],
+            other_subnets: Vec::new(),
             mac: "02:42:0a:00:01:05".parse().unwrap(),
         }],
         host_ports: Vec::new(),

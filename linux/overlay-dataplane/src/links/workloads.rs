@@ -32,7 +32,7 @@ pub(super) fn add_overlay_links(
             .with_mac(link.interface.mac)
             .with_mtu(mtu);
         inner.addresses.extend(&link.interface.addresses);
-        path_mtu::limit_ipv4_routes(&mut inner, topology, link.network);
+        path_mtu::limit_ipv4_routes(&mut inner, topology, link);
 
         let vni = link.network.vni;
         let outer = match link.network.data_plane {

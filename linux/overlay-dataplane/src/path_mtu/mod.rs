@@ -40,7 +40,7 @@ pub(crate) use self::driver::spawn;
 use crate::{
     FailedObject, Report,
     ip_fields::IpFields,
-    topology::{OverlayNetwork, Topology},
+    topology::{OverlayInterface, Topology},
     underlay::HostIpv6,
 };
 
@@ -76,15 +76,16 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
 pub(crate) fn limit_ipv4_routes(
     link: &mut NetnsLink,
     topology: &Topology,
-    network: &OverlayNetwork,
+    overlay: OverlayInterface<'_>,
 ) {
+    let OverlayInterface { network, interface } = overlay;
     let fitting = network.tunnel_mtu(&topology.underlay);
     if fitting >= topology.mtu_of(network) {
         return;
     }
 
-    // Routes to the halves of a subnet take precedence over the kernel's route, which stays.
-    for subnet in link.addresses.iter().filter(|net| net.addr().is_ipv4()) {
+    // Routes to the halves of a subnet take precedence over the whole one, which stays.
+    for subnet in interface.subnets().filter(|net| net.addr().is_ipv4()) {
         let halves = subnet.subnets(subnet.prefix_len() + 1);
         for half in halves.into_iter().flatten() {
             link.routes.insert(Route {

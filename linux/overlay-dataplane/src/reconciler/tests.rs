@@ -1,13 +1,14 @@
 //! Passes in the real kernel, for the example host of [`check`](crate::check).
 
-use std::{sync::Arc, time::Duration};
+use std::{fs, sync::Arc, time::Duration};
 
 use overlay_core::seal::Session;
 use overlay_linux::link::{Change, Netlink, Op, Route};
+use test_harness::wait_until;
 
 use super::*;
 use crate::{
-    Endpoint, Phase, State, Workload,
+    Endpoint, Phase, Protocol, PublishedPort, State, Workload,
     check::{create_netns, create_uplink, example_interfaces, example_state, host_addr},
     link_names::gateway_link_name,
     underlay::Underlay,
@@ -115,6 +116,44 @@ fn the_default_route_of_a_workload_is_restored_with_the_link_of_its_source() {
     assert_eq!(netlink.routes().unwrap().len(), before);
 }
 
+/// Only a namespace whose turn it is gets back a sysctl, because the kernel announces no change.
+#[test(namespaces)]
+fn a_check_reads_the_changed_namespaces_and_some_others_in_turn() {
+    let mut host = TestHost::new();
+    let mut namespaces = Vec::new();
+    for number in 0..31 {
+        let netns = create_netns().unwrap();
+        netns.run(|| fs::write(IPV6_DAD, "0")).unwrap().unwrap();
+
+        let mut workload = Workload::new(Arc::clone(&netns), []);
+        let port = PublishedPort::new(Protocol::Tcp, 7000 + number, 80);
+        workload.host_ports.push(port);
+        host.state
+            .set_workload(number.to_string(), workload)
+            .unwrap();
+        namespaces.push(netns);
+    }
+
+    // New links cause notifications for some time.
+    wait_until("a check skips namespaces", Duration::from_secs(60), || {
+        for netns in &namespaces {
+            netns.run(|| fs::write(SYSCTL, "0")).unwrap().unwrap();
+        }
+        let first = host.compare().changes;
+        first <= 16 && first + host.compare().changes == namespaces.len()
+    });
+
+    for netns in &namespaces {
+        let netlink = Netlink::open_in(netns).unwrap();
+        netlink.set_down(&"eth0".parse().unwrap()).unwrap();
+    }
+    host.compare();
+    for netns in &namespaces {
+        let netlink = Netlink::open_in(netns).unwrap();
+        assert!(netlink.route_to(host_addr(2)).unwrap().is_some());
+    }
+}
+
 /// Starts or ends one of three local workloads, or one of two on the other host.
 fn change(state: &mut State, step: u8) {
     let number = 20 + (step * 3 + step / 7) % 5;
@@ -185,9 +224,12 @@ impl TestHost {
         report
     }
 
-    /// A pass that reads everything.
+    /// A periodic check.
     fn compare(&mut self) -> Report {
-        self.reconciler.forget_all();
+        self.reconciler.start_check();
         self.sync()
     }
 }
+
+const SYSCTL: &str = "/proc/sys/net/ipv4/tcp_fwmark_accept";
+const IPV6_DAD: &str = "/proc/sys/net/ipv6/conf/default/accept_dad";

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     Protocol,
     ip_fields::IpFields,
-    topology::{IngressEndpoint, LocalNamespace, Topology},
+    topology::{IngressEndpoint, LocalInterface, LocalNamespace, Topology},
 };
 
 /// The chain that accepts frames to the MAC addresses of the workloads, for a table of the family
@@ -181,7 +181,7 @@ fn masquerade_hidden_clients(
     let gateway = NatTarget::address(topology.gateway.own(ip.version).addr());
 
     let mut chain = Chain::base(BaseChain::nat(Hook::Input, 100));
-    for subnet in subnets(namespace, ip).skip(1) {
+    for subnet in hidden_subnets(namespace, ip) {
         let rule = when_marked(Rule::new())
             .when(Field::L4Protocol, Protocol::Udp.number())
             .when_in_network(ip.source, subnet)
@@ -192,8 +192,18 @@ fn masquerade_hidden_clients(
 }
 
 fn subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpNet> {
-    let addresses = namespace.interfaces().flat_map(|it| &it.addresses);
-    addresses.copied().filter(move |it| ip.matches(it.addr()))
+    let subnets = namespace.interfaces().flat_map(LocalInterface::subnets);
+    subnets.filter(move |it| ip.matches(it.addr()))
+}
+
+/// The subnets whose routes have another source than the first address.
+fn hidden_subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpNet> {
+    let mut interfaces = namespace.interfaces();
+    let first = interfaces.find(|it| it.addresses.iter().any(|net| ip.matches(net.addr())));
+    let of_first = first.map_or(&[][..], |it| &it.other_subnets);
+
+    let others = subnets(namespace, ip).skip(1);
+    others.filter(move |subnet| !of_first.contains(subnet))
 }
 
 /// It does not change while the workload has connections, also not with a restart.

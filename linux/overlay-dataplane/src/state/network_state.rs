@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    net::{IpAddr, Ipv4Addr},
+    net::IpAddr,
     sync::Arc,
 };
 
@@ -11,8 +11,8 @@ use overlay_lb::swarm::View;
 use overlay_linux::link::RemoteEndpoint;
 
 use crate::{
-    Endpoint, MacAddr, Network, NetworkId, WorkloadId,
-    tables::{FloodList, RemoteEndpoints, VirtualIps},
+    Endpoint, Network, NetworkId, WorkloadId,
+    tables::{self, FloodList, RemoteEndpoints, VirtualIps},
 };
 
 #[derive(Debug)]
@@ -81,15 +81,8 @@ impl NetworkState {
 
     /// Whether an FDB entry, a name or a VIP contains the address.
     pub(super) fn uses_address(&self, ip: IpAddr) -> bool {
-        // The entries are sorted by their address first, and this is the lowest possible one.
-        let lowest = RemoteEndpoint {
-            ip,
-            mac: MacAddr::ZERO,
-            vtep: Ipv4Addr::UNSPECIFIED.into(),
-        };
-        let next = self.remote.first_from(&lowest);
-
-        next.is_some_and(|(remote, ())| remote.ip == ip) || self.view.contains_address(ip)
+        let mut remote = tables::remote_with_ip(&self.remote, ip);
+        remote.next().is_some() || self.view.contains_address(ip)
     }
 }
 

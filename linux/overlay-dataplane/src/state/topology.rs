@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use ipnet::IpNet;
 use overlay_core::{mtu, seal::Session};
 
 use super::{State, workloads::AttachedWorkload};
@@ -161,13 +162,15 @@ impl State {
             let Some(device) = devices.find(|it| it.network == interface.network) else {
                 continue;
             };
+            let addresses: Vec<IpNet> = addresses
+                .filter(|addr| addr.is_ipv4() || self.has_ipv6)
+                .filter_map(|addr| state.network.with_prefix_len(addr))
+                .collect();
             interfaces.push(LocalInterface {
                 name: device.name.clone(),
                 network: interface.network.clone(),
-                addresses: addresses
-                    .filter(|addr| addr.is_ipv4() || self.has_ipv6)
-                    .filter_map(|addr| state.network.with_prefix_len(addr))
-                    .collect(),
+                other_subnets: other_subnets(&state.network, &addresses),
+                addresses,
                 mac: interface.mac,
             });
         }
@@ -180,10 +183,26 @@ impl State {
             dns_addr: workload.dns_addr,
             ingress,
             interfaces,
-            host_ports: workload.host_ports.clone(),
+            host_ports: self.served_host_ports(id, attached),
             runtime_holds_ports: workload.runtime_holds_ports,
             is_internal: self.is_internal(workload),
         }
+    }
+
+    /// A port that several workloads of a namespace share is served by the first one.
+    fn served_host_ports(
+        &self,
+        id: &WorkloadId,
+        attached: &AttachedWorkload,
+    ) -> Vec<PublishedPort> {
+        let members = self.members(attached.netns.inode());
+        let earlier = members.take_while(|(other, _)| *other != id);
+        let ports = earlier.flat_map(|(_, it)| &it.workload.host_ports);
+        let taken: BTreeSet<PortKey> = ports.map(PublishedPort::key).collect();
+
+        let mut served = attached.workload.host_ports.clone();
+        served.retain(|port| !taken.contains(&port.key()));
+        served
     }
 
     /// The published ports that are open at some addresses only.
@@ -197,6 +216,19 @@ impl State {
         }
         limits
     }
+}
+
+/// The subnets of a network that have the IP version of one of these addresses, but contain none.
+fn other_subnets(network: &Network, addresses: &[IpNet]) -> Vec<IpNet> {
+    let mut others = Vec::new();
+    for subnet in network.subnets.iter().map(IpNet::trunc) {
+        let is_ipv4 = subnet.addr().is_ipv4();
+        let has_version = addresses.iter().any(|it| it.addr().is_ipv4() == is_ipv4);
+        if has_version && addresses.iter().all(|it| it.trunc() != subnet) {
+            others.push(subnet);
+        }
+    }
+    others
 }
 
 fn add_limit(

@@ -128,13 +128,21 @@ impl State {
     }
 
     fn check_host_ports(&self, id: &WorkloadId, workload: &Workload) -> Result<(), UpdateError> {
-        let ports: BTreeSet<_> = workload.host_ports.iter().map(PublishedPort::key).collect();
+        let ports: BTreeMap<_, _> = workload
+            .host_ports
+            .iter()
+            .map(|it| (it.key(), it))
+            .collect();
 
         for (other_id, other) in self.workloads().filter(|(other_id, _)| *other_id != id) {
-            let mut other_ports = other.host_ports.iter().map(PublishedPort::key);
-            if let Some(port) = other_ports.find(|port| ports.contains(port)) {
-                let workload = other_id.clone();
-                return Err(UpdateError::HostPortInUse { port, workload });
+            for port in other.host_ports.iter().map(PublishedPort::key) {
+                let Some(own) = ports.get(&port) else {
+                    continue;
+                };
+                if !other.can_share_port(workload.netns(), own, workload.publish_on.get(&port)) {
+                    let workload = other_id.clone();
+                    return Err(UpdateError::HostPortInUse { port, workload });
+                }
             }
         }
         Ok(())

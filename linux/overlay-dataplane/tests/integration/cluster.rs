@@ -154,6 +154,24 @@ impl Cluster {
         netns
     }
 
+    /// Adds the workload `id` with one interface.
+    pub(crate) fn add_with_interface(
+        &self,
+        host: usize,
+        id: &str,
+        interface: &Interface,
+    ) -> Arc<NetNs> {
+        let netns = Arc::new(NetNs::create().unwrap());
+        let workload = Workload::new(Arc::clone(&netns), [interface.clone()]);
+        self.planes[host]
+            .update(|state| state.set_workload(id, workload))
+            .unwrap();
+
+        let endpoint = Endpoint::new(host.to_string(), interface.clone());
+        self.update_all(|state| state.set_endpoint(id, endpoint.clone()).unwrap());
+        netns
+    }
+
     /// Adds a workload whose id is `wNUMBER`, with the address 10.0.N.NUMBER in each network N. The
     /// network 0 is the ingress network.
     pub(crate) fn add_workload(

@@ -17,6 +17,7 @@ mod cluster;
 mod dns;
 mod guests;
 mod host;
+mod mac_addresses;
 mod multicast;
 mod nat;
 mod networks;
@@ -25,6 +26,8 @@ mod path_mtu;
 mod programs;
 mod published_ports;
 mod shared_namespaces;
+mod shared_ports;
+mod subnets;
 mod taps;
 mod workloads;
 
