@@ -63,12 +63,8 @@ impl Daemon {
             .aliases
             .retain(|alias| Some(alias) != request.service.as_ref() && *alias != request.name);
 
-        let mut result = self.post(&request);
-        if matches!(result, Err(PluginError::Refused { status: 409, .. }))
-            && self.remove_published_ports(&mut request)?
-        {
-            result = self.post(&request);
-        }
+        let body = json!(request);
+        let result = self.call_patiently(|| self.client.post("/attachments", &body));
 
         // The runtime will take this attachment for failed, and netavark sends no teardown then.
         if matches!(result, Err(PluginError::NoAnswer { .. })) {
@@ -111,24 +107,6 @@ impl Daemon {
     pub(crate) fn ensure_network(&self, options: &Value) -> Result<Value, PluginError> {
         let request = self.client.post("/attachments/networks", options);
         self.call(LEADER_TIMEOUT, request)
-    }
-
-    fn post(&self, request: &AttachRequest) -> Result<Attachment, PluginError> {
-        let body = json!(request);
-        self.call_patiently(|| self.client.post("/attachments", &body))
-    }
-
-    /// Removes the ports that the container already has through another network, and returns
-    /// whether there were any. Runtimes pass all ports of a container to each of its networks.
-    fn remove_published_ports(&self, request: &mut AttachRequest) -> Result<bool, PluginError> {
-        let count = request.host_ports.len();
-        for other in self.attachments()? {
-            if other.options.device == request.device && other.network != request.key.network {
-                let published = other.options.host_ports;
-                request.host_ports.retain(|port| !published.contains(port));
-            }
-        }
-        Ok(request.host_ports.len() < count)
     }
 
     fn service_among_aliases(

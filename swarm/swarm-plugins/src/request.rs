@@ -40,14 +40,13 @@ pub(crate) struct AttachRequest {
 }
 
 /// What is attached.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) enum Device {
     Namespace(String),
-    Tap(String),
 }
 
 /// A port of the host that is forwarded to the container.
-#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct HostPort {
     protocol: String,
@@ -68,15 +67,6 @@ pub(crate) struct Attachment {
     pub(crate) gateways: Vec<IpAddr>,
     pub(crate) mtu: u16,
     pub(crate) dns_server: IpAddr,
-    pub(crate) options: Options,
-}
-
-/// A part of the request that has created an attachment.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Options {
-    pub(crate) device: Device,
-    pub(crate) host_ports: BTreeSet<HostPort>,
 }
 
 impl HostPort {

@@ -311,6 +311,12 @@ fn a_container_with_a_published_port_is_connected_to_a_second_network() {
     let other = host.cni("ADD", "b");
     let other = other.key("runtimeConfig", ports(json!(8080), "tcp"));
     assert_code(host.call(&other), 100, "8080");
+
+    // The port stays with the container until it leaves its last network.
+    host.call(&first.variable("CNI_COMMAND", "DEL")).unwrap();
+    assert_code(host.call(&other), 100, "8080");
+    host.call(&second.variable("CNI_COMMAND", "DEL")).unwrap();
+    host.call(&other).unwrap();
 }
 
 /// A call that is correct, except that no daemon listens.

@@ -51,7 +51,8 @@ pub struct AttachOptions {
     /// attachments, as those of [`Node::ensure_service`](crate::Node::ensure_service) do.
     #[serde(default)]
     pub service: Option<String>,
-    /// Ports that are open on this node only.
+    /// Ports that are open on this node only. Attachments of one namespace may have the same ones,
+    /// which then stay open until the last of them is detached.
     #[serde(default)]
     pub host_ports: Vec<HostPort>,
     /// Whether the caller's runtime holds sockets at the host ports, as Podman does. Otherwise the
@@ -84,7 +85,7 @@ pub struct HostPort {
     /// The transport protocol.
     #[serde(default)]
     pub protocol: Protocol,
-    /// The port on the node, from 1. One workload can have it, whatever its `host_addr` is.
+    /// The port on the node, from 1. One namespace can have it, whatever its `host_addr` is.
     pub host_port: u16,
     /// The port in the workload, from 1.
     pub target_port: u16,

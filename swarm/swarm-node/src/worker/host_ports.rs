@@ -1,16 +1,15 @@
 //! Selects numbers for the ports that a task publishes on its own node only.
 
 use std::{
-    collections::BTreeSet,
     net::{Ipv4Addr, SocketAddr},
     sync::atomic::{AtomicU16, Ordering},
 };
 
-use overlay_dataplane::PortKey;
 use socket2::{Domain, Socket, Type};
 use swarm_state::spec::{PortConfig, Protocol, PublishMode};
 
-use super::{network::protocol, shared::Worker};
+use super::shared::Worker;
+use crate::HostPort;
 
 /// The ports with the mode `host`, each with its number on this node.
 pub(super) fn select_host_ports(
@@ -37,9 +36,12 @@ fn free_port(worker: &Worker, kind: Protocol, requested: &[PortConfig]) -> Optio
 
     let mut candidates = (0..COUNT).map(|_| FIRST + NEXT.fetch_add(1, Ordering::Relaxed) % COUNT);
     candidates.find(|&port| {
-        let key = BTreeSet::from([PortKey::new(protocol(kind), port)]);
+        let candidate = HostPort {
+            protocol: kind,
+            ..HostPort::tcp(port, port)
+        };
         requested.iter().all(|it| it.published_port != port)
-            && worker.network.port_user(&key, None).is_none()
+            && worker.network.port_user(&[candidate], None, None).is_none()
             && can_bind(kind, port)
     })
 }

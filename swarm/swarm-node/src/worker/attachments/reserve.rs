@@ -29,7 +29,7 @@ pub(super) fn reserve(
     replaced: Option<&Entry>,
 ) -> Result<Arc<Entry>, RequestError> {
     let replaces = replaced.map(|it| it.id);
-    check_host_ports(worker, &options, replaces)?;
+    check_host_ports(worker, &options, &device, replaces)?;
 
     let mut links = match device.netns() {
         Some(netns) => links_in(netns)?,
@@ -66,6 +66,7 @@ pub(super) fn reserve(
 fn check_host_ports(
     worker: &Worker,
     options: &AttachOptions,
+    device: &OpenDevice,
     replaces: Option<TaskId>,
 ) -> Result<(), RequestError> {
     let mut seen = BTreeSet::new();
@@ -81,7 +82,8 @@ fn check_host_ports(
         }
     }
 
-    match worker.network.port_user(&seen, replaces) {
+    let ports = &options.host_ports;
+    match worker.network.port_user(ports, device.netns(), replaces) {
         Some((PortKey { protocol, port, .. }, user)) => Err(conflict(format!(
             "host port {port}/{protocol} is in use by {user}"
         ))),

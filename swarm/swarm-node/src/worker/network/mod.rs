@@ -12,7 +12,7 @@ mod profiles;
 mod workloads;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -23,13 +23,17 @@ use overlay_gossip::tokio::Agent;
 use swarm_state::{Assignment, NetworkId, NodeId, TaskId};
 use tokio::sync::watch;
 
+use self::{
+    endpoints::Endpoints,
+    profiles::Profiles,
+    workloads::{port_limit, published_port},
+};
 pub(super) use self::{
-    describe::protocol,
     endpoints::publish_endpoints,
     workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
 };
-use self::{endpoints::Endpoints, profiles::Profiles};
 use super::{host_routes, shared::WorkerConfig};
+use crate::HostPort;
 
 /// The data plane of this node, and what it has been told.
 pub(crate) struct NodeNetwork {
@@ -168,32 +172,43 @@ impl NodeNetwork {
     }
 
     /// One of these ports that a service or another workload than `except` has on this node, and a
-    /// description of that user.
+    /// description of that user. A port that a workload can share with `netns` counts as free.
     pub(super) fn port_user(
         &self,
-        ports: &BTreeSet<PortKey>,
+        ports: &[HostPort],
+        netns: Option<&Arc<NetNs>>,
         except: Option<TaskId>,
     ) -> Option<(PortKey, String)> {
         if ports.is_empty() {
             return None;
         }
         let assignment = self.described().assignment.clone()?;
+        let wanted: BTreeMap<PortKey, &HostPort> =
+            ports.iter().map(|it| (port_key(it), it)).collect();
 
         self.data_plane.read(|state| {
             for (_, service) in state.services() {
-                if let Some(port) = first_of(ports, &service.ports) {
-                    return Some((port, format!("service {}", service.name)));
+                if let Some(port) = among(&wanted, &service.ports).next() {
+                    return Some((port_key(port), format!("service {}", service.name)));
                 }
             }
 
             for (id, workload) in state.workloads() {
-                if let Some(port) = first_of(ports, &workload.host_ports)
+                let taken = among(&wanted, &workload.host_ports).find(|port| {
+                    !workload.can_share_port(
+                        netns,
+                        &published_port(port),
+                        port_limit(port).as_ref(),
+                    )
+                });
+                if let Some(port) = taken
                     && let Ok(id) = id.as_str().parse()
                     && Some(id) != except
                 {
                     let task = assignment.task(id).map(|it| &it.task.name);
                     let name = task.or(assignment.attachment(id).map(|it| &it.name));
-                    return Some((port, name.cloned().unwrap_or_else(|| id.to_string())));
+                    let name = name.cloned().unwrap_or_else(|| id.to_string());
+                    return Some((port_key(port), name));
                 }
             }
             None
@@ -270,11 +285,12 @@ impl Described {
     }
 }
 
-fn first_of(wanted: &BTreeSet<PortKey>, ports: &[PublishedPort]) -> Option<PortKey> {
-    let mut keys = ports
-        .iter()
-        .map(|it| PortKey::new(it.protocol, it.published));
-    keys.find(|key| wanted.contains(key))
+/// The wanted ports whose number and protocol are those of one of `ports`.
+fn among<'a>(
+    wanted: &'a BTreeMap<PortKey, &HostPort>,
+    ports: &'a [PublishedPort],
+) -> impl Iterator<Item = &'a HostPort> {
+    ports.iter().filter_map(|it| wanted.get(&it.key()).copied())
 }
 
 #[cfg(test)]

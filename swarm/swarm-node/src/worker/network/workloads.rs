@@ -102,16 +102,9 @@ fn add_attachment(workload: &mut Workload, attachment: &Attachment, settings: &A
 /// `limit` applies to the ports without an address of their own.
 fn add_host_ports(workload: &mut Workload, ports: &[HostPort], limit: Option<&PublishOn>) {
     for port in ports {
-        let key = port_key(port);
-        let published = PublishedPort::new(key.protocol, key.port, port.target_port);
-        workload.host_ports.push(published);
-
-        if let Some(addr) = port.host_addr.filter(|addr| !addr.is_unspecified()) {
-            let mut own_limit = PublishOn::default();
-            own_limit.networks.insert(IpNet::from(addr));
-            workload.publish_on.insert(key, own_limit);
-        } else if let Some(limit) = limit {
-            workload.publish_on.insert(key, limit.clone());
+        workload.host_ports.push(published_port(port));
+        if let Some(limit) = port_limit(port).or_else(|| limit.cloned()) {
+            workload.publish_on.insert(port_key(port), limit);
         }
     }
 }
@@ -148,6 +141,19 @@ fn dns_servers(assigned: &AssignedTask) -> Vec<IpAddr> {
 
 pub(in crate::worker) fn port_key(port: &HostPort) -> PortKey {
     PortKey::new(protocol(port.protocol), port.host_port)
+}
+
+pub(super) fn published_port(port: &HostPort) -> PublishedPort {
+    PublishedPort::new(protocol(port.protocol), port.host_port, port.target_port)
+}
+
+/// Where a port is open. `None` means at all addresses.
+pub(super) fn port_limit(port: &HostPort) -> Option<PublishOn> {
+    let addr = port.host_addr.filter(|addr| !addr.is_unspecified())?;
+
+    let mut limit = PublishOn::default();
+    limit.networks.insert(IpNet::from(addr));
+    Some(limit)
 }
 
 /// The name of an attachment's interface on the gateway bridge. Runtimes ask for `eth1` later, and
