@@ -9,7 +9,7 @@ use super::{
     client::engine_error,
     discovery::Engine,
     mounts::HostMounts,
-    options::{Options, remove_nulls},
+    options::{Options, Resources, remove_nulls},
     shared::Shared,
     task::Task,
 };
@@ -34,7 +34,7 @@ impl CreateRequest<'_> {
     /// Also creates the volumes that the container needs.
     pub(super) async fn build(&self) -> Result<CreateBody, RuntimeError> {
         let mut host_config = self.host_config(HostMounts::create(self).await?)?;
-        host_config.append(&mut self.resources().await?);
+        host_config.append(&mut limits(&self.options.resources, self.cores().await?));
 
         Ok(CreateBody {
             config: self.config(),
@@ -121,41 +121,19 @@ impl CreateRequest<'_> {
         json!({"Type": name, "Config": driver.options})
     }
 
-    async fn resources(&self) -> Result<Map<String, Value>, RuntimeError> {
-        let resources = &self.options.resources;
-        let limits = &resources.limits;
-
-        // The engine's limit is for memory and swap together.
-        let memory_and_swap = resources.swap_bytes.map(|swap| match swap {
-            -1 => -1,
-            _ => limits.memory_bytes.saturating_add(swap),
-        });
-
-        Ok(fields(json!({
-            "Memory": limits.memory_bytes,
-            "MemorySwap": memory_and_swap,
-            "MemorySwappiness": resources.memory_swappiness.filter(|value| *value >= 0),
-            "NanoCpus": self.nano_cpus().await?,
-            "PidsLimit": Some(limits.pids).filter(|pids| *pids > 0),
-        })))
-    }
-
-    /// Docker refuses a limit above the number of cores.
-    async fn nano_cpus(&self) -> Result<i64, RuntimeError> {
+    /// The engine's number of cores. It is not asked if the limit is at most one.
+    async fn cores(&self) -> Result<i64, RuntimeError> {
         #[derive(Deserialize)]
         struct Host {
             #[serde(rename = "NCPU")]
             cores: i64,
         }
 
-        let limit = self.options.resources.limits.nano_cpus;
-        if limit <= ONE_CORE {
-            return Ok(limit);
+        if self.options.resources.limits.nano_cpus <= ONE_CORE {
+            return Ok(1);
         }
-
         let host = self.engine.client.get("/info").parse::<Host>().await;
-        let cores = host.map_err(engine_error("count the processors"))?.cores;
-        Ok(limit.min(cores.saturating_mul(ONE_CORE)))
+        Ok(host.map_err(engine_error("count the processors"))?.cores)
     }
 }
 
@@ -176,6 +154,25 @@ impl From<CreateBody> for Value {
     }
 }
 
+fn limits(resources: &Resources, cores: i64) -> Map<String, Value> {
+    let limits = &resources.limits;
+
+    // The engine's limit is for memory and swap together.
+    let memory_and_swap = resources.swap_bytes.map(|swap| match swap {
+        -1 => -1,
+        _ => limits.memory_bytes.saturating_add(swap),
+    });
+
+    fields(json!({
+        "Memory": limits.memory_bytes,
+        "MemorySwap": memory_and_swap,
+        "MemorySwappiness": resources.memory_swappiness.filter(|value| *value >= 0),
+        // Docker refuses a limit above the number of cores.
+        "NanoCpus": limits.nano_cpus.min(cores.saturating_mul(ONE_CORE)),
+        "PidsLimit": Some(limits.pids).filter(|pids| *pids > 0),
+    }))
+}
+
 fn fields(mut object: Value) -> Map<String, Value> {
     remove_nulls(&mut object);
     object.as_object().cloned().unwrap_or_default()
@@ -187,3 +184,22 @@ fn non_empty<T>(items: &[T]) -> Option<&[T]> {
 }
 
 const ONE_CORE: i64 = 1_000_000_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn swap_is_added_to_memory_and_the_cpu_limit_is_lowered() {
+        let resources = json!({
+            "Limits": {"NanoCPUs": 64 * ONE_CORE, "MemoryBytes": 100, "Pids": 7},
+            "SwapBytes": 20,
+            "MemorySwappiness": -1,
+        });
+        let limits = limits(&serde_json::from_value(resources).unwrap(), 2);
+
+        let expected =
+            json!({"NanoCpus": 2 * ONE_CORE, "Memory": 100, "MemorySwap": 120, "PidsLimit": 7});
+        assert_eq!(Value::from(limits), expected);
+    }
+}

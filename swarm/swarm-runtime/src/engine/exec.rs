@@ -1,9 +1,9 @@
 //! Runs health checks in containers.
 
-use std::{fs, time::Duration};
+use std::{collections::BTreeMap, fs, time::Duration};
 
 use nix::{
-    sys::signal::{Signal, kill, killpg},
+    sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use serde::Deserialize;
@@ -96,9 +96,39 @@ fn kill_command(task: &Task, pid: i32) -> bool {
         return false;
     }
 
-    // OCI runtimes make it the leader of a process group.
-    let pid = Pid::from_raw(pid);
-    killpg(pid, Signal::SIGKILL).is_ok() || kill(pid, Signal::SIGKILL).is_ok()
+    // Not every OCI runtime gives it a process group. Stopped, it cannot start further children.
+    let _ = kill(Pid::from_raw(pid), Signal::SIGSTOP);
+    for member in with_descendants(pid) {
+        let _ = kill(Pid::from_raw(member), Signal::SIGKILL);
+    }
+    true
+}
+
+fn with_descendants(root: i32) -> Vec<i32> {
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        if let Ok(pid) = entry.file_name().to_string_lossy().parse()
+            && let Some(parent) = parent(pid)
+        {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+
+    let mut found = Vec::new();
+    let mut waiting = vec![root];
+    while let Some(pid) = waiting.pop() {
+        found.push(pid);
+        waiting.extend(children.remove(&pid).unwrap_or_default());
+    }
+    found
+}
+
+/// Field 4 of `/proc/PID/stat`. The name in field 2 can contain any bytes.
+fn parent(pid: i32) -> Option<i32> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    let (_, fields) = stat.rsplit_once(')')?;
+    fields.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
 #[derive(Deserialize)]

@@ -151,6 +151,7 @@ impl Images {
         let patience = is_optional.then_some(PATIENCE);
         let result = pull.finish(patience, request.progress).await;
 
+        lock(&self.failed).remove(image);
         if let Err(reason) = &result {
             tracing::warn!(image, reason, "cannot pull an image");
             let pause = if request.has_stand_in {

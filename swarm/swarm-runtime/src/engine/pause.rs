@@ -200,9 +200,13 @@ pub(super) fn create_request(
     // The directory is mounted, not the socket, which the next daemon creates again.
     if let Some(socket) = api_socket {
         let socket = std::path::absolute(socket)?;
-        let mut mount = bind(socket.parent().unwrap_or(&socket), API_DIR);
-        mount["BindOptions"] = json!({"NonRecursive": true});
-        mounts.push(mount);
+        mounts.push(json!({
+            "Type": "bind",
+            "Source": socket.parent().unwrap_or(&socket).to_string_lossy(),
+            "Target": API_DIR,
+            "ReadOnly": true,
+            "BindOptions": {"NonRecursive": true},
+        }));
 
         instructions.api = Some(ApiRelay {
             target: Path::new(API_DIR).join(socket.file_name().unwrap_or_default()),

@@ -72,13 +72,12 @@ pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), ApiErr
     let containers: Vec<Listed> = request.parse().await?;
 
     // Podman refuses to remove a pause container before its task's container.
-    let (pauses, programs) = containers
+    let (pauses, programs): (Vec<_>, Vec<_>) = containers
         .into_iter()
         .partition(|container| container.labels.contains_key(ROLE_LABEL));
 
     let mut result = Ok(());
     for group in [programs, pauses] {
-        let group: Vec<Listed> = group;
         let mut results = stream::iter(group)
             .map(|container| clean_up(shared, client, container))
             .buffer_unordered(MAX_CONCURRENT_REQUESTS);
