@@ -156,7 +156,7 @@ fn tasks(node: &Machine) {
     let engine = node.engine_command();
     for (name, label) in [
         ("pause", "overlay.role=pause"),
-        ("foreign", "node.id=other"),
+        ("foreign", "task.id=foreign"),
     ] {
         node.sh(&format!(
             "{engine} create --name {name} -l com.docker.swarm.{label} busybox"

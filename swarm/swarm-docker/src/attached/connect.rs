@@ -10,7 +10,7 @@ use super::create::mixed_networks;
 use super::lifecycle::{is_running, reconcile};
 use super::record::{Endpoint, Record};
 use crate::app::AppState;
-use crate::containers::{self, Container};
+use crate::containers::{self, Container, is_task, name_of};
 use crate::engine::networks::is_of_engine;
 use crate::engine::{Engine, json_request, read_request};
 use crate::error::{ApiError, truncated};
@@ -28,7 +28,7 @@ pub(crate) async fn change_network(
     let found = containers::find(app, body.text("/Container")).await?;
 
     match found {
-        Container::OfEngine(engine, details) if !details.is_set(TASK_LABEL) => {
+        Container::OfEngine(engine, details) if !is_task(&details) => {
             if action == "connect" {
                 connect(app, &engine, term, &details, body.at("/EndpointConfig")).await?;
             } else {
@@ -103,7 +103,7 @@ async fn connect(
         .iter()
         .any(|it| it.network.name == network)
     {
-        let name = details.text("/Name").trim_start_matches('/');
+        let name = name_of(details);
         return Err(ApiError::forbidden(format!(
             "endpoint with name {name} already exists in network {network}"
         )));
@@ -178,5 +178,3 @@ async fn disconnect(
     );
     Err(ApiError::bad_request(text))
 }
-
-const TASK_LABEL: &str = "/Config/Labels/com.docker.swarm.task.id";

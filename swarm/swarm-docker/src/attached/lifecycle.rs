@@ -12,6 +12,7 @@ use swarm_node::{AttachOptions, Attachment};
 use super::record::{Endpoint, Locked, Record};
 use super::{catch_up, files, pause, ports};
 use crate::app::AppState;
+use crate::containers::name_of;
 use crate::engine::Engine;
 use crate::error::ApiError;
 use crate::json::Fields as _;
@@ -209,7 +210,7 @@ fn options(
     namespace: PathBuf,
     details: &Value,
 ) -> AttachOptions {
-    let name = details.text("/Name").trim_start_matches('/');
+    let name = name_of(details);
     let mut options = AttachOptions::namespace(name, namespace, &endpoint.network);
     options.owner = Some(record.container.clone());
     options.addresses.clone_from(&endpoint.addresses);

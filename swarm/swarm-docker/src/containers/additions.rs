@@ -11,6 +11,7 @@ use swarm_state::AssignedNetwork;
 use swarm_state::object::NetworkAttachment;
 use swarm_state::spec::NetworkTarget;
 
+use super::{is_task, name_of};
 use crate::app::{AppState, sha256_hex};
 use crate::attached;
 use crate::json::Fields as _;
@@ -49,7 +50,7 @@ impl<'a> Additions<'a> {
 
     /// Completes an entry of `docker ps`.
     pub(super) fn add_to_summary(&self, container: &mut Value) {
-        let network = self.network(container, "/Labels");
+        let network = self.network(container);
         network.add_endpoints(container);
 
         let mut ports = container.items("/Ports").to_vec();
@@ -84,7 +85,7 @@ impl<'a> Additions<'a> {
 
     /// Completes the answer to `docker inspect`.
     pub(super) fn add_to_details(&self, container: &mut Value) {
-        let network = self.network(container, "/Config/Labels");
+        let network = self.network(container);
         network.add_endpoints(container);
 
         let mut ports: BTreeMap<String, Vec<Value>> = BTreeMap::new();
@@ -103,27 +104,21 @@ impl<'a> Additions<'a> {
         }
     }
 
-    /// Also undoes our changes to the container's request. `labels` is the place of the container's labels.
-    fn network(&self, container: &mut Value, labels: &str) -> NetworkAddition {
+    /// Also undoes our changes to the container's request.
+    fn network(&self, container: &mut Value) -> NetworkAddition {
         if let Some(own) = self.tasks.get(container.text("/Id")) {
             return self.network_of_task(own);
         }
 
         if let Some(record) = self.app.containers.of(container.text("/Id")) {
             attached::restore_request(self.app, &record, container);
-            let name = container.get("Name").unwrap_or(container.at("/Names/0"));
-            let name = name.text("").trim_start_matches('/');
-            return attached::network_addition(self.app, &record, name);
+            return attached::network_addition(self.app, &record, name_of(container));
         }
 
         // A worker forgets its ended tasks before the engine does.
-        let is_task = !container
-            .at(labels)
-            .text("/com.docker.swarm.task.id")
-            .is_empty();
         let is_in_host = container.text("/HostConfig/NetworkMode") == NetworkTarget::HOST;
         NetworkAddition {
-            mode: (is_task && !is_in_host).then(|| "default".to_owned()),
+            mode: (is_task(container) && !is_in_host).then(|| "default".to_owned()),
             ..NetworkAddition::default()
         }
     }

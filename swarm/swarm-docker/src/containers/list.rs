@@ -81,7 +81,7 @@ pub(crate) async fn disk_usage(
 
 fn visible(app: &AppState, containers: &[Value]) -> Vec<Value> {
     let containers = containers.iter();
-    let visible = containers.filter(|it| !is_hidden(app, it.at("/Labels")));
+    let visible = containers.filter(|it| !is_hidden(app, it));
     visible.cloned().collect()
 }
 
@@ -104,15 +104,12 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
 }
 
 fn matches_own(filters: &Filters, is_task: Option<bool>, container: &Value) -> bool {
-    let has_task_id = !container
-        .text("/Labels/com.docker.swarm.task.id")
-        .is_empty();
     let status = container.text("/Status");
     let health = ["unhealthy", "healthy", "starting"]
         .into_iter()
         .find(|word| status.ends_with(&format!("{word})")));
 
-    is_task.is_none_or(|wanted| wanted == has_task_id)
+    is_task.is_none_or(|wanted| wanted == super::is_task(container))
         && filters.exact("health", health.unwrap_or("none"))
         && filters.any_value("network", |term| {
             let mut networks = container.entries("/NetworkSettings/Networks");

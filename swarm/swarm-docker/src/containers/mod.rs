@@ -5,6 +5,7 @@
 //! its answers. Some of its containers are [hidden](is_hidden).
 
 mod additions;
+mod kind;
 mod list;
 mod process;
 mod prune;
@@ -19,6 +20,7 @@ use swarm_node::OwnTask;
 
 use self::additions::Additions;
 pub(crate) use self::additions::{NetworkAddition, endpoint_settings};
+pub(crate) use self::kind::{is_hidden, is_task, name_of};
 pub(crate) use self::list::{disk_usage, list};
 pub(crate) use self::prune::prune;
 use crate::app::AppState;
@@ -72,7 +74,7 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
     if !is_certain
         && let Some(engine) = Engine::of(&app.node)
         && let Some(details) = engine.inspect(term).await?
-        && !is_hidden(app, details.at("/Config/Labels"))
+        && !is_hidden(app, &details)
     {
         return Ok(Container::OfEngine(engine, details));
     }
@@ -85,17 +87,6 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
         ))),
         None => Err(ApiError::not_found(format!("No such container: {term}"))),
     }
-}
-
-/// Whether clients do not see the container with these labels: a pause container, or a task of
-/// another node that uses the same engine.
-pub(crate) fn is_hidden(app: &AppState, labels: &Value) -> bool {
-    if labels.text("/com.docker.swarm.overlay.role") == "pause" {
-        return true;
-    }
-
-    let node = labels.text("/com.docker.swarm.node.id");
-    !node.is_empty() && app.own_node_id().is_none_or(|own| own.as_str() != node)
 }
 
 async fn forward(

@@ -6,7 +6,7 @@ use axum::http::Method;
 use serde_json::{Value, json};
 use swarm_state::spec::Labels;
 
-use super::is_hidden;
+use super::{is_hidden, is_task};
 use crate::app::AppState;
 use crate::attached;
 use crate::engine::Engine;
@@ -54,14 +54,11 @@ pub(crate) async fn prune(
 }
 
 fn is_unused(app: &AppState, container: &Value) -> bool {
-    let labels = container.at("/Labels");
-    let is_task = !labels.text("/com.docker.swarm.task.id").is_empty();
-
     let is_stopped = match container.text("/State") {
         "exited" | "dead" | "stopped" => true,
         // The node is about to start such a task.
-        "created" | "configured" => !is_task,
+        "created" | "configured" => !is_task(container),
         _ => false,
     };
-    is_stopped && !is_hidden(app, labels)
+    is_stopped && !is_hidden(app, container)
 }

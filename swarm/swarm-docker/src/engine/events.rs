@@ -135,7 +135,7 @@ impl Source {
 async fn is_shown(app: &AppState, event: &Value) -> bool {
     // The engine may be in a swarm of its own.
     let attributes = event.at("/Actor/Attributes");
-    if event.text("/scope") == "swarm" || is_hidden(app, attributes) {
+    if event.text("/scope") == "swarm" || is_hidden(app, event.at("/Actor")) {
         return false;
     }
 
@@ -145,7 +145,7 @@ async fn is_shown(app: &AppState, event: &Value) -> bool {
         && let Some(engine) = Engine::of(&app.node)
         && let Ok(found) = engine.inspect(attributes.text("/container")).await
     {
-        return found.is_some_and(|it| !is_hidden(app, it.at("/Config/Labels")));
+        return found.is_some_and(|it| !is_hidden(app, &it));
     }
     true
 }
