@@ -78,7 +78,7 @@ async fn ask_engine(app: &AppState, engine: &Engine) -> Result<Map<String, Value
     let mut info = fields(info);
     info.retain(|name, _| !name.starts_with("Containers"));
     for container in containers.items("") {
-        if !is_hidden(app, container.at("/Labels")) {
+        if !is_hidden(app, container) {
             count_container(&mut info, container.text("/State"));
         }
     }
