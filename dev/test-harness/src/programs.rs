@@ -32,7 +32,7 @@ pub fn runtime_layer(name: &str) -> PathBuf {
     let layer = runtimes_dir().join(name);
     if !layer.join("ready").exists() {
         cannot_run(format!(
-            "needs {}: run dev/scripts/runtimes",
+            "needs {}: run dev/scripts/runtimes and dev/scripts/images",
             layer.display()
         ));
     }
