@@ -95,6 +95,8 @@ enum Command {
     #[command(hide = true)]
     DemoSupervisor(swarm_demo::SupervisorArgs),
     #[command(hide = true)]
+    DemoGuard(swarm_demo::GuardArgs),
+    #[command(hide = true)]
     DemoNode(swarm_demo::NodeArgs),
     #[command(hide = true)]
     DemoClient(swarm_demo::ClientArgs),
@@ -161,6 +163,7 @@ impl Cli {
             }
             Command::RaftLog(args) => args.run()?,
             Command::DemoSupervisor(args) => return Ok(args.run()),
+            Command::DemoGuard(args) => args.run()?,
             Command::DemoNode(args) => args.run()?,
             Command::DemoClient(args) => args.run()?,
             Command::DoctorProbe(args) => return Ok(args.run()),

@@ -47,6 +47,9 @@ pub(crate) struct DaemonArgs {
     /// Container engine that runs images: the unix socket of Docker or Podman, `auto` or `none`
     #[arg(long, value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
+    /// Runs the built-in stand-in for `huyinghuan/helloworld` without trying to pull that image
+    #[arg(long, hide = true)]
+    prefer_stand_in: bool,
     /// File that contains the daemon's process ID while it runs
     #[arg(long, value_name = "FILE")]
     pidfile: Option<PathBuf>,
@@ -128,6 +131,7 @@ impl DaemonArgs {
 
         let mut engine = EngineConfig::new(&self.data_dir);
         engine.engine = self.engine;
+        engine.prefers_stand_in = self.prefer_stand_in;
         engine.api_socket = listen.first_socket().cloned();
         let runtime = Arc::new(EngineRuntime::connect(engine).await);
 

@@ -246,7 +246,9 @@ impl Cluster {
     /// Starts nodes without a swarm.
     pub fn start(user: User, nodes: usize) -> Self {
         let session = UserSession::start(user);
-        let output = session.swarm_bin(&format!("demo --bare --keep --json --nodes {nodes}"));
+        let output = session.swarm_bin(&format!(
+            "demo --bare --keep --engine none --json --nodes {nodes}"
+        ));
         Self::from_description(session, &output.expect_success())
     }
 

@@ -219,9 +219,14 @@ fn the_description_has_the_documented_keys(cluster: &Cluster) {
             .collect::<BTreeSet<_>>()
     };
     assert!(
-        keys(&cluster.description)
-            .iter()
-            .eq(["client", "nodes", "stop", "url"]),
+        keys(&cluster.description).iter().eq([
+            "client",
+            "engine",
+            "nodes",
+            "ports_file",
+            "stop",
+            "url"
+        ]),
         "{}",
         cluster.description
     );

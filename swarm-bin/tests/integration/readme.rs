@@ -42,7 +42,7 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
             .find(|code| code.ends_with("swarm-bin doctor"))
             .unwrap(),
     );
-    assert!(output.contains("http://localhost:80"), "{output}");
+    assert!(output.contains("http://localhost:"), "{output}");
     let master = output
         .lines()
         .find_map(|line| line.trim().strip_prefix("export DOCKER_HOST="))

@@ -39,16 +39,21 @@ pub struct RunningNode {
 
 impl Cluster {
     /// Starts `count` nodes, the client and other computers, with files below `dir`. The daemons
-    /// may not answer yet.
+    /// share the container engine at the socket `engine`. They may not answer yet.
     ///
     /// # Errors
     ///
     /// The kernel refused namespaces, links or processes.
-    pub fn start(dir: &Path, count: u8, others: Vec<DemoNode>) -> Result<Self, DemoError> {
+    pub fn start(
+        dir: &Path,
+        count: u8,
+        others: Vec<DemoNode>,
+        engine: Option<&Path>,
+    ) -> Result<Self, DemoError> {
         let mut lab = Lab::new()?;
-        let nodes = start_all(&mut lab, DemoNode::nodes(dir, count))?;
-        let client = RunningNode::start(&mut lab, DemoNode::client(dir))?;
-        let others = start_all(&mut lab, others)?;
+        let nodes = start_all(&mut lab, DemoNode::nodes(dir, count), engine)?;
+        let client = RunningNode::start(&mut lab, DemoNode::client(dir), None)?;
+        let others = start_all(&mut lab, others, None)?;
         Ok(Self {
             lab,
             nodes,
@@ -58,7 +63,7 @@ impl Cluster {
     }
 
     /// Simulates a power failure: disconnects a node and kills its first process, with which the
-    /// kernel ends all others.
+    /// kernel ends all others. Blocks until the engine has removed the node's containers.
     ///
     /// # Errors
     ///
@@ -83,15 +88,17 @@ impl Cluster {
         node.first_process
             .wait()
             .context("wait for a killed node")?;
+
+        swarm_node::runtime::remove_task_files(&node.node.data_dir());
         Ok(())
     }
 }
 
 impl RunningNode {
-    fn start(lab: &mut Lab, node: DemoNode) -> Result<Self, DemoError> {
+    fn start(lab: &mut Lab, node: DemoNode, engine: Option<&Path>) -> Result<Self, DemoError> {
         fs::create_dir_all(&node.dir).context("create a node's directory")?;
         let host = lab.add_host(&node.name, &[node.interface_address()])?;
-        let first_process = first_process(&node)
+        let first_process = first_process(&node, engine)
             .and_then(|command| host.spawn_isolated(command))
             .context("start a node")?;
         Ok(Self {
@@ -152,15 +159,19 @@ impl RunningNode {
     }
 }
 
-fn start_all(lab: &mut Lab, nodes: Vec<DemoNode>) -> Result<Vec<RunningNode>, DemoError> {
+fn start_all(
+    lab: &mut Lab,
+    nodes: Vec<DemoNode>,
+    engine: Option<&Path>,
+) -> Result<Vec<RunningNode>, DemoError> {
     nodes
         .into_iter()
-        .map(|node| RunningNode::start(lab, node))
+        .map(|node| RunningNode::start(lab, node, engine))
         .collect()
 }
 
 /// The command for the first process of a node. It and the daemon write to the node's log.
-fn first_process(node: &DemoNode) -> io::Result<Command> {
+fn first_process(node: &DemoNode, engine: Option<&Path>) -> io::Result<Command> {
     let log = fs::File::options()
         .create(true)
         .append(true)
@@ -168,7 +179,7 @@ fn first_process(node: &DemoNode) -> io::Result<Command> {
 
     let mut command = Command::new("/proc/self/exe");
     command
-        .args(NodeArgs::command_line(node))
+        .args(NodeArgs::command_line(node, engine))
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log);

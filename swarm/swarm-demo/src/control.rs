@@ -22,7 +22,7 @@ use crate::sandbox;
 use crate::scenario;
 use crate::topology::DemoNode;
 
-/// Stops demos that were started with --keep, and removes their directories
+/// Stops demos that were started with --keep, and removes their containers and directories
 #[derive(Clone, Debug, clap::Args)]
 pub struct StopArgs {
     /// Directory of the demo [default: all running demos]
@@ -52,7 +52,7 @@ impl StopArgs {
     ///
     /// There is no such demo, or it belongs to another user.
     pub fn run(self) -> Result<(), DemoError> {
-        let dirs = self.dir.map_or_else(running_demos, |dir| vec![dir]);
+        let dirs = self.dir.map_or_else(kept_demos, |dir| vec![dir]);
         if dirs.is_empty() {
             out::stderr_line("no demo is running");
         }
@@ -201,6 +201,13 @@ fn stop(dir: &Path) -> Result<(), DemoError> {
 
 /// Directories of this user's demos that run in the background.
 fn running_demos() -> Vec<PathBuf> {
+    let mut dirs = kept_demos();
+    dirs.retain(|dir| read_process_id(dir).is_some_and(ProcessId::is_alive));
+    dirs
+}
+
+/// The same, and those of demos that were killed.
+fn kept_demos() -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(std::env::temp_dir()) else {
         return Vec::new();
     };
@@ -214,7 +221,7 @@ fn running_demos() -> Vec<PathBuf> {
                 .starts_with(DIRECTORY_PREFIX)
         })
         .map(|entry| entry.path())
-        .filter(|dir| read_process_id(dir).is_some_and(ProcessId::is_alive))
+        .filter(|dir| read_process_id(dir).is_some())
         .collect()
 }
 
@@ -227,7 +234,7 @@ pub(crate) fn write_process_id(dir: &Path, pid: u32) -> Result<(), SystemError> 
     fs::write(dir.join(ID_FILE), content).context("write the process ID of the demo")
 }
 
-fn read_process_id(dir: &Path) -> Option<ProcessId> {
+pub(crate) fn read_process_id(dir: &Path) -> Option<ProcessId> {
     let text = fs::read_to_string(dir.join(ID_FILE)).ok()?;
     let (pid, start_time) = text.trim().split_once(' ')?;
     Some(ProcessId {
@@ -238,8 +245,8 @@ fn read_process_id(dir: &Path) -> Option<ProcessId> {
 
 /// Start of the names of the demos' directories.
 pub(crate) const DIRECTORY_PREFIX: &str = "swarm-demo";
-/// Time after which a supervisor that cleans up is killed.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a supervisor that cleans up is killed. Most of it is for removing containers.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// File in the directory of a running demo with the supervisor's process ID and start time.
 const ID_FILE: &str = "process";
 /// Socket in the directory of a running demo.

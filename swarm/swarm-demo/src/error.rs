@@ -30,6 +30,9 @@ pub enum DemoError {
     Lab(#[from] LabError),
     #[error("{path} is too long for the sockets of the nodes; set TMPDIR to a shorter directory")]
     LongPath { path: String },
+    /// The engine of `--engine` does not work.
+    #[error("{reason}\n`--engine none` starts the demo without a container engine")]
+    Engine { reason: String },
     #[error("{step}: {source}")]
     Api {
         step: &'static str,

@@ -7,20 +7,26 @@ use serde_json::{Value, json};
 use swarm_client::api::{items, number, text};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
+use swarm_node::runtime::EngineChoice;
 
 use crate::control::{self, DIRECTORY_PREFIX};
+use crate::engine::{DemoEngine, Guard};
 use crate::error::DemoError;
+use crate::forwarder::PORTS_FILE;
 use crate::processes::Processes;
 use crate::sandbox::{Sandbox, Supervisor};
 use crate::scenario::DEFAULT_TIMEOUT;
 use crate::topology::MAX_NODES;
 
 /// Runs a whole swarm on this computer, as any user, and leaves nothing behind
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 Each node has its own network, processes and host name, and an interface eth1 with the address 192.168.99.100 or up.
 The demo creates a swarm, joins the workers, creates networks and a service with two replicas on port 8080, and sends
 requests through every node. Then it cuts the power of a node, and prints the measurements.
+
+With --keep, all published ports are forwarded to localhost, and images such as nginx run in your Docker or Podman if you
+may use its socket. The nodes then share its images and volumes.
 
 Examples:
   swarm-bin demo                    runs all steps; the exit code is 0 if every step succeeded
@@ -40,6 +46,10 @@ pub struct DemoArgs {
     /// With --keep: starts only the nodes and their daemons, without a swarm
     #[arg(long, requires = "keep")]
     bare: bool,
+    /// With --keep: the container engine that runs images: the unix socket of Docker or Podman,
+    /// `auto` or `none`
+    #[arg(long, requires = "keep", value_name = "SOCKET", default_value = "auto")]
+    engine: EngineChoice,
     /// Prints one JSON object
     #[arg(long)]
     json: bool,
@@ -58,6 +68,19 @@ impl DemoArgs {
         let mut command = Command::new("/proc/self/exe");
         command.arg("demo-supervisor").args(self.supervisor_args());
 
+        // The scenario itself needs no engine.
+        let choice = if self.keep {
+            &self.engine
+        } else {
+            &EngineChoice::None
+        };
+        let engine = DemoEngine::find(choice)?;
+        let mut guard = None;
+        if let Some(socket) = engine.socket() {
+            command.arg("--engine").arg(socket);
+            guard = Some(Guard::start().context("start the guard")?);
+        }
+
         let sandbox = Sandbox::create(DIRECTORY_PREFIX)?;
         let Some(Supervisor {
             mut process,
@@ -71,7 +94,12 @@ impl DemoArgs {
         if self.keep
             && let Ok(demo) = serde_json::from_str::<Value>(&output)
         {
-            self.print_running_demo(&sandbox, process.id(), &demo)?;
+            control::write_process_id(sandbox.dir(), process.id())?;
+            if let Some(guard) = guard {
+                guard.watch(sandbox.dir()).context("start the guard")?;
+            }
+
+            self.print_running_demo(&sandbox, process.id(), &demo, &engine);
             sandbox.keep();
             return Ok(ExitCode::SUCCESS);
         }
@@ -89,7 +117,7 @@ impl DemoArgs {
         }
     }
 
-    fn supervisor_args(self) -> Vec<String> {
+    fn supervisor_args(&self) -> Vec<String> {
         let mut args = vec![
             format!("--nodes={}", self.nodes),
             format!("--requests={}", self.requests),
@@ -106,35 +134,39 @@ impl DemoArgs {
 
     /// Prints how to use a running demo, with process IDs of this PID namespace.
     fn print_running_demo(
-        self,
+        &self,
         sandbox: &Sandbox,
         supervisor_pid: u32,
         demo: &Value,
-    ) -> Result<(), DemoError> {
-        control::write_process_id(sandbox.dir(), supervisor_pid)?;
-
+        engine: &DemoEngine,
+    ) {
         let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("swarm-bin"));
         let program = shell_quoted(&program);
         let stop_command = format!("{program} demo-stop {}", shell_quoted(sandbox.dir()));
 
         let processes = Processes::read();
-        let demo = with_outer_pids(demo, &stop_command, |pid| {
+        let mut demo = with_outer_pids(demo, &stop_command, |pid| {
             processes.outer_pid(supervisor_pid, pid)
         });
+        if let Some(fields) = demo.as_object_mut() {
+            let ports_file = sandbox.dir().join(PORTS_FILE);
+            fields.insert("engine".to_owned(), engine.json());
+            fields.insert("ports_file".to_owned(), ports_file.to_string_lossy().into());
+        }
 
         if self.json {
             out::line(demo);
-            return Ok(());
+            return;
         }
 
         // Without a swarm there is no service on which to watch a power cut.
         let kill_command = (!self.bare).then(|| format!("{program} demo-kill"));
         out::line(instructions(
             &demo,
+            engine,
             sandbox.in_user_namespace(),
             kill_command.as_deref(),
         ));
-        Ok(())
     }
 }
 
@@ -166,7 +198,12 @@ fn pid_at(value: &Value, pointer: &str) -> Option<u32> {
 }
 
 /// Returns the text that explains how to use a running demo.
-fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str>) -> String {
+fn instructions(
+    demo: &Value,
+    engine: &DemoEngine,
+    in_user_namespace: bool,
+    kill_command: Option<&str>,
+) -> String {
     let nsenter = if in_user_namespace {
         "nsenter --preserve-credentials -U"
     } else {
@@ -183,6 +220,12 @@ fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str
             "Open it in a browser, and cut the power of a node; the page continues:\n  {kill_command}"
         ));
     }
+
+    lines.push(format!("\n{}", engine.explain()));
+    lines.push(format!(
+        "\nEvery published port is forwarded to localhost. One that is in use or needs root gets another number:\n  cat {}",
+        shell_quoted(Path::new(text(demo, "/ports_file")))
+    ));
 
     for node in items(demo, "/nodes") {
         lines.push(format!(
@@ -232,7 +275,7 @@ mod tests {
             (&demo["client"]["pid"], &demo["stop"]),
             (&json!(508), &json!("swarm-bin demo-stop /t"))
         );
-        let text = instructions(&demo, true, None);
+        let text = instructions(&demo, &DemoEngine::Absent(String::new()), true, None);
         assert!(
             text.contains("export DOCKER_HOST=unix:///t/master/docker.sock"),
             "{text}"

@@ -27,14 +27,20 @@ pub struct NodeArgs {
     /// Directory for the daemon's socket and data; without it no daemon is started
     #[arg(long)]
     dir: Option<PathBuf>,
+    /// The daemon's container engine
+    #[arg(long, default_value = "none")]
+    engine: PathBuf,
 }
 
 impl NodeArgs {
     /// The arguments that start the first process of this node.
-    pub(crate) fn command_line(node: &DemoNode) -> Vec<OsString> {
+    pub(crate) fn command_line(node: &DemoNode, engine: Option<&Path>) -> Vec<OsString> {
         let mut args: Vec<OsString> = vec!["demo-node".into()];
         if node.has_daemon {
             args.extend(["--dir".into(), node.dir.clone().into()]);
+        }
+        if let Some(socket) = engine {
+            args.extend(["--engine".into(), socket.into()]);
         }
         args
     }
@@ -50,22 +56,25 @@ impl NodeArgs {
             .context("handle signals")?;
 
         let daemon = match &self.dir {
-            Some(dir) => Some(start_daemon(dir).context("start the daemon")?),
+            Some(dir) => Some(start_daemon(dir, &self.engine).context("start the daemon")?),
             None => None,
         };
         Ok(wait_for_termination(&signals, daemon).context("wait for processes")?)
     }
 }
 
-fn start_daemon(dir: &Path) -> io::Result<Pid> {
+fn start_daemon(dir: &Path, engine: &Path) -> io::Result<Pid> {
     let mut host = OsString::from("unix://");
     host.push(dir.join("docker.sock"));
 
+    // The demo reads the answers of the stand-in, and must not wait for a registry.
     let child = Command::new("/proc/self/exe")
-        .args(["daemon", "--data-dir"])
+        .args(["daemon", "--prefer-stand-in", "--data-dir"])
         .arg(dir.join("data"))
         .arg("--host")
         .arg(host)
+        .arg("--engine")
+        .arg(engine)
         .spawn()?;
 
     let pid = i32::try_from(child.id()).map_err(io::Error::other)?;

@@ -159,8 +159,8 @@ impl Drop for Sandbox {
     }
 }
 
-/// Gives the supervisor its own session, network, mounts and host name. Call it before there are
-/// threads.
+/// Gives the supervisor its own session, network, mounts and host name. Threads that exist already
+/// keep their namespaces.
 ///
 /// # Errors
 ///
@@ -182,11 +182,11 @@ fn set_up_loopback() -> io::Result<()> {
     Netlink::open()?.set_up(&loopback).map_err(io::Error::other)
 }
 
-/// Removes the directory of a sandbox, and the working directories of its nodes' tasks. Tries again
-/// for a second, because killed processes may still write to it.
+/// Removes the directory of a sandbox, and the containers and working directories of its nodes'
+/// tasks. Tries again for a second, because killed processes may still write to it.
 pub fn remove_files(dir: &Path) {
     for node in DemoNode::nodes(dir, MAX_NODES) {
-        swarm_node::runtime::remove_task_files(&node.dir.join("data"));
+        swarm_node::runtime::remove_task_files(&node.data_dir());
     }
 
     for _ in 0..20 {

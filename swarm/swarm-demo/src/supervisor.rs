@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::cluster::{Cluster, log_tail};
 use crate::control::KillRequests;
 use crate::error::DemoError;
-use crate::forwarder::Forwarder;
+use crate::forwarder::{Demo, Forwarder};
 use crate::processes::Processes;
 use crate::sandbox;
 use crate::scenario::Scenario;
@@ -48,6 +48,9 @@ pub struct SupervisorArgs {
     /// Starts only the nodes and their daemons
     #[arg(long)]
     bare: bool,
+    /// Socket of the nodes' container engine
+    #[arg(long)]
+    engine: Option<PathBuf>,
 }
 
 impl SupervisorArgs {
@@ -73,7 +76,7 @@ impl SupervisorArgs {
     }
 
     fn run_demo(&self) -> Result<(), DemoError> {
-        // The port is opened first, so that it belongs to the user's network namespace.
+        // The forwarder starts first, so that it stays in the user's network namespace.
         let forwarder = if self.keep {
             Some(Forwarder::bind().context("listen at port 8080")?)
         } else {
@@ -134,7 +137,8 @@ impl SupervisorArgs {
         forwarder: Option<Forwarder>,
     ) -> Result<(), DemoError> {
         let mut scenario = Scenario::new(self.requests).with_timeout(self.timeout);
-        let cluster = cluster.insert(Cluster::start(&self.dir, self.nodes, Vec::new())?);
+        let engine = self.engine.as_deref();
+        let cluster = cluster.insert(Cluster::start(&self.dir, self.nodes, Vec::new(), engine)?);
         if self.bare {
             scenario.wait_for_daemons(cluster).await?;
         } else {
@@ -144,10 +148,11 @@ impl SupervisorArgs {
         // With `--keep`, the user takes over here.
         if let Some(forwarder) = forwarder {
             out::line(describe(cluster, &forwarder.url()));
-            let nodes = cluster.nodes.iter().map(|node| node.node.addr).collect();
-            forwarder
-                .start(cluster.client.host().clone(), nodes)
-                .context("forward port 8080")?;
+            forwarder.start(Demo {
+                client: cluster.client.host().clone(),
+                nodes: DemoNode::nodes(&self.dir, self.nodes),
+                dir: self.dir.clone(),
+            });
             return Ok(());
         }
 

@@ -76,6 +76,11 @@ impl DemoNode {
         DaemonAddress::Unix(self.socket())
     }
 
+    /// Its daemon's data directory.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
     /// Path of its daemon's log.
     pub(crate) fn log(&self) -> PathBuf {
         self.dir.join("daemon.log")

@@ -113,7 +113,7 @@ impl MeshArgs {
             overlay,
             soak,
         } = self;
-        let cluster = Cluster::start(dir, NODES, MasqueradeHosts::list(dir))?;
+        let cluster = Cluster::start(dir, NODES, MasqueradeHosts::list(dir), None)?;
 
         // The ingress network needs two addresses for each service.
         let prefix_len = if services <= 2000 { 20 } else { 17 };

@@ -46,6 +46,9 @@ pub struct EngineConfig {
     /// The socket that tasks get if they bind `/var/run/docker.sock`. By default they get what is
     /// at that path.
     pub api_socket: Option<PathBuf>,
+    /// Whether `huyinghuan/helloworld` is the built-in stand-in even if the engine could pull it.
+    /// By default it is not.
+    pub prefers_stand_in: bool,
 }
 
 impl EngineConfig {
@@ -55,6 +58,7 @@ impl EngineConfig {
             data_dir: data_dir.into(),
             engine: EngineChoice::Auto,
             api_socket: None,
+            prefers_stand_in: false,
         }
     }
 }
@@ -178,6 +182,7 @@ impl EngineRuntime {
         match BuiltInImage::parse(&launch.image) {
             None => Place::Engine,
             Some(BuiltInImage::HelloWorld) if launch.spec.needs_engine() => Place::Engine,
+            Some(_) if self.shared.config.prefers_stand_in => Place::Process,
             Some(BuiltInImage::HelloWorld) if engine.works() => Place::EngineOrStandIn,
             Some(_) => Place::Process,
         }

@@ -1,0 +1,104 @@
+//! Asks a manager of the demo for the published ports.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use serde_json::Value;
+use swarm_client::api::{ApiError, Client, filters, items, number, text};
+use tokio::time::timeout;
+
+use crate::topology::DemoNode;
+
+/// Each port with the address of a node that serves it.
+pub(super) type PublishedPorts = BTreeMap<Port, Ipv4Addr>;
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Port {
+    pub(super) number: u16,
+    pub(super) protocol: Protocol,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Protocol {
+    Tcp,
+    Udp,
+}
+
+/// Returns the answer of the first manager among these nodes; `None` if no manager answers.
+pub(super) async fn read(nodes: &[DemoNode]) -> Option<PublishedPorts> {
+    for node in nodes {
+        if let Ok(Ok(ports)) = timeout(ANSWER_TIMEOUT, ask(node)).await {
+            return Some(ports);
+        }
+    }
+    None
+}
+
+async fn ask(manager: &DemoNode) -> Result<PublishedPorts, ApiError> {
+    let client = Client::new(manager.docker_host());
+    let services = client.get("/services").await?;
+
+    let mut ports = PublishedPorts::new();
+    for service in items(&services, "") {
+        let mut has_host_ports = false;
+        for port in items(service, "/Endpoint/Ports") {
+            if text(port, "/PublishMode") == "host" {
+                has_host_ports = true;
+            } else if let Some(port) = Port::parse(port) {
+                ports.insert(port, manager.addr);
+            }
+        }
+
+        if has_host_ports {
+            ports.append(&mut host_ports(&client, text(service, "/ID")).await?);
+        }
+    }
+    Ok(ports)
+}
+
+/// The ports with `mode=host` exist only on the nodes of the tasks, which may select their numbers.
+async fn host_ports(client: &Client, service: &str) -> Result<PublishedPorts, ApiError> {
+    let filters = filters(&[("service", service), ("desired-state", "running")]);
+    let tasks = client.get(&format!("/tasks?{filters}")).await?;
+    let nodes = client.get("/nodes").await?;
+
+    let mut ports = PublishedPorts::new();
+    for task in items(&tasks, "") {
+        let mut nodes = items(&nodes, "").iter();
+        let node = nodes.find(|node| text(node, "/ID") == text(task, "/NodeID"));
+        let Some(Ok(address)) = node.map(|node| text(node, "/Status/Addr").parse()) else {
+            continue;
+        };
+
+        let published = items(task, "/Status/PortStatus/Ports").iter();
+        ports.extend(published.filter_map(|port| Some((Port::parse(port)?, address))));
+    }
+    Ok(ports)
+}
+
+impl Port {
+    /// Reads a `PortConfig` of the API; `None` for SCTP, and for a port without a number.
+    fn parse(config: &Value) -> Option<Self> {
+        let protocol = match text(config, "/Protocol") {
+            "" | "tcp" => Protocol::Tcp,
+            "udp" => Protocol::Udp,
+            _ => return None,
+        };
+        let number = u16::try_from(number(config, "/PublishedPort")).ok()?;
+        (number != 0).then_some(Self { number, protocol })
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let protocol = match self.protocol {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+        };
+        write!(f, "{}/{protocol}", self.number)
+    }
+}
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
