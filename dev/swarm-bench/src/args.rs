@@ -9,6 +9,7 @@ use swarm_client::out;
 use swarm_client::table::Table;
 
 use crate::attach::AttachArgs;
+use crate::containers::ContainersArgs;
 use crate::error::BenchError;
 use crate::faults::FaultsArgs;
 use crate::launch::launch;
@@ -22,7 +23,7 @@ use crate::supervisor::DataplaneRun;
 use crate::tuning::Tuning;
 use crate::user_plane::UserPlaneArgs;
 
-/// Measures data planes, the routing mesh, the managers, their faults, and the CNI plugin
+/// Measures data planes, the routing mesh, the managers, their faults, the CNI plugin, and containers
 #[derive(Debug, Parser)]
 pub(crate) struct Cli {
     /// Prints one JSON object
@@ -45,6 +46,7 @@ enum Command {
     Managers(ManagersArgs),
     Faults(FaultsArgs),
     Attach(AttachArgs),
+    Containers(ContainersArgs),
     #[command(hide = true)]
     BenchHost(UserPlaneArgs),
     #[command(hide = true)]
@@ -149,6 +151,7 @@ impl Cli {
             (Command::Managers(args), Some(dir)) => args.run(dir, json)?,
             (Command::Faults(args), Some(dir)) => args.run(dir, json)?,
             (Command::Attach(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Containers(args), Some(dir)) => args.run(dir, json)?,
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -55,6 +55,10 @@ impl Goal {
         Self::new("del/present/vs_bridge", 1.0, 0.3),
         Self::new("attach/by_name", 200.0, 50.0),
         Self::new("attach/memory", 100.0, 30.0),
+        Self::new("create/two_nodes/vs_docker", 1.0, 0.5),
+        Self::new("create/one_node/vs_docker", 1.0, 0.5),
+        Self::new("update/failed", 0.0, 0.0),
+        Self::new("containers/memory", 45.0, 30.0),
     ];
 
     const fn new(row: &'static str, must: f64, aim: f64) -> Self {

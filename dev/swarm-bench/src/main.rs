@@ -1,4 +1,4 @@
-//! Benchmarks of the data planes, the routing mesh, the managers and the CNI plugin.
+//! Benchmarks of the data planes, the routing mesh, the managers, the CNI plugin and containers.
 //!
 //! ```text
 //!  launch        the process that the user started; all others end with it
@@ -15,13 +15,14 @@
 //!  report    median, minimum and maximum; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
-//! Four benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
-//! `faults` what faults of managers cost, and `attach` the CNI plugin. This program contains their
-//! daemon (daemon).
+//! Five benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
+//! `faults` what faults of managers cost, `attach` the CNI plugin, and `containers` services with
+//! images. This program contains their daemon (daemon).
 #![forbid(unsafe_code)]
 
 mod args;
 mod attach;
+mod containers;
 mod daemon;
 mod error;
 mod faults;

@@ -82,6 +82,26 @@ fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
     assert_eq!(row(&report, "attach/memory")["must"], 100.0);
 }
 
+#[test(root, programs("nsenter"))]
+fn containers_are_measured_beside_dockers_swarm_mode() {
+    for layer in ["base", "docker", "images"] {
+        runtime_layer(layer);
+    }
+    let report =
+        report("containers --rounds 1 --large-rounds 1 --replicas 3 --updates 2 --containers 4");
+
+    for name in [
+        "create/two_nodes/vs_docker",
+        "create/one_node/vs_docker",
+        "update/requests",
+        "containers/memory",
+    ] {
+        let row = row(&report, name);
+        assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
+    }
+    assert_eq!(row(&report, "update/failed")["max"], 0.0, "{report}");
+}
+
 #[test(root)]
 fn an_interrupt_ends_everything() {
     let temp = tempfile::tempdir().unwrap();

@@ -1,0 +1,172 @@
+//! A swarm of two machines, ours or Docker's. Both get the same requests.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use swarm_client::api::{Client, filters, items, number, text};
+use swarm_client::clock;
+use swarm_demo::{DemoError, wait_until};
+use tokio::time::sleep;
+
+use super::machine::Machine;
+use crate::error::BenchError;
+use crate::managers::host::api_error;
+
+pub(super) struct Swarm {
+    pub(super) manager: Machine,
+    pub(super) worker: Machine,
+    api: Client,
+}
+
+impl Swarm {
+    /// Creates a swarm of our daemons.
+    ///
+    /// # Errors
+    ///
+    /// A daemon did not start, or a request failed.
+    pub(super) async fn ours(manager: Machine, worker: Machine) -> Result<Self, BenchError> {
+        let api = manager.start_daemon().await?;
+        let worker_api = worker.start_daemon().await?;
+        Self::create(manager, worker, api, &worker_api).await
+    }
+
+    /// Creates a swarm of the engines themselves.
+    ///
+    /// # Errors
+    ///
+    /// A request failed.
+    pub(super) async fn dockers(manager: Machine, worker: Machine) -> Result<Self, BenchError> {
+        let api = manager.engine.clone();
+        let worker_api = worker.engine.clone();
+        Self::create(manager, worker, api, &worker_api).await
+    }
+
+    async fn create(
+        manager: Machine,
+        worker: Machine,
+        api: Client,
+        worker_api: &Client,
+    ) -> Result<Self, BenchError> {
+        let body = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1"});
+        let created = api.post("/swarm/init", &body).await;
+        created.map_err(api_error("swarm init"))?;
+
+        let swarm = api.get("/swarm").await.map_err(api_error("swarm join"))?;
+        let body = json!({
+            "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1",
+            "RemoteAddrs": [format!("{}:2377", manager.host.addr())],
+            "JoinToken": text(&swarm, "/JoinTokens/Worker"),
+        });
+        let joined = worker_api.post("/swarm/join", &body).await;
+        joined.map_err(api_error("swarm join"))?;
+
+        Ok(Self {
+            manager,
+            worker,
+            api,
+        })
+    }
+
+    /// Creates the service [`SERVICE`]. Returns the seconds until all its tasks run.
+    ///
+    /// # Errors
+    ///
+    /// The request failed, or the tasks did not start.
+    pub(super) async fn create_service(&self, spec: &Value) -> Result<f64, BenchError> {
+        let begin = clock::now();
+        let created = self.api.post("/services/create", spec).await;
+        created.map_err(api_error("service create"))?;
+
+        self.wait_for_tasks(spec).await?;
+        Ok(begin.elapsed().as_secs_f64())
+    }
+
+    /// Changes the service, and waits until only tasks of this specification run.
+    ///
+    /// # Errors
+    ///
+    /// A request failed, or the tasks did not start.
+    pub(super) async fn update_service(&self, spec: &Value) -> Result<(), BenchError> {
+        // The end of the previous update changes the version.
+        wait_until("service update", TIMEOUT, async || {
+            let path = format!("/services/{SERVICE}");
+            let service = self.api.get(&path).await.map_err(|it| it.to_string())?;
+            let path = format!(
+                "{path}/update?version={}",
+                number(&service, "/Version/Index")
+            );
+            self.api
+                .post(&path, spec)
+                .await
+                .map_err(|it| it.to_string())
+        })
+        .await?;
+        self.wait_for_tasks(spec).await
+    }
+
+    /// Removes the service, and waits until its containers are gone.
+    ///
+    /// # Errors
+    ///
+    /// The request failed, or containers stay.
+    pub(super) async fn remove_service(&self) -> Result<(), BenchError> {
+        let removed = self.api.delete(&format!("/services/{SERVICE}")).await;
+        removed.map_err(api_error("service rm"))?;
+
+        wait_until("the containers are removed", TIMEOUT, async || {
+            sleep(PAUSE).await;
+            self.manager.check_empty().await?;
+            self.worker.check_empty().await
+        })
+        .await?;
+        Ok(())
+    }
+
+    async fn wait_for_tasks(&self, spec: &Value) -> Result<(), BenchError> {
+        let path = format!("/tasks?{}", filters(&[("service", SERVICE)]));
+        let begin = clock::now();
+        loop {
+            let tasks = self.api.get(&path).await.map_err(api_error("service ps"))?;
+            let tasks = items(&tasks, "");
+            if all_run(spec, tasks) {
+                return Ok(());
+            }
+
+            let errors = tasks.iter().map(|task| text(task, "/Status/Err"));
+            if begin.elapsed() > TIMEOUT {
+                return Err(BenchError::Swarm(DemoError::StepTimeout {
+                    step: "all tasks run",
+                    seconds: TIMEOUT.as_secs(),
+                    reason: errors.max().unwrap_or_default().to_owned(),
+                }));
+            }
+
+            // Long lists take time from the engines. This adds at most 2 % to a measurement.
+            sleep(POLL_INTERVAL.max(begin.elapsed() / 50)).await;
+        }
+    }
+}
+
+/// Whether all replicas run, and no task of an earlier update.
+fn all_run(spec: &Value, tasks: &[Value]) -> bool {
+    let update = number(spec, "/TaskTemplate/ForceUpdate");
+    let mut count = 0;
+    for task in tasks {
+        if text(task, "/Status/State") != "running" {
+            continue;
+        }
+        if number(task, "/Spec/ForceUpdate") != update {
+            return false;
+        }
+        count += 1;
+    }
+    count == number(spec, "/Mode/Replicated/Replicas")
+}
+
+/// The name of the only service.
+pub(super) const SERVICE: &str = "bench";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Time in which the daemons finish their work before the next measurement.
+const PAUSE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_secs(300);
