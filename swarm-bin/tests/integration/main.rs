@@ -26,6 +26,7 @@ mod readme;
 mod recovery;
 mod remote;
 mod runtimes;
+mod stacks;
 mod tutorial;
 mod upgrade;
 

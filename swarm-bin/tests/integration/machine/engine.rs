@@ -1,5 +1,10 @@
 //! The container engines of a machine.
 
+use std::fs;
+use std::time::Duration;
+
+use test_harness::runtime_layer;
+
 use super::Machine;
 
 impl Machine {
@@ -22,6 +27,23 @@ impl Machine {
         let engine = self.engine_command();
         self.sh(&format!(
             "{engine} image inspect busybox > /dev/null || {engine} load -i /var/lib/busybox.tar"
+        ));
+    }
+
+    /// Gives the engine an image of `dev/scripts/images`, such as `nginx`, under a name of Docker Hub.
+    pub fn load_image(&self, image: &str, name: &str) {
+        let archive = runtime_layer("images").join(format!("{image}.tar"));
+        fs::copy(archive, self.path("/var/tmp/image.tar")).unwrap();
+
+        // In the background, because a large image can take longer than a command may.
+        let engine = self.engine_command();
+        self.start("load", &format!("{engine} load -i /var/tmp/image.tar"));
+        self.eventually_within(
+            LOAD_TIMEOUT,
+            "sleep 0.2; test ! -e /proc/$(cat /run/load.started)",
+        );
+        self.sh(&format!(
+            "rm /var/tmp/image.tar; {engine} tag {image}:test docker.io/library/{name}"
         ));
     }
 
@@ -48,6 +70,7 @@ impl Machine {
     }
 }
 
+const LOAD_TIMEOUT: Duration = Duration::from_secs(240);
 const PODMAN_SOCKET: &str = "/run/podman/podman.sock";
 
 #[test(root)]

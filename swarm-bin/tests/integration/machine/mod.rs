@@ -108,8 +108,14 @@ impl Machine {
     /// Runs a script again and again until it succeeds, and returns its output.
     #[track_caller]
     pub fn eventually(&self, script: &str) -> String {
+        self.eventually_within(TIMEOUT, script)
+    }
+
+    /// Like [`eventually`](Self::eventually), with another timeout.
+    #[track_caller]
+    pub fn eventually_within(&self, timeout: Duration, script: &str) -> String {
         let mut last_error = String::new();
-        wait_for(&format!("{}$ {script}", self.name), TIMEOUT, || {
+        wait_for(&format!("{}$ {script}", self.name), timeout, || {
             let output = self.run(script);
             if output.succeeded {
                 return Some(output.stdout.trim_end().to_owned());
