@@ -50,7 +50,7 @@ impl Fields for Value {
         self.pointer(place).unwrap_or(&Self::Null)
     }
 
-    fn set(&mut self, names: &[&str], value: impl Into<Value>) {
+    fn set(&mut self, names: &[&str], value: impl Into<Self>) {
         let mut place = self;
         for name in names {
             if !place.is_object() {

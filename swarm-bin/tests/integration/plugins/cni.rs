@@ -259,7 +259,7 @@ fn containers_become_members_by_argument_key_or_alias() {
         ),
         (add.clone().variable("CNI_ARGS", nomad), json!("shop-api")),
         (add.clone().key("service", json!("web")), json!("web")),
-        (aliases(&add, json!(["proxy"])), json!(null)),
+        (aliases(&add, json!(["x"])), json!(null)),
         (aliases(&add, json!({"app": ["x", "web"]})), json!("web")),
     ] {
         host.call(&call).unwrap();
@@ -270,6 +270,13 @@ fn containers_become_members_by_argument_key_or_alias() {
 
     let both = aliases(&add, json!(["web", "shop-api"]));
     assert_code(host.call(&both), 7, "web and shop-api");
+
+    let of_other_network = aliases(&add, json!(["proxy"]));
+    assert_code(
+        host.call(&of_other_network),
+        100,
+        "belongs to service proxy",
+    );
 }
 
 #[test(programs("nsenter", "ip"))]
