@@ -359,11 +359,13 @@ fn swarm_bin_creates_networks_and_a_service(cluster: &Cluster) {
         "service create --name web --replicas 2 --network helloNew -p 8080:8080 huyinghuan/helloworld:latest",
     )
     .expect_success();
+    // A task runs before it listens, and only then do the nodes send it connections.
     for node in &cluster.nodes {
-        let answer = cluster
-            .curl(cluster.client_pid, &format!("{}:8080", node.addr))
-            .expect_success();
-        assert!(answer.contains("web."), "{answer}");
+        let url = format!("{}:8080", node.addr);
+        wait_until("the published port answers", TIMEOUT, || {
+            let answer = cluster.curl(cluster.client_pid, &url);
+            answer.stdout.contains("web.")
+        });
     }
     wait_until("both nodes are peers", TIMEOUT, || {
         docker("network inspect helloNew --format {{.Peers}}")
