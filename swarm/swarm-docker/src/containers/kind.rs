@@ -25,7 +25,8 @@ pub(crate) fn is_task(container: &Value) -> bool {
 }
 
 pub(crate) fn name_of(container: &Value) -> &str {
-    let name = first_of(container, ["/Name", "/Names/0", "/Attributes/name"]);
+    // `Names` comes first, because an entry of Podman's list also has an empty `Name`.
+    let name = first_of(container, ["/Names/0", "/Name", "/Attributes/name"]);
     name.text("").trim_start_matches('/')
 }
 
@@ -49,7 +50,7 @@ mod tests {
         let key = "com.docker.swarm.task.id";
         for (name, expected) in [("web.1.abc", true), ("from-a-commit", false)] {
             for container in [
-                json!({"Names": [format!("/{name}")], "Labels": {key: "abc"}}),
+                json!({"Name": "", "Names": [format!("/{name}")], "Labels": {key: "abc"}}),
                 json!({"Name": format!("/{name}"), "Config": {"Labels": {key: "abc"}}}),
                 json!({"Attributes": {"name": name, key: "abc"}}),
             ] {
