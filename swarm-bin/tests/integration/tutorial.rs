@@ -485,7 +485,7 @@ fn invalid_networks_and_services_are_refused(cluster: &Cluster) {
     );
     let created = docker("service create -d --name lost nosuch/image:latest");
     assert!(
-        created.succeeded && created.stderr.contains("use `hello`"),
+        created.succeeded && created.stderr.contains("no node has a container engine"),
         "{created:?}"
     );
     wait_until("the image is unknown", TIMEOUT, || {
