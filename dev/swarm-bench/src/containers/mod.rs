@@ -49,7 +49,7 @@ pub(crate) struct ContainersArgs {
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
     /// Number of rounds with --replicas containers; 0 omits this measurement
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(0..=1000))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=1000))]
     large_rounds: u32,
     /// Number of containers on one node
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=500))]
