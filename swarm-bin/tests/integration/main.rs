@@ -19,6 +19,7 @@ mod demo;
 mod engine;
 mod engine_info;
 mod failures;
+mod findings;
 mod machine;
 mod one_socket;
 mod plugins;

@@ -180,8 +180,18 @@ fn a_manager_continues_after_its_disk_was_full() {
     };
     let confirmed = configs();
     assert!(confirmed < 6, "{confirmed} configs on a full disk");
+
+    let reports_full_disk = || {
+        let format = "--format '{{.Warnings}}'";
+        shell(&format!("{docker} info {format}"))
+            .stdout
+            .contains("is full")
+    };
+    wait_until("the node reports its disk", TIMEOUT, reports_full_disk);
+
     shell(&format!("rm {disk}/fill")).expect_success();
     create.finish().expect_success();
+    wait_until("the finding ends", TIMEOUT, || !reports_full_disk());
     assert_eq!(configs(), 6);
     shell(&format!("{docker} swarm leave --force")).expect_success();
     shell(&format!("kill $(cat {disk}/pid)"));

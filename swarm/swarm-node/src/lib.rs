@@ -33,6 +33,7 @@ mod config;
 mod credentials;
 mod description;
 mod durable_file;
+mod findings;
 mod manager;
 mod node;
 pub mod rpc;
@@ -44,6 +45,7 @@ pub use attachment::{
     ServiceOptions, ServicePort,
 };
 pub use config::{InitRequest, JoinRequest, NodeConfig};
+pub use findings::{Cause, Finding};
 pub use node::{
     Attachment, Event, Events, GatewayEndpoint, LocalState, LocalStatus, ManagerHealth, Member,
     NetworkPeer, Node, OwnTask, Peer, ReadLogError, StartError, read_log,

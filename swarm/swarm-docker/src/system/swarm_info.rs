@@ -62,6 +62,9 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
 pub(super) fn warnings(app: &AppState) -> Vec<String> {
     let failures = app.node.data_plane_failures();
     let mut warnings: Vec<String> = failures.iter().map(ToString::to_string).collect();
+    for finding in app.node.findings() {
+        warnings.push(format!("WARNING: {finding}"));
+    }
     for warning in app.node.address_warnings() {
         warnings.push(format!("WARNING: {warning}"));
     }

@@ -11,6 +11,7 @@ mod data_dir;
 mod ensure;
 mod errors;
 mod events;
+mod findings;
 mod force_new_cluster;
 mod gateway;
 mod init;
@@ -42,6 +43,7 @@ use tokio::{
 use crate::{
     config::{InitRequest, JoinRequest, NodeConfig},
     credentials::Credentials,
+    findings::Finding,
     manager::Manager,
     security::{DataKey, NodeIdentity, store},
 };
@@ -75,6 +77,8 @@ struct Inner {
     /// The key of the manager's files, as soon as it is known. A locked manager needs it to start
     /// again.
     data_key: Mutex<Option<DataKey>>,
+    /// The result of the last look at the file system of the data directory.
+    disk_finding: Mutex<Option<Finding>>,
     /// Held while the node joins or leaves a swarm or changes its role. Empty after the shutdown.
     transition: sync::Mutex<Option<DataDirLock>>,
 }
@@ -137,12 +141,14 @@ impl Node {
             changes: broadcast::channel(1024).0,
             membership: Mutex::new(Membership::Inactive),
             data_key: Mutex::new(None),
+            disk_finding: Mutex::new(None),
             transition: sync::Mutex::new(Some(data_dir_lock)),
         };
         let node = Self {
             inner: Arc::new(inner),
         };
 
+        node.watch_findings();
         node.resume_or_retry().await;
         Ok(node)
     }

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use crate::{
     credentials::Credentials,
+    findings::leader_contact::LeaderContact,
     rpc::{EnrollmentError, enrollment},
     security::{NodeIdentity, NodeKey},
 };
@@ -17,6 +18,7 @@ use crate::{
 pub(crate) struct ManagerAccess {
     addresses: Mutex<Vec<SocketAddr>>,
     credentials: watch::Sender<Credentials>,
+    pub(crate) contact: LeaderContact,
 }
 
 /// No manager has issued a certificate.
@@ -38,6 +40,7 @@ impl ManagerAccess {
         Self {
             addresses: Mutex::new(addresses),
             credentials: watch::Sender::new(credentials),
+            contact: LeaderContact::default(),
         }
     }
 

@@ -22,6 +22,7 @@ use tokio::{
 use super::{host_routes, logs::LogStreams, shared::Worker};
 use crate::{
     clock,
+    findings::leader_contact::SessionFailure,
     rpc::{
         Connection, FrameReader, FrameWriter,
         messages::Hello,
@@ -176,9 +177,17 @@ impl Session<'_> {
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot connect to a manager");
+                self.record_failure(manager, (&error).into());
                 WorkerInput::Closed
             }
         }
+    }
+
+    fn record_failure(&self, manager: SocketAddr, failure: SessionFailure) {
+        self.worker
+            .managers
+            .contact
+            .session_failed(manager, failure);
     }
 
     async fn run(&self, connection: Connection) -> WorkerInput {
@@ -186,16 +195,18 @@ impl Session<'_> {
         self.machine()
             .handle_input(clock::instant(), WorkerInput::Connected);
 
+        let manager = connection.remote_addr();
         let (reader, writer) = connection.split();
         let (messages, outbox) = mpsc::channel(64);
         tokio::select! {
-            end = self.read_loop(reader, messages) => end,
+            end = self.read_loop(manager, reader, messages) => end,
             () = self.write_loop(writer, outbox) => WorkerInput::Closed,
         }
     }
 
     async fn read_loop(
         &self,
+        manager: SocketAddr,
         mut reader: FrameReader,
         messages: mpsc::Sender<WorkerMessage>,
     ) -> WorkerInput {
@@ -213,6 +224,7 @@ impl Session<'_> {
                     if has_assignment {
                         tracing::warn!(%error, "session with the leader ended");
                     }
+                    self.record_failure(manager, (&error).into());
                     return WorkerInput::Closed;
                 }
             };
@@ -256,11 +268,13 @@ impl Session<'_> {
                         .network
                         .data_plane
                         .set_cluster_time(clock::system_time(time));
+                    worker.managers.contact.session_started();
                     worker.cluster.session_started.send_replace(());
                 }
                 LeaderMessage::Response(response) => drop(responses.try_send(response)),
                 LeaderMessage::Heartbeat => {}
                 LeaderMessage::Redirect { leader } => {
+                    self.record_failure(manager, SessionFailure::NotLeader);
                     return WorkerInput::Redirected(leader.and_then(|addr| addr.parse().ok()));
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,

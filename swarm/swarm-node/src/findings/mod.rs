@@ -1,0 +1,52 @@
+//! Problems of this node that need the operator's attention.
+//!
+//! A finding is computed from the node's present state and is never stored, so it ends with its
+//! cause. [`Node::findings`](crate::Node::findings) lists the sources.
+
+pub(crate) mod disk;
+pub(crate) mod leader_contact;
+pub(crate) mod log;
+
+use std::fmt;
+
+/// A problem of a node, with its remedy. `docker info` shows it as a warning.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The kind of the problem.
+    pub cause: Cause,
+    /// What is wrong and what follows from it, in lower case and without a full stop.
+    pub problem: String,
+    /// What the operator can do, as a sentence without a full stop.
+    pub remedy: String,
+}
+
+/// The kind of a [`Finding`].
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Cause {
+    /// The node reaches no manager, or those that it reaches have no leader.
+    NoLeader,
+    /// The node and the managers do not accept each other's certificates.
+    RejectedCertificate,
+    /// The file system of the data directory is full.
+    FullDisk,
+    /// The file system of the data directory is read-only.
+    ReadOnlyDisk,
+}
+
+impl Finding {
+    pub(crate) fn new(cause: Cause, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            cause,
+            problem: problem.into(),
+            remedy: remedy.into(),
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}. {}", self.problem, self.remedy)
+    }
+}
