@@ -98,9 +98,9 @@ pub struct InitRequest {
     pub availability: String,
     /// The cluster's settings.
     pub spec: SwarmSpec,
-    /// If this node is a manager, it continues its swarm as the only manager, with all objects and
-    /// settings; of this request, only the addresses have an effect. For swarms that have lost
-    /// their quorum.
+    /// If this node is a manager, it continues its swarm as the only manager, with all objects. For
+    /// swarms that have lost their quorum. The addresses, `availability` and the values that are set
+    /// in `spec` replace the present ones; other pools and another `data_path_port` are refused.
     pub force_new_cluster: bool,
 }
 

@@ -6,7 +6,12 @@ use rustls::{ClientConfig, ServerConfig};
 
 use crate::{
     addresses::NodeAddresses,
-    rpc::{Connection, DialError, messages::Hello},
+    epoch::KnownEpoch,
+    rpc::{
+        Connection, DialError,
+        greeting::{Greeting, Opening, Refusal, Welcome},
+        messages::Hello,
+    },
     security::{NodeIdentity, TlsError, tls},
 };
 
@@ -16,6 +21,7 @@ use crate::{
 pub(crate) struct Credentials {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) addresses: NodeAddresses,
+    pub(crate) epoch: Arc<KnownEpoch>,
     client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
 }
@@ -24,18 +30,29 @@ pub(crate) struct Credentials {
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Credentials {
-    pub(crate) fn new(identity: NodeIdentity, addresses: NodeAddresses) -> Result<Self, TlsError> {
+    pub(crate) fn new(
+        identity: NodeIdentity,
+        addresses: NodeAddresses,
+        epoch: Arc<KnownEpoch>,
+    ) -> Result<Self, TlsError> {
         let client = tls::client_config(&identity)?;
         let server = tls::server_config(&identity)?;
         Ok(Self {
             identity: Arc::new(identity),
             addresses,
+            epoch,
             client,
             server,
         })
     }
 
-    /// Connects to a manager and sends the purpose of the connection.
+    /// The same node with another certificate.
+    pub(crate) fn with_identity(&self, identity: NodeIdentity) -> Result<Self, TlsError> {
+        Self::new(identity, self.addresses, Arc::clone(&self.epoch))
+    }
+
+    /// Connects to a manager and sends the purpose of the connection. Fails if the manager belongs
+    /// to an earlier epoch than this node knows, so no caller can obey a former manager.
     pub(crate) async fn dial(
         &self,
         addr: SocketAddr,
@@ -45,8 +62,27 @@ impl Credentials {
         let mut connection =
             Connection::dial(target, self.client.clone(), tls::SERVER_NAME, DIAL_TIMEOUT).await?;
 
-        // After an error the caller's first `recv` fails.
-        let _ = connection.send(hello).await;
-        Ok(connection)
+        let greeting = Greeting {
+            epoch: self.epoch.proven(),
+            addr: self.addresses.manager_addr(),
+        };
+        let opening = Opening {
+            hello: hello.clone(),
+            greeting: Some(greeting),
+        };
+
+        // After an error `recv` fails too, and has the reason of the manager.
+        let _ = connection.send(&opening).await;
+        let welcome: Welcome = connection
+            .recv(DIAL_TIMEOUT)
+            .await
+            .map_err(|source| DialError::Unanswered { addr, source })?;
+        self.epoch.learn(welcome.epoch).await;
+
+        match welcome.refusal {
+            Some(Refusal::Duplicate) => Err(DialError::Duplicate { addr }),
+            None if welcome.epoch.epoch == self.epoch.epoch() => Ok(connection),
+            Some(Refusal::Replaced) | None => Err(DialError::FormerManager { addr }),
+        }
     }
 }

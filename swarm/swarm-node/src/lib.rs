@@ -33,6 +33,7 @@ mod config;
 mod credentials;
 mod description;
 mod durable_file;
+mod epoch;
 mod findings;
 mod manager;
 mod node;

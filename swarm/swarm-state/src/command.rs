@@ -1,14 +1,14 @@
 //! Commands: the entries of the replicated log.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::object::{
-    Cluster, GossipKey, HostNetworks, JoinTokens, KeyBytes, RootCa, TaskState, TaskStatus,
+    Cluster, Epoch, GossipKey, HostNetworks, JoinTokens, KeyBytes, RootCa, TaskState, TaskStatus,
     UpdateStatus,
 };
 use crate::spec::{
@@ -248,11 +248,12 @@ pub enum Operation {
         node: NodeId,
     },
     /// The node continues the cluster as its only manager, because the quorum was lost. The other
-    /// managers become workers.
+    /// managers become workers, and the state of all ready nodes is unknown until they register.
     ForceNewCluster {
         node: NodeId,
         raft_id: u64,
-        addr: String,
+        addr: SocketAddr,
+        epoch: Epoch,
     },
     CreateNetwork {
         id: NetworkId,

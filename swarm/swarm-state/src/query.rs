@@ -235,7 +235,11 @@ impl State {
             if task.should_run() {
                 counts.desired += 1;
             }
-            if task.should_run() && task.status.state == TaskState::Running {
+
+            // The last report of a node that nobody has seen in this epoch may be days old.
+            let node = task.node_id.and_then(|node| self.node(node));
+            let is_confirmed = node.is_none_or(|node| !node.is_unconfirmed());
+            if task.should_run() && task.status.state == TaskState::Running && is_confirmed {
                 counts.running += 1;
             }
             if service.spec.mode.is_job() && task.status.state == TaskState::Complete {

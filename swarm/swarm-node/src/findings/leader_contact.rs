@@ -52,6 +52,10 @@ impl LeaderContact {
         *self.outage() = None;
     }
 
+    pub(crate) fn has_session(&self) -> bool {
+        self.outage().is_none()
+    }
+
     pub(crate) fn session_failed(&self, manager: SocketAddr, failure: SessionFailure) {
         let mut outage = self.outage();
         let outage = outage.get_or_insert_with(|| Outage {
@@ -83,6 +87,9 @@ impl LeaderContact {
 
 impl From<&DialError> for SessionFailure {
     fn from(error: &DialError) -> Self {
+        if let DialError::Unanswered { source, .. } = error {
+            return source.into();
+        }
         if let DialError::Tls { source, .. } = error
             && let Some(reason) = certificate_problem(source)
         {

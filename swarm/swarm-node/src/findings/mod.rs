@@ -33,6 +33,8 @@ pub enum Cause {
     FullDisk,
     /// The file system of the data directory is read-only.
     ReadOnlyDisk,
+    /// The swarm was continued without this manager.
+    FormerManager,
 }
 
 impl Finding {

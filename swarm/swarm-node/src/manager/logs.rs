@@ -96,9 +96,7 @@ async fn collect_through_leader(
     options: LogOptions,
     sender: &mpsc::Sender<TaskLine>,
 ) -> Option<()> {
-    let addr = manager.leader()?.addr.parse().ok()?;
-    let credentials = manager.credentials();
-    let mut connection = credentials.dial(addr, &Hello::Control).await.ok()?;
+    let mut connection = manager.dial(&manager.leader()?, &Hello::Control).await?;
     let request = ControlRequest::Logs { tasks, options };
     connection.send(&request).await.ok()?;
 

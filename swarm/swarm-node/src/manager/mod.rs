@@ -8,9 +8,11 @@
 //! ```
 
 mod control;
+mod fence;
 mod leader;
 mod log_requests;
 mod logs;
+mod peers;
 mod raft_member;
 mod raft_transport;
 mod root_rotation;
@@ -30,11 +32,13 @@ pub(crate) use state_machine::{MemberContext, ReplicatedState, snapshot_to_json}
 /// Starts a manager and its background tasks, which run until [`Manager::stop`].
 pub(crate) fn start(config: ManagerConfig) -> Result<Arc<Manager>, StartError> {
     let (manager, outgoing, listener) = Manager::new(config)?;
+    manager.record_address(manager.node, manager.credentials().addresses.manager_addr());
 
     manager.spawn(raft_transport::run(Arc::clone(&manager), outgoing));
     manager.spawn(server::run(Arc::clone(&manager), listener));
     manager.spawn(leader::run(Arc::clone(&manager)));
     manager.spawn(leader::log_changes(Arc::clone(&manager)));
+    manager.spawn(fence::run(Arc::clone(&manager)));
     manager.spawn(root_rotation::run(Arc::clone(&manager)));
     manager.spawn(Arc::clone(&manager).apply_snapshot_settings());
 

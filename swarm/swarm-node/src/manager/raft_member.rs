@@ -15,7 +15,8 @@ use overlay_raft::{
 use rustls::{ServerConfig, pki_types::CertificateDer};
 use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
-    leader::{Leader, ManagerState},
+    leader::{AddressBook, Leader, ManagerState},
+    object::Epoch,
 };
 use tokio::{
     sync::{broadcast, mpsc::UnboundedReceiver, watch},
@@ -44,6 +45,8 @@ pub(crate) struct ManagerConfig {
     pub(crate) raft_id: MemberId,
     /// The advertised address.
     pub(crate) addr: SocketAddr,
+    /// The epoch of the Raft group.
+    pub(crate) epoch: Epoch,
     pub(crate) log: RedbLog,
     /// The key of the log.
     pub(crate) data_key: DataKey,
@@ -60,6 +63,9 @@ pub(crate) struct Manager {
     pub(crate) raft: Raft<ReplicatedState>,
     pub(crate) node: NodeId,
     pub(crate) data_key: DataKey,
+    /// The epoch of the Raft group.
+    pub(super) epoch: Epoch,
+    pub(super) address_book: Mutex<AddressBook>,
     pub(super) log_requests: LogRequests,
     /// What this manager decides while it leads. Lock it after the state, see
     /// [`decide`](Self::decide).
@@ -118,6 +124,8 @@ impl Manager {
             raft,
             node: config.node,
             data_key: config.data_key,
+            epoch: config.epoch,
+            address_book: Mutex::default(),
             log_requests: LogRequests::default(),
             decisions: Mutex::new(Leader::new(config.node, clock::instant())),
             gossip: OnceLock::new(),
@@ -156,6 +164,10 @@ impl Manager {
     /// Why this manager has stopped, and what the operator can do; `None` if it runs or recovers by
     /// itself.
     pub(crate) fn failure(&self) -> Option<String> {
+        if let Some(replacement) = self.replacement() {
+            return Some(replacement.to_string());
+        }
+
         let error = self.raft.fatal_error()?;
         if error.is_log_lost() {
             return None;
@@ -177,7 +189,9 @@ impl Manager {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.raft.status().borrow().role == Role::Leader && self.raft.fatal_error().is_none()
+        self.raft.status().borrow().role == Role::Leader
+            && self.raft.fatal_error().is_none()
+            && !self.is_replaced()
     }
 
     /// Whether the Raft log is an old copy, which the other managers have noticed, or damaged.
@@ -209,12 +223,16 @@ impl Manager {
             .collect()
     }
 
-    /// Node id and address of the leader, if known.
+    /// Node id and present address of the leader, if known.
     pub(crate) fn leader(&self) -> Option<MemberContext> {
-        let receiver = self.raft.status();
-        let status = receiver.borrow();
-        let context = status.members.get(&status.leader?)?;
-        MemberContext::from_bytes(context)
+        let leader = {
+            let receiver = self.raft.status();
+            let status = receiver.borrow();
+            MemberContext::from_bytes(status.members.get(&status.leader?)?)?
+        };
+
+        let addr = self.locate(&leader)?.to_string();
+        Some(MemberContext { addr, ..leader })
     }
 
     /// Commits a command, on a follower through the leader. Returns after this manager has applied
@@ -290,14 +308,10 @@ impl Manager {
         let Some(leader) = self.leader() else {
             return LeaderReply::NotSent;
         };
-        let Ok(addr) = leader.addr.parse() else {
-            return LeaderReply::NotSent;
-        };
 
         // A leader that is silent must not delay the request when it has a successor.
-        let credentials = self.credentials();
         let dialed = tokio::select! {
-            dialed = credentials.dial(addr, &Hello::Control) => dialed.ok(),
+            dialed = self.dial(&leader, &Hello::Control) => dialed,
             () = self.leader_replaced(leader.node) => None,
         };
         let Some(mut connection) = dialed else {

@@ -68,11 +68,17 @@ pub(super) async fn run(manager: Arc<Manager>, mut outgoing: UnboundedReceiver<T
 
         // Another context has another address. The former task ends when its queue is dropped.
         if peers.get(&route).is_none_or(|peer| peer.context != context) {
-            let addr =
-                MemberContext::from_bytes(&context).and_then(|context| context.addr.parse().ok());
-            let Some(addr) = addr else { continue };
+            let Some(member) = MemberContext::from_bytes(&context) else {
+                continue;
+            };
+            if peers.contains_key(&route)
+                && let Ok(addr) = member.addr.parse()
+            {
+                manager.record_address(member.node, addr);
+            }
+
             let (queue, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
-            tasks.spawn(send_to_peer(Arc::clone(&manager), to, addr, messages));
+            tasks.spawn(send_to_peer(Arc::clone(&manager), to, member, messages));
             peers.insert(route, Peer { context, queue });
         }
 
@@ -148,7 +154,7 @@ async fn send_all(
 async fn send_to_peer(
     manager: Arc<Manager>,
     peer: MemberId,
-    addr: SocketAddr,
+    member: MemberContext,
     mut queue: mpsc::Receiver<Bytes>,
 ) {
     let mut lost = None;
@@ -159,14 +165,14 @@ async fn send_to_peer(
         };
         let Some(first) = first else { return };
 
-        if let Ok(mut connection) = manager.credentials().dial(addr, &Hello::Raft).await {
+        if let Some(mut connection) = manager.dial(&member, &Hello::Raft).await {
             connection.allow_snapshots();
             let certificates = connection.peer_certificates();
             tokio::select! {
                 message = send_all(&mut connection, first, &mut queue) => lost = message,
                 () = manager.distrusts(&certificates, None) => {
                     tracing::warn!(
-                        %addr,
+                        node = %member.node,
                         "closed a connection: the manager has no certificate of the new authority"
                     );
                 }

@@ -15,7 +15,7 @@ use swarm_state::{
     spec::NodeRole,
 };
 
-use super::{control, raft_member::Manager, raft_transport, session};
+use super::{control, fence, raft_member::Manager, raft_transport, session};
 use crate::{
     clock,
     rpc::{
@@ -68,6 +68,9 @@ async fn serve_while_trusted(manager: Arc<Manager>, Accepted { connection, hello
 
 async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) {
     let peer = connection.peer().map(|peer| peer.node_id);
+    if !fence::welcome(&manager, &mut connection, &hello).await {
+        return;
+    }
 
     // In a Raft connection, each message is checked instead.
     let is_raft = matches!(hello, Hello::Raft);
@@ -95,10 +98,14 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
         Hello::Raft => serve_raft(&manager, connection).await,
         Hello::Session => {
             if let Some(node) = peer {
-                session::serve(manager, connection, node).await;
+                tokio::select! {
+                    () = session::serve(Arc::clone(&manager), connection, node) => {}
+                    () = manager.replaced() => {}
+                }
             }
         }
         Hello::Control => serve_control(manager, connection).await,
+        Hello::Greet => {}
     }
 }
 
@@ -197,7 +204,7 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
     } = manager.read(|state| Standing::of(node, state));
 
     let allowed = match hello {
-        Hello::Session | Hello::RenewCertificate(_) => true,
+        Hello::Session | Hello::RenewCertificate(_) | Hello::Greet => true,
         Hello::Raft => !removed && (!demoted || in_raft_group),
         Hello::Control => !removed && !demoted,
         Hello::RootCa | Hello::Locate | Hello::IssueCertificate(_) => !removed,
@@ -234,6 +241,9 @@ impl Standing {
 
 /// Issues the first certificate of a node. The reasons of a refusal are Docker's.
 async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest) -> IssueReply {
+    if let Some(replacement) = manager.replacement() {
+        return refuse(&replacement.to_string());
+    }
     let Some(tokens) = manager.read(|state| Some(state.cluster()?.tokens.clone())) else {
         return refuse(NO_CLUSTER);
     };

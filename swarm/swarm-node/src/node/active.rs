@@ -9,7 +9,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{autolock, certificate, errors::internal, state_file::StateFile};
+use super::{autolock, certificate, errors::internal, former_managers, state_file::StateFile};
 use crate::{
     addresses::NodeAddresses,
     config::NodeConfig,
@@ -123,14 +123,19 @@ impl ActiveNode {
 
         // A timeout is no error here: the other managers know already that the node is ready.
         if let Some(manager) = &self.manager {
-            let applied = async {
-                while !self.is_ready(manager) {
-                    sleep(READY_POLL_INTERVAL).await;
-                }
-            };
-            let _ = timeout(READY_TIMEOUT, applied).await;
+            self.registered(manager, READY_TIMEOUT).await;
         }
         Ok(())
+    }
+
+    /// Waits at most `limit` until the manager has applied that this node is ready.
+    pub(super) async fn registered(&self, manager: &Manager, limit: Duration) {
+        let applied = async {
+            while !self.is_ready(manager) {
+                sleep(READY_POLL_INTERVAL).await;
+            }
+        };
+        let _ = timeout(limit, applied).await;
     }
 
     /// Whether the manager has applied that this node is ready.
@@ -196,6 +201,7 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
     let manager = manager.as_deref();
     tokio::join!(
         connect_gossip(&worker, manager),
+        former_managers::inform(&worker, manager.is_some()),
         autolock::maintain(&config, &worker, manager),
         certificate::maintain(&config, &worker, manager)
     );
@@ -203,6 +209,10 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
 
 /// Leaves the Raft group. The leader hands over its leadership first.
 async fn leave_raft(manager: &Manager) {
+    if manager.is_replaced() {
+        return;
+    }
+
     // The last voter has no group to leave.
     let Some(successor) = any_successor(manager) else {
         return;

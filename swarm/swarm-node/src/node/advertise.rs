@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use overlay_dataplane::host::external_interfaces;
 use overlay_linux::link::{Interface, Netlink};
-use swarm_state::RequestError;
+use swarm_state::{RequestError, object::Epoch};
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::{
@@ -68,6 +68,7 @@ pub(super) fn resolve(
         data_path_interface: host.interface_with(addresses.data_path.local),
         swarm_networks: Vec::new(),
         raft_id: None,
+        epoch: Epoch::default(),
         managers: Vec::new(),
     })
 }

@@ -17,7 +17,7 @@ use swarm_state::{NodeId, RequestError, Timestamp, object::Cluster};
 use super::{
     Membership, Node, advertise,
     errors::{internal, invalid_argument},
-    force_new_cluster::{sole_member, with_addresses},
+    force_new_cluster::{in_next_epoch, sole_member, with_addresses},
     manager::open_log,
     run_to_completion,
     state_file::{StateFile, delete_incomplete, delete_membership, identity_dir},
@@ -93,7 +93,7 @@ impl Node {
 
         let (header, snapshot) = parse(backup)?;
         let config = &self.inner.config;
-        let state = if advertise_addr.is_empty() {
+        let on_this_host = if advertise_addr.is_empty() {
             advertise::on_this_host(&header.membership)?
         } else {
             let request = InitRequest {
@@ -104,6 +104,7 @@ impl Node {
         };
 
         delete_incomplete(&config.data_dir)?;
+        let state = in_next_epoch(config, on_this_host);
         let restored = self.start_restored(header.node, &state, snapshot).await;
 
         // After an error the node is in no swarm, as before.

@@ -151,7 +151,7 @@ async fn take(
         let (renewed, _issuer) = worker.managers.renew_certificate().await?;
         renewed
     };
-    let credentials = Credentials::new(changed, worker.managers.credentials().addresses)?;
+    let credentials = worker.managers.credentials().with_identity(changed)?;
 
     // Save it before it is used: the managers may refuse the former certificate as soon as they see
     // the new one.

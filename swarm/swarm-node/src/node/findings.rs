@@ -24,6 +24,7 @@ impl Node {
         if let Some(node) = self.active() {
             let identity = node.worker.managers.credentials().identity;
             findings.extend(node.worker.managers.contact.finding(identity.subject()));
+            findings.extend(node.manager.as_ref().and_then(|it| it.replacement()));
         }
 
         findings

@@ -10,6 +10,7 @@ use super::{
     Membership, Node, ResumeError,
     advertise::{self, AddressOptions},
     errors::{ALREADY_IN_SWARM, LOCKED, NOT_A_MANAGER, cannot_start, internal, unavailable},
+    forced_options::{apply_options, check_options},
     load_identity,
     manager::open_log,
     state_file::StateFile,
@@ -17,6 +18,7 @@ use super::{
 use crate::{
     clock,
     config::{InitRequest, NodeConfig},
+    epoch::KnownEpoch,
     manager::{MemberContext, ReplicatedState},
     security::DataKey,
 };
@@ -40,7 +42,9 @@ impl Node {
         }
 
         // Everything that can fail without the log comes before the node is stopped.
-        let state = with_addresses(config, stored, request)?;
+        let cluster = self.read(|state| state.cluster().cloned()).ok().flatten();
+        check_options(request, cluster.as_ref())?;
+        let state = in_next_epoch(config, with_addresses(config, stored, request)?);
         let data_key = match self.data_key() {
             Ok(Some(key)) => key,
             Ok(None) => return Err(internal("the Raft log of this manager is damaged")),
@@ -65,16 +69,19 @@ impl Node {
         }
 
         rewritten?;
-        self.lead_alone().await
+        let node = self.lead_alone().await?;
+        apply_options(self, node, request).await?;
+        Ok(node)
     }
 
-    /// Waits until this node leads its swarm as the only manager.
+    /// Waits until this node leads its swarm as the only manager, and is ready.
     pub(super) async fn lead_alone(&self) -> Result<NodeId, RequestError> {
         match self.membership() {
             Membership::Active(node) => {
                 if let Some(manager) = &node.manager {
                     let leads = timeout(LEADER_TIMEOUT, manager.raft.read_barrier()).await;
                     leads.map_err(internal)?.map_err(internal)?;
+                    node.registered(manager, LEADER_TIMEOUT).await;
                 }
                 tracing::warn!(
                     node = %node.node_id,
@@ -124,9 +131,19 @@ pub(super) fn with_addresses(
 
     Ok(StateFile {
         raft_id: stored.raft_id,
+        epoch: stored.epoch,
         swarm_networks: stored.swarm_networks,
         ..advertise::resolve(options, config.manager_port, None)?
     })
+}
+
+/// The state of a manager that begins an epoch, which is greater than all that its node knows.
+pub(super) fn in_next_epoch(config: &NodeConfig, state: StateFile) -> StateFile {
+    let known = KnownEpoch::load(&config.data_dir, state.epoch).epoch();
+    StateFile {
+        epoch: known.next(clock::now(), state.manager_addr()),
+        ..state
+    }
 }
 
 /// This node as the only member of the Raft group. The first command of its log removes the other
@@ -137,7 +154,8 @@ pub(super) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember,
     let operation = Operation::ForceNewCluster {
         node,
         raft_id,
-        addr: addr.clone(),
+        addr: state.manager_addr(),
+        epoch: state.epoch,
     };
     let command = operation.at(clock::now());
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use overlay_raft::tokio::Start;
 use swarm_state::{
     Change, ClusterId, NetworkId, NewNode, NodeId, Operation, RequestError,
-    object::{Cluster, GossipKey, HostNetworks, JoinTokens, KeyBytes, Meta, RootCa as StoredCa},
+    object::{Cluster, GossipKey, HostNetworks, JoinTokens, KeyBytes, RootCa as StoredCa},
     spec::{Availability, NodeRole},
 };
 use tokio::{sync::broadcast, task::spawn_blocking};
@@ -20,14 +20,13 @@ use super::{
 use crate::{
     clock,
     config::{InitRequest, NodeConfig},
-    credentials::Credentials,
     manager::{Manager, MemberContext},
     security::{CertRole, JoinToken, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity},
     worker::{WorkerConfig, host_routes},
 };
 
 /// Prefix length of the subnets from the default pools. As in Docker.
-const DEFAULT_SUBNET_SIZE: u8 = 24;
+pub(super) const DEFAULT_SUBNET_SIZE: u8 = 24;
 /// The port of VXLAN (RFC 7348).
 const DEFAULT_DATA_PATH_PORT: u16 = 4789;
 
@@ -76,7 +75,7 @@ async fn create_swarm(
     let cluster_id = ClusterId::from_random(clock::random());
     let lifetime = request.spec.certificate_lifetime();
     let (root, identity) = create_certificates(node, cluster_id, lifetime).map_err(internal)?;
-    let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
+    let credentials = state.credentials(config, identity)?;
 
     let member = RaftMember::new(&state)?;
     state.raft_id = Some(member.id.get());
@@ -158,8 +157,6 @@ fn cluster(request: &InitRequest, id: ClusterId, root: &RootCa) -> Cluster {
     let unlock_key = is_locked.then(|| KeyBytes(clock::random::<32>().to_vec()));
 
     Cluster {
-        id,
-        meta: Meta::default(),
         spec: request.spec.clone(),
         root_ca: StoredCa {
             certificate: root.cert_pem().to_owned(),
@@ -176,6 +173,7 @@ fn cluster(request: &InitRequest, id: ClusterId, root: &RootCa) -> Cluster {
         data_path_port,
         gossip_keys: vec![GossipKey(clock::random())],
         unlock_key,
+        ..Cluster::new(id)
     }
 }
 

@@ -20,7 +20,6 @@ use super::{
 use crate::{
     addresses::NodeAddresses,
     config::{JoinRequest, NodeConfig},
-    credentials::Credentials,
     rpc::{
         DialError, DialTarget, EnrollmentError, enrollment,
         messages::{IssueRequest, Location},
@@ -309,7 +308,7 @@ async fn start_node(
 
     state.managers = vec![peer.to_string()];
     let role = identity.subject().role;
-    let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
+    let credentials = state.credentials(config, identity)?;
 
     let manager = match role {
         CertRole::Manager => {

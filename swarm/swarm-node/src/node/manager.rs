@@ -7,7 +7,7 @@ use overlay_raft::{
     tokio::{Start, StartError},
 };
 use swarm_state::{
-    Change, NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole,
+    Change, NodeId, Operation, RequestError, RequestErrorKind, State, object::Epoch, spec::NodeRole,
 };
 use tokio::{
     sync::broadcast,
@@ -94,6 +94,8 @@ pub(super) struct RaftMember {
     pub(super) id: MemberId,
     /// The advertised address.
     pub(super) addr: SocketAddr,
+    /// The epoch of the group.
+    pub(super) epoch: Epoch,
 }
 
 impl RaftMember {
@@ -102,6 +104,7 @@ impl RaftMember {
         Ok(Self {
             id: MemberId::new(clock::random_raft_id()).map_err(internal)?,
             addr: state.manager_addr(),
+            epoch: state.epoch,
         })
     }
 
@@ -139,6 +142,7 @@ pub(super) fn start(
         node: credentials.identity.subject().node_id,
         raft_id: member.id,
         addr: member.addr,
+        epoch: member.epoch,
         log,
         data_key,
         tick: config.raft_tick,
@@ -165,6 +169,7 @@ pub(super) async fn resume(
     let member = RaftMember {
         id: MemberId::new(raft_id).map_err(internal)?,
         addr: state.manager_addr(),
+        epoch: state.epoch,
     };
     let listener = listen(credentials, state).await?;
 
@@ -258,7 +263,7 @@ async fn announce_to_group(manager: &Manager, member: RaftMember) {
         .members()
         .into_iter()
         .filter(|other| other.node != manager.node)
-        .filter_map(|other| other.addr.parse().ok())
+        .filter_map(|other| manager.locate(&other))
         .collect();
     peers.push(member.addr);
 
@@ -322,6 +327,11 @@ async fn try_join(
     state: &mut StateFile,
     changes: broadcast::Sender<Change>,
 ) -> Result<Arc<Manager>, RequestError> {
+    // The greeting tells this node the epoch of the group that it joins.
+    let greeted = credentials.dial(peer, &Hello::Greet).await;
+    greeted.map_err(|error| unavailable(error.to_string()))?;
+    state.epoch = credentials.epoch.epoch();
+
     let listener = listen(credentials, state).await?;
     let member = RaftMember::new(state)?;
     let started = start(

@@ -13,6 +13,8 @@ mod errors;
 mod events;
 mod findings;
 mod force_new_cluster;
+mod forced_options;
+mod former_managers;
 mod gateway;
 mod init;
 mod join;
@@ -42,7 +44,6 @@ use tokio::{
 
 use crate::{
     config::{InitRequest, JoinRequest, NodeConfig},
-    credentials::Credentials,
     findings::Finding,
     manager::Manager,
     security::{DataKey, NodeIdentity, store},
@@ -228,7 +229,7 @@ impl Node {
         let is_manager = state.raft_id.is_some();
         let data_key = if is_manager { self.data_key()? } else { None };
         let identity = load_identity(config, &state, data_key.as_ref())?;
-        let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
+        let credentials = state.credentials(config, identity)?;
 
         let changes = self.inner.changes.clone();
         let manager = manager::resume(config, &credentials, &mut state, changes, data_key).await?;

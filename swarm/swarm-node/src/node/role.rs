@@ -20,6 +20,12 @@ use crate::{config::NodeConfig, credentials::Credentials, manager::Manager, secu
 pub(super) fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
     let assignment = node.worker.cluster.assignment()?;
     let manager = node.manager.as_deref();
+
+    // An assignment of former managers says nothing about the role in the present swarm.
+    if assignment.epoch < node.worker.managers.credentials().epoch.epoch() {
+        return None;
+    }
+
     let state = manager.map(|manager| manager_state(manager, &assignment));
     RoleChange::next(&assignment, state)
 }
@@ -56,7 +62,12 @@ pub(super) async fn change(
         .renew_certificate()
         .await
         .map_err(internal)?;
-    let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
+    let credentials = node
+        .worker
+        .managers
+        .credentials()
+        .with_identity(identity)
+        .map_err(internal)?;
     if let Some(assignment) = node.worker.cluster.assignment() {
         state.managers = assignment
             .managers

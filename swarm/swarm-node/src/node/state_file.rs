@@ -8,12 +8,18 @@ use std::{
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use swarm_state::RequestError;
+use swarm_state::{RequestError, object::Epoch};
 
 use super::errors::{ALREADY_IN_SWARM, internal, unavailable};
 use crate::{
-    addresses::NodeAddresses, config::NodeConfig, durable_file, security::store,
-    worker::WorkerConfig, worker::attachments::Records,
+    addresses::NodeAddresses,
+    config::NodeConfig,
+    credentials::Credentials,
+    durable_file,
+    epoch::KnownEpoch,
+    security::{NodeIdentity, store},
+    worker::WorkerConfig,
+    worker::attachments::Records,
 };
 
 /// Contents of `node.json`. The file is written when the node has joined: if it exists, the node
@@ -30,6 +36,9 @@ pub(super) struct StateFile {
     pub(super) swarm_networks: Vec<IpNet>,
     /// Id in the Raft group, if the node is a manager.
     pub(super) raft_id: Option<u64>,
+    /// The epoch of that Raft group. A group never changes its epoch.
+    #[serde(default)]
+    pub(super) epoch: Epoch,
     /// Managers known when the node joined, as `address:port`.
     pub(super) managers: Vec<String>,
 }
@@ -68,6 +77,15 @@ impl StateFile {
     /// The advertised address of this node's manager.
     pub(super) fn manager_addr(&self) -> SocketAddr {
         self.addresses.manager_addr()
+    }
+
+    pub(super) fn credentials(
+        &self,
+        config: &NodeConfig,
+        identity: NodeIdentity,
+    ) -> Result<Credentials, RequestError> {
+        let epoch = KnownEpoch::load(&config.data_dir, self.epoch);
+        Credentials::new(identity, self.addresses, epoch).map_err(internal)
     }
 
     pub(super) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
@@ -113,6 +131,7 @@ pub(super) fn delete_incomplete(data_dir: &Path) -> Result<(), RequestError> {
 pub(super) fn delete_membership(data_dir: &Path) {
     let _ = fs::remove_file(path(data_dir));
     let _ = fs::remove_file(data_dir.join("assignment.json"));
+    KnownEpoch::delete(data_dir);
     Records::new(data_dir).remove_all();
     let _ = fs::remove_dir_all(raft_dir(data_dir));
     let _ = store::remove(&identity_dir(data_dir));

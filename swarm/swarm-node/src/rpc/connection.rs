@@ -15,6 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::frames::{FrameError, FrameReader, FrameWriter, Frames};
+use super::greeting::Greeting;
 use crate::security::PeerIdentity;
 use crate::security::tls::{ALPN, SERVER_NAME, client_config_without_verification, identity_of};
 
@@ -28,6 +29,8 @@ pub struct Connection {
     permit: Option<OwnedSemaphorePermit>,
     /// The configuration that has accepted the peer; `None` if this end has dialled.
     accepted_with: Option<Arc<ServerConfig>>,
+    /// What the peer has said about itself, if it has dialled.
+    pub(crate) greeting: Option<Greeting>,
 }
 
 /// The two ends of a new connection. A [`SocketAddr`] converts into one without a source.
@@ -105,6 +108,7 @@ impl Connection {
             remote: addr,
             permit: None,
             accepted_with: None,
+            greeting: None,
         })
     }
 
@@ -192,6 +196,7 @@ impl Connection {
             remote,
             permit: None,
             accepted_with: None,
+            greeting: None,
         })
     }
 
@@ -238,6 +243,18 @@ pub enum DialError {
     /// The server has TLS, but another application protocol.
     #[error("{addr} is not a manager: it does not support the application protocol overlay-mgr/1")]
     Protocol { addr: SocketAddr },
+    /// The handshake has succeeded, but the manager has not answered the first frame.
+    #[error("{addr} does not accept the connection: {source}")]
+    Unanswered {
+        addr: SocketAddr,
+        source: FrameError,
+    },
+    /// The server is a manager of an earlier epoch.
+    #[error("{addr} is a former manager: the swarm was continued without it")]
+    FormerManager { addr: SocketAddr },
+    /// The server reaches a manager with this node's identity at another address.
+    #[error("{addr} knows another manager with the identity of this one")]
+    Duplicate { addr: SocketAddr },
     /// The server name is not a valid DNS name.
     #[error("{name:?} is not a valid server name")]
     Name { name: String },

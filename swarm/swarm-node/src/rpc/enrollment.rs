@@ -102,6 +102,15 @@ pub async fn renew_certificate(
         csr_pem: key.csr()?,
     };
     connection.send(&Hello::RenewCertificate(request)).await?;
+    receive_renewed(connection, identity, key).await
+}
+
+/// Receives the answer to [`Hello::RenewCertificate`].
+pub(crate) async fn receive_renewed(
+    mut connection: Connection,
+    identity: &NodeIdentity,
+    key: &NodeKey,
+) -> Result<NodeIdentity, EnrollmentError> {
     let reply = connection.recv(REPLY_TIMEOUT).await?;
     checked_identity(reply, key, Some(identity))
 }

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::connection::{Connection, set_tcp_options};
+use super::greeting::Opening;
 use super::messages::Hello;
 use crate::clock;
 use crate::security::RoleError;
@@ -305,11 +306,12 @@ async fn handshake(
         Connection::from_stream(stream.into(), remote).ok_or(AcceptError::Protocol)?;
     connection.set_accepted_with(config);
 
-    let hello: Hello = connection
+    let Opening { hello, greeting } = connection
         .recv(None)
         .await
         .map_err(|_| AcceptError::Hello)?;
     hello.authorise(connection.peer())?;
+    connection.greeting = greeting;
 
     // The TLS verifier accepts a certificate of any age, so that its node can renew it.
     let is_invalid = connection

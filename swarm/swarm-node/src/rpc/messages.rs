@@ -32,6 +32,8 @@ pub enum Hello {
     Session,
     /// Requests follow that another manager forwards to the leader.
     Control,
+    /// Nothing follows: the nodes only compare their epochs.
+    Greet,
 }
 
 impl Hello {
@@ -40,7 +42,7 @@ impl Hello {
     pub fn required_role(&self) -> Option<CertRole> {
         match self {
             Self::RootCa | Self::Locate | Self::IssueCertificate(_) => None,
-            Self::RenewCertificate(_) | Self::Session => Some(CertRole::Worker),
+            Self::RenewCertificate(_) | Self::Session | Self::Greet => Some(CertRole::Worker),
             Self::Raft | Self::Control => Some(CertRole::Manager),
         }
     }

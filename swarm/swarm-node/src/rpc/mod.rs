@@ -3,7 +3,7 @@
 //! ```text
 //!   Connection::dial ── handshake ──▶ Listener::accept ──▶ Accepted { connection, hello }
 //!        │                               rejects and counts unauthorised peers
-//!        ├── first frame: Hello (the purpose of the connection)
+//!        ├── first frame: Hello (the purpose of the connection); between nodes with a greeting
 //!        └── then frames of that purpose: u32 length, big-endian, and JSON (or raw bytes)
 //! ```
 //!
@@ -22,6 +22,7 @@ mod connection;
 pub(crate) mod control;
 pub mod enrollment;
 mod frames;
+pub(crate) mod greeting;
 mod listener;
 mod logs;
 pub mod messages;

@@ -50,6 +50,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
         }
     };
     worker.cluster.gossip.send_replace(Some(agent.clone()));
+    join_down_peers(&agent, &first);
 
     tokio::join!(
         follow_assignment(&worker, &agent, assignments),
@@ -145,6 +146,15 @@ fn join_peers(agent: &Agent, assignment: &Assignment) {
     if !missing.is_empty() {
         agent.join(missing);
     }
+}
+
+/// Contacts the nodes that were down before this start. If all others have new addresses now, such
+/// a node is the only one through which they can find each other.
+fn join_down_peers(agent: &Agent, assignment: &Assignment) {
+    let port = agent.local_addr().port();
+    let down = assignment.nodes.iter().filter(|peer| peer.down);
+    let addrs = down.filter_map(|peer| Some(SocketAddr::new(peer.addr?, port)));
+    agent.join(addrs.collect());
 }
 
 /// Joins the networks of the assignment, and leaves those that are not in it any more.

@@ -10,7 +10,10 @@ use tokio::sync::watch;
 use crate::{
     credentials::Credentials,
     findings::leader_contact::LeaderContact,
-    rpc::{EnrollmentError, enrollment},
+    rpc::{
+        EnrollmentError, enrollment,
+        messages::{Hello, RenewRequest},
+    },
     security::{NodeIdentity, NodeKey},
 };
 
@@ -91,12 +94,10 @@ impl ManagerAccess {
         for addr in self.addresses() {
             let renewed = async {
                 let key = NodeKey::generate()?;
-                enrollment::renew_certificate(
-                    present.addresses.target(addr),
-                    &present.identity,
-                    &key,
-                )
-                .await
+                let csr_pem = key.csr()?;
+                let hello = Hello::RenewCertificate(RenewRequest { csr_pem });
+                let connection = present.dial(addr, &hello).await?;
+                enrollment::receive_renewed(connection, &present.identity, &key).await
             };
             match renewed.await {
                 Ok(identity) => return Ok((identity, addr)),

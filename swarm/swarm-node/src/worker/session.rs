@@ -24,7 +24,7 @@ use crate::{
     clock,
     findings::leader_contact::SessionFailure,
     rpc::{
-        Connection, FrameReader, FrameWriter,
+        Connection, DialError, FrameReader, FrameWriter,
         messages::Hello,
         session::{LeaderMessage, MAX_FAILURES_LEN, Response, WorkerMessage},
     },
@@ -164,16 +164,22 @@ impl Session<'_> {
     }
 
     async fn connect(&self, manager: SocketAddr) -> WorkerInput {
-        match self
-            .worker
-            .managers
-            .credentials()
-            .dial(manager, &Hello::Session)
-            .await
-        {
-            Ok(connection) => {
-                self.worker.managers.add_address(manager);
-                self.run(connection).await
+        let credentials = self.worker.managers.credentials();
+        let dialed = credentials.dial(manager, &Hello::Session).await;
+        let epoch = credentials.epoch.epoch();
+        if matches!(dialed, Ok(_) | Err(DialError::Unanswered { .. })) {
+            self.worker.managers.add_address(manager);
+        }
+
+        match dialed {
+            Ok(connection) => tokio::select! {
+                biased;
+                () = credentials.epoch.passed(epoch) => WorkerInput::Closed,
+                end = self.run(connection) => end,
+            },
+            Err(error @ DialError::FormerManager { .. }) => {
+                self.record_failure(manager, (&error).into());
+                WorkerInput::Redirected(epoch.manager)
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot connect to a manager");

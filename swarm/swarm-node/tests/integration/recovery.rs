@@ -37,6 +37,11 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     assert_eq!(cluster.shims(2), shims, "the same processes");
     before.root_ca.former_managers.extend(lost); // they may have copies of its key
     let after = cluster.read(2, settings).unwrap();
+    assert!(after.epoch > before.epoch);
+    before.epoch = after.epoch;
+    before.replaced_managers = [0, 1]
+        .map(|node| SocketAddr::new(cluster.nodes[node].addr, 2377))
+        .into();
     assert_eq!(
         after, before,
         "the same certificate authority, tokens and settings"

@@ -15,7 +15,6 @@ use overlay_core::Vni;
 use overlay_ipam::{Command as IpamCommand, OwnerKey, QuarantineClock};
 
 use super::address::{network_key, node_key};
-use crate::spec::NodeState;
 use crate::state::Detachment;
 use crate::table::Key;
 use crate::{NetworkId, NodeId, Operation, ReplyValue, State};
@@ -256,7 +255,7 @@ impl State {
     fn ready_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.nodes
             .values()
-            .filter(|node| node.status.state == NodeState::Ready)
+            .filter(|node| node.may_be_running())
             .map(|node| node.id)
     }
 

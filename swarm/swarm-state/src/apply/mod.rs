@@ -117,7 +117,8 @@ impl State {
                 node,
                 raft_id,
                 addr,
-            } => self.force_new_cluster(changes, *node, *raft_id, addr),
+                epoch,
+            } => self.force_new_cluster(changes, *node, *raft_id, *addr, *epoch),
 
             CreateNetwork { id, spec } => self.create_network(changes, *id, spec, random.next()),
             GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),

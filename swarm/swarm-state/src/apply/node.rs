@@ -1,11 +1,11 @@
 //! Nodes: join, register, update, remove.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::address::{node_owner, task_owner};
 use super::{check_version, failed_precondition, not_found};
-use crate::object::{HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
+use crate::object::{Epoch, HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
 use crate::spec::{NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
     Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, ReplyValue, RequestError,
@@ -119,6 +119,11 @@ impl State {
         });
 
         changes.push(change.ok_or_else(|| not_found(ObjectKind::Node, id))?);
+
+        // A node that registers knows the present epoch.
+        if let Some(cluster) = &mut self.cluster {
+            cluster.replaced_managers.retain(|it| it.ip() != addr);
+        }
         Ok(ReplyValue::Done)
     }
 
@@ -258,15 +263,22 @@ impl State {
         changes: &mut Vec<Change>,
         id: NodeId,
         raft_id: u64,
-        addr: &str,
+        addr: SocketAddr,
+        epoch: Epoch,
     ) -> Result<ReplyValue, RequestError> {
         if !self.nodes.contains_key(&id) {
             return Err(not_found(ObjectKind::Node, id));
         }
+        self.begin_epoch(changes, epoch, addr);
+
+        // The address in a backup may belong to a host that still runs with the same identity.
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.status.addr = Some(addr.ip());
+        }
 
         let manager = ManagerStatus {
             raft_id,
-            addr: addr.to_owned(),
+            addr: addr.to_string(),
         };
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
@@ -287,6 +299,24 @@ impl State {
         }
 
         Ok(ReplyValue::Done)
+    }
+
+    /// Records the managers that lose their authority, and forgets which nodes are ready.
+    fn begin_epoch(&mut self, changes: &mut Vec<Change>, epoch: Epoch, manager: SocketAddr) {
+        if let Some(cluster) = &mut self.cluster {
+            let managers = self.nodes.values().filter_map(|node| node.manager.as_ref());
+            let replaced = managers.filter_map(|it| it.addr.parse::<SocketAddr>().ok());
+            cluster.replaced_managers.extend(replaced);
+            cluster.replaced_managers.remove(&manager);
+            cluster.epoch = epoch;
+        }
+
+        for node in self.nodes.values_mut() {
+            if node.status.state == NodeState::Ready {
+                changes.push(set_state(node, NodeState::Unknown, UNCONFIRMED, self.now));
+                node.meta.update(self.index, self.now);
+            }
+        }
     }
 
     /// Sets the observed role and the Raft membership.
@@ -366,3 +396,5 @@ fn set_state(node: &mut Node, state: NodeState, message: &str, now: Timestamp) -
 
     change
 }
+
+const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";

@@ -4,7 +4,7 @@ mod changes;
 mod sent;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -13,8 +13,8 @@ use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
 use crate::object::{
-    Attachment, Config, DataPlaneMode, GossipKey, Keyring, Network, NetworkAttachment, Secret,
-    Service, Task, TaskState, VirtualIp,
+    Attachment, Config, DataPlaneMode, Epoch, GossipKey, Keyring, Network, NetworkAttachment,
+    Secret, Service, Task, TaskState, VirtualIp,
 };
 use crate::quarantine::PendingReleases;
 use crate::spec::{
@@ -78,6 +78,12 @@ pub struct Assignment {
     /// 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_at: u64,
+    /// The epoch of the managers that have made this assignment.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub epoch: Epoch,
+    /// The addresses of managers of earlier epochs that may not know this one yet.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replaced_managers: BTreeSet<SocketAddr>,
 }
 
 impl Assignment {
@@ -87,8 +93,12 @@ impl Assignment {
     /// A manager that was demoted and promoted while it was off may know no present member that
     /// could tell it.
     pub fn excludes_member(&self, own_state: &State, raft_id: u64) -> bool {
+        // The indexes of two epochs cannot be compared.
+        let own_epoch = own_state.cluster().map(|cluster| cluster.epoch);
+        let is_replaced = own_epoch.is_some_and(|epoch| epoch < self.epoch) && self.worker_at > 0;
+
         // The member's state may already contain the entry at which the node was a worker.
-        if self.worker_at <= own_state.index() {
+        if self.worker_at <= own_state.index() && !is_replaced {
             return false;
         }
 
@@ -165,6 +175,8 @@ impl Assignment {
             detached_networks,
             release_seq,
             worker_at,
+            epoch,
+            replaced_managers,
         } = self;
 
         *node == other.node
@@ -187,6 +199,8 @@ impl Assignment {
             && *detached_networks == other.detached_networks
             && *release_seq == other.release_seq
             && *worker_at == other.worker_at
+            && *epoch == other.epoch
+            && *replaced_managers == other.replaced_managers
     }
 }
 
@@ -350,6 +364,8 @@ fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         detached_networks: Vec::new(),
         release_seq: 0,
         worker_at: if is_promoted { target.meta.version } else { 0 },
+        epoch: cluster.epoch,
+        replaced_managers: cluster.replaced_managers.clone(),
     })
 }
 

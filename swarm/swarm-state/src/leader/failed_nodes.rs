@@ -15,10 +15,7 @@ impl Leader {
         state: &State,
         members: &AbsentMembers,
     ) -> Vec<NodeStatusUpdate> {
-        let ready = state
-            .nodes()
-            .values()
-            .filter(|node| node.status.state == NodeState::Ready);
+        let ready = state.nodes().values().filter(|node| node.may_be_running());
 
         let mut failed = Vec::new();
         for node in ready.map(|node| node.id) {

@@ -22,6 +22,7 @@
 //! what the worker does with the tasks that it gets, and [`EndpointSupervisor`] when a task or an
 //! attachment gets connections.
 
+mod address_book;
 mod endpoint_supervisor;
 mod failed_nodes;
 mod local_tasks;
@@ -37,6 +38,7 @@ use std::time::{Duration, Instant};
 
 use crate::spec::NodeRole;
 use crate::{NodeId, Operation, PlanStep, ReplyValue, State, TaskId, Timestamp, reconcile};
+pub use address_book::{AddressBook, AddressHints};
 pub use endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
 };

@@ -52,6 +52,8 @@ struct Manager {
 #[derive(Debug)]
 struct Connection {
     manager: SocketAddr,
+    /// The node that had this address in the gossip when the connection began.
+    node: Option<NodeId>,
     /// The gossip had declared the manager dead before. It is outdated, or there is no other
     /// manager.
     ignores_gossip: bool,
@@ -157,7 +159,8 @@ impl WorkerSession {
             return;
         }
 
-        let has_moved = self.present_addr(connection.manager) != connection.manager;
+        let present = connection.node.and_then(|node| self.gossip_addr(node));
+        let has_moved = present.is_some_and(|ip| ip != connection.manager.ip());
         if has_moved || self.is_dead(connection.manager) {
             self.disconnect(now, None);
         }
@@ -215,8 +218,9 @@ impl WorkerSession {
             return None;
         }
 
-        let leader = self.leader.take().map(|leader| self.present_addr(leader));
-        let next = leader
+        let next = self
+            .leader
+            .take()
             .or_else(|| self.search(now))
             .or_else(|| self.next_manager());
         let Some(manager) = next else {
@@ -227,6 +231,7 @@ impl WorkerSession {
         let ignores_gossip = self.is_dead(manager);
         self.connection = Some(Connection {
             manager,
+            node: self.node_at(manager),
             ignores_gossip,
             established: None,
         });
@@ -363,7 +368,7 @@ impl WorkerSession {
         let all: Vec<SocketAddr> = self
             .managers
             .iter()
-            .map(|manager| self.present_addr(manager.addr))
+            .map(|manager| self.present_addr(*manager))
             .collect();
         let alive: Vec<SocketAddr> = all
             .iter()
@@ -385,20 +390,27 @@ impl WorkerSession {
 
     /// The address of a manager according to the gossip, which knows a changed address earlier than
     /// the next assignment.
-    fn present_addr(&self, manager: SocketAddr) -> SocketAddr {
-        let known = self.managers.iter().find(|known| known.addr == manager);
-        let Some(node) = known.and_then(|known| known.node) else {
-            return manager;
-        };
-
-        match self
-            .members
-            .iter()
-            .find(|member| member.is_up && member.node == node)
-        {
-            Some(member) => SocketAddr::new(member.addr, manager.port()),
-            None => manager,
+    fn present_addr(&self, manager: Manager) -> SocketAddr {
+        match manager.node.and_then(|node| self.gossip_addr(node)) {
+            Some(ip) => SocketAddr::new(ip, manager.addr.port()),
+            None => manager.addr,
         }
+    }
+
+    fn gossip_addr(&self, node: NodeId) -> Option<IpAddr> {
+        let mut alive = self.members.iter().filter(|member| member.is_up);
+        Some(alive.find(|member| member.node == node)?.addr)
+    }
+
+    /// The node with this address according to the gossip, or else to the assignment.
+    fn node_at(&self, addr: SocketAddr) -> Option<NodeId> {
+        let mut alive = self.members.iter().filter(|member| member.is_up);
+        if let Some(member) = alive.find(|member| member.addr == addr.ip()) {
+            return Some(member.node);
+        }
+
+        let mut managers = self.managers.iter();
+        managers.find(|it| self.present_addr(**it) == addr)?.node
     }
 }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
-use super::{KeyBytes, Meta};
-use crate::spec::SwarmSpec;
+use super::{Epoch, KeyBytes, Meta};
+use crate::spec::{SwarmSpec, is_default};
 use crate::{ClusterId, NodeId};
 
 /// The cluster: one per state.
@@ -36,6 +36,12 @@ pub struct Cluster {
     /// [`EncryptionConfig::auto_lock_managers`](crate::spec::EncryptionConfig) is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unlock_key: Option<KeyBytes>,
+    /// The epoch of its managers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub epoch: Epoch,
+    /// The addresses of managers of earlier epochs that may not know this one yet.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replaced_managers: BTreeSet<SocketAddr>,
 }
 
 impl Cluster {
@@ -55,6 +61,8 @@ impl Cluster {
             data_path_port: 4789,
             gossip_keys: Vec::new(),
             unlock_key: None,
+            epoch: Epoch::default(),
+            replaced_managers: BTreeSet::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 mod attachment;
 mod cluster;
 mod encryption;
+mod epoch;
 mod network;
 mod node;
 mod secret;
@@ -12,6 +13,7 @@ mod task;
 pub use attachment::Attachment;
 pub use cluster::{Cluster, GossipKey, JoinTokens, RootCa};
 pub use encryption::{Cipher, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys};
+pub use epoch::Epoch;
 pub use network::{DataPlaneMode, Network, VXLAN_ID_LIST};
 pub use node::{HostNetworks, ManagerStatus, Node, NodeStatus};
 pub use secret::{Config, Secret};

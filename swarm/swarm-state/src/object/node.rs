@@ -42,6 +42,17 @@ impl Node {
         self.status.state == NodeState::Ready && self.spec.availability == Availability::Active
     }
 
+    /// Whether it was ready before the cluster's epoch began, and has not registered since. It keeps
+    /// its tasks until it registers or is declared down.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.status.state == NodeState::Unknown && !self.status.message.is_empty()
+    }
+
+    /// Whether it is ready or [unconfirmed](Self::is_unconfirmed).
+    pub fn may_be_running(&self) -> bool {
+        self.status.state == NodeState::Ready || self.is_unconfirmed()
+    }
+
     /// Whether its tasks must be replaced on other nodes.
     pub fn evicts_tasks(&self) -> bool {
         self.status.state == NodeState::Down || self.spec.availability == Availability::Drain

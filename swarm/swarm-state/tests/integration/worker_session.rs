@@ -98,6 +98,25 @@ fn a_manager_that_has_failed_or_moved_is_left_at_once() {
     );
 }
 
+#[test]
+fn the_leader_is_found_after_two_managers_have_swapped_their_addresses() {
+    let mut test = SessionTest::new(2);
+    let swapped = [(0, 1), (1, 0)].map(|(manager, host): (usize, usize)| Member {
+        node: test.assignment.managers[manager].0,
+        addr: addr(host).ip(),
+        is_up: true,
+        has_left: false,
+    });
+    test.session.set_members(test.now, swapped);
+
+    assert_eq!(test.dial(), Some(addr(1)));
+    test.handle(WorkerInput::Redirected(Some(addr(0))));
+    assert_eq!(test.dial(), Some(addr(0)));
+
+    test.session.set_members(test.now, swapped);
+    assert_eq!(test.session.manager(), Some(addr(0)));
+}
+
 struct SessionTest {
     session: WorkerSession,
     assignment: Assignment,

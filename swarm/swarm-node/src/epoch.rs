@@ -1,0 +1,184 @@
+//! The newest [`Epoch`] that this node knows. It is on disk before the node acts on it, so that no
+//! restart makes the node obey a former manager again.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+use swarm_state::object::{Epoch, RootCa};
+use tokio::{sync::watch, task::spawn_blocking};
+
+use crate::durable_file;
+
+/// An epoch with the proof that a manager has begun it. Workers pass epochs on to former managers;
+/// without the proof, any worker could stop the present ones.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct ProvenEpoch {
+    pub(crate) epoch: Epoch,
+    /// An HMAC with the key of the certificate authority, which former managers have, too.
+    proof: Option<[u8; 32]>,
+}
+
+/// The content of `epoch.json`. A node in the first epoch has no such file.
+#[derive(Debug)]
+pub(crate) struct KnownEpoch {
+    file: PathBuf,
+    known: watch::Sender<ProvenEpoch>,
+    saving: Mutex<()>,
+}
+
+impl ProvenEpoch {
+    /// Has no proof if the manager does not have the state of the swarm yet.
+    pub(crate) fn new(epoch: Epoch, ca: Option<&RootCa>) -> Self {
+        let tag = ca.map(|ca| hmac::sign(&key_of(ca), &message(epoch)));
+        Self {
+            epoch,
+            proof: tag.and_then(|tag| tag.as_ref().try_into().ok()),
+        }
+    }
+
+    /// Whether the proof was made with the key of this authority or of its successor.
+    pub(crate) fn is_proven_by(&self, ca: &RootCa) -> bool {
+        let Some(proof) = &self.proof else {
+            return false;
+        };
+
+        let message = message(self.epoch);
+        [ca, ca.issuer()]
+            .iter()
+            .any(|ca| hmac::verify(&key_of(ca), &message, proof).is_ok())
+    }
+
+    /// Whether a node that knows `known` has to store this instead.
+    fn replaces(&self, known: &Self) -> bool {
+        let has_new_proof = self.proof.is_some() && self.proof != known.proof;
+        let needs_proof = self.epoch != Epoch::default();
+        self.epoch > known.epoch || (self.epoch == known.epoch && needs_proof && has_new_proof)
+    }
+}
+
+impl KnownEpoch {
+    /// `at_least` is an epoch that the node knows from another file.
+    pub(crate) fn load(data_dir: &Path, at_least: Epoch) -> Arc<Self> {
+        let file = path(data_dir);
+        let stored = fs::read(&file)
+            .ok()
+            .and_then(|json| serde_json::from_slice::<ProvenEpoch>(&json).ok())
+            .filter(|stored| stored.epoch >= at_least);
+
+        Arc::new(Self {
+            file,
+            known: watch::Sender::new(stored.unwrap_or(ProvenEpoch::new(at_least, None))),
+            saving: Mutex::new(()),
+        })
+    }
+
+    pub(crate) fn delete(data_dir: &Path) {
+        let _ = fs::remove_file(path(data_dir));
+    }
+
+    pub(crate) fn proven(&self) -> ProvenEpoch {
+        *self.known.borrow()
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.proven().epoch
+    }
+
+    /// Waits until this node knows a greater epoch than this one.
+    pub(crate) async fn passed(&self, epoch: Epoch) {
+        let mut known = self.known.subscribe();
+        let _ = known.wait_for(|known| known.epoch > epoch).await; // cannot fail: `self` has the sender
+    }
+
+    /// Stores an epoch unless a greater one is known. The caller has checked where it comes from.
+    pub(crate) async fn learn(self: &Arc<Self>, epoch: ProvenEpoch) {
+        if epoch.replaces(&self.proven()) {
+            let known = Arc::clone(self);
+            let _ = spawn_blocking(move || known.replace(epoch)).await;
+        }
+    }
+
+    fn replace(&self, epoch: ProvenEpoch) {
+        let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        if !epoch.replaces(&self.proven()) {
+            return;
+        }
+
+        // With a full disk the node still follows the new managers, until it restarts.
+        if let Err(error) = self.save(epoch) {
+            tracing::warn!(file = %self.file.display(), %error, "cannot save the swarm's epoch");
+        }
+        if epoch.epoch > self.epoch() {
+            tracing::info!("the swarm is in {}", epoch.epoch);
+        }
+        self.known.send_replace(epoch);
+    }
+
+    fn save(&self, epoch: ProvenEpoch) -> io::Result<()> {
+        durable_file::replace(&self.file, &serde_json::to_vec(&epoch)?, 0o600)
+    }
+}
+
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("epoch.json")
+}
+
+fn key_of(ca: &RootCa) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, ca.key.as_bytes())
+}
+
+fn message(epoch: Epoch) -> Vec<u8> {
+    serde_json::to_vec(&epoch).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use swarm_state::Timestamp;
+
+    use super::*;
+
+    fn epoch(millis: i64) -> Epoch {
+        let manager = "10.0.0.1:2377".parse().unwrap();
+        Epoch::default().next(Timestamp::from_millis(millis), manager)
+    }
+
+    fn ca(key: &str) -> RootCa {
+        RootCa {
+            key: key.to_owned(),
+            ..RootCa::default()
+        }
+    }
+
+    #[test]
+    fn a_worker_cannot_invent_an_epoch() {
+        let proven = ProvenEpoch::new(epoch(1), Some(&ca("ours")));
+        assert!(proven.is_proven_by(&ca("ours")));
+
+        let changed = ProvenEpoch {
+            epoch: epoch(2),
+            ..proven
+        };
+        let foreign = ProvenEpoch::new(epoch(2), Some(&ca("theirs")));
+        for forged in [changed, foreign, ProvenEpoch::new(epoch(2), None)] {
+            assert!(!forged.is_proven_by(&ca("ours")), "{forged:?}");
+        }
+    }
+
+    #[test]
+    fn the_greatest_epoch_survives_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let known = KnownEpoch::load(dir.path(), Epoch::default());
+        for millis in [2, 3, 1] {
+            known.replace(ProvenEpoch::new(epoch(millis), Some(&ca("ours"))));
+        }
+
+        let loaded = KnownEpoch::load(dir.path(), epoch(1)).proven();
+        assert_eq!(loaded.epoch, epoch(3));
+        assert!(loaded.is_proven_by(&ca("ours")));
+    }
+}

@@ -1,0 +1,81 @@
+//! A manager stops for ever when its node learns of a greater epoch than that of its Raft group.
+
+use std::sync::Arc;
+
+use super::raft_member::Manager;
+use crate::{
+    epoch::ProvenEpoch,
+    findings::{Cause, Finding},
+    rpc::{
+        Connection,
+        greeting::{Greeting, Refusal, Welcome},
+        messages::Hello,
+    },
+};
+
+impl Manager {
+    /// Whether the swarm was continued without this manager.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.credentials().epoch.epoch() > self.epoch
+    }
+
+    /// What a replaced manager tells the operator.
+    pub(crate) fn replacement(&self) -> Option<Finding> {
+        let newest = self.credentials().epoch.epoch();
+        let successor = newest.manager.filter(|_| newest > self.epoch)?;
+
+        Some(Finding::new(
+            Cause::FormerManager,
+            format!(
+                "this node is a former manager and has no authority: at {}, the manager at \
+                 {successor} continued the swarm with --force-new-cluster or from a backup",
+                newest.since
+            ),
+            "Start that manager: this node then becomes its worker, or leaves if it was removed. If \
+             that manager is lost, run \"docker swarm init --force-new-cluster\" here, which discards \
+             its changes",
+        ))
+    }
+
+    /// Waits until [`is_replaced`](Self::is_replaced).
+    pub(super) async fn replaced(&self) {
+        self.credentials().epoch.passed(self.epoch).await;
+    }
+}
+
+/// Stops Raft when this manager is replaced. The log stays until the node changes its role.
+pub(super) async fn run(manager: Arc<Manager>) {
+    manager.replaced().await;
+    manager.raft.shutdown().await;
+}
+
+/// Answers the greeting of a new connection. Returns whether this manager may serve it.
+pub(super) async fn welcome(manager: &Manager, connection: &mut Connection, hello: &Hello) -> bool {
+    let peer = connection.peer().map(|peer| peer.node_id);
+    let (Some(node), Some(greeting)) = (peer, connection.greeting) else {
+        // A node that wants to join gets the reason with the refusal of its certificate.
+        return !manager.is_replaced() || hello.required_role().is_none();
+    };
+
+    if is_credible(manager, &greeting) {
+        manager.credentials().epoch.learn(greeting.epoch).await;
+    }
+
+    let refusal = manager.is_replaced().then_some(Refusal::Replaced);
+    if refusal.is_none() && matches!(hello, Hello::Raft | Hello::Control) {
+        manager.record_address(node, greeting.addr);
+    }
+
+    let newest = manager.credentials().epoch.epoch();
+    let epoch =
+        manager.read(|state| ProvenEpoch::new(newest, state.cluster().map(|it| &it.root_ca)));
+    let is_sent = connection.send(&Welcome { epoch, refusal }).await.is_ok();
+    is_sent && refusal.is_none()
+}
+
+fn is_credible(manager: &Manager, greeting: &Greeting) -> bool {
+    manager.read(|state| {
+        let cluster = state.cluster();
+        cluster.is_some_and(|cluster| greeting.epoch.is_proven_by(&cluster.root_ca))
+    })
+}

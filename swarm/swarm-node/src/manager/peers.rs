@@ -1,0 +1,69 @@
+//! Finds other managers by their ids, wherever they are now.
+
+use std::{
+    net::SocketAddr,
+    sync::{MutexGuard, PoisonError},
+};
+
+use swarm_state::{
+    NodeId,
+    leader::{AddressBook, AddressHints},
+};
+
+use super::{raft_member::Manager, state_machine::MemberContext};
+use crate::rpc::{Connection, messages::Hello};
+
+impl Manager {
+    /// The most probable address of a manager.
+    pub(crate) fn locate(&self, member: &MemberContext) -> Option<SocketAddr> {
+        let managers: Vec<SocketAddr> = self
+            .members()
+            .iter()
+            .filter_map(|member| member.addr.parse().ok())
+            .collect();
+
+        let members = self.gossip.get().map(|gossip| gossip.members());
+        let members = members.unwrap_or_default();
+        let alive = members
+            .iter()
+            .find(|it| it.state.is_up() && it.name.as_str() == member.node.as_str());
+
+        let hints = AddressHints {
+            recorded: member.addr.parse().ok()?,
+            gossip: alive.map(|it| it.addr.ip()),
+            managers: &managers,
+        };
+        Some(self.address_book().lookup(member.node, hints))
+    }
+
+    /// Connects to this manager and to no other one. After a failure, the next call may try another
+    /// address.
+    pub(crate) async fn dial(&self, member: &MemberContext, hello: &Hello) -> Option<Connection> {
+        let addr = self.locate(member)?;
+        let dialed = self.credentials().dial(addr, hello).await;
+        let connection = dialed
+            .inspect_err(|error| tracing::debug!(%error, "cannot connect to a manager"))
+            .ok();
+
+        let answered = connection.as_ref().and_then(|it| Some(it.peer()?.node_id));
+        if let Some(node) = answered {
+            self.record_address(node, addr);
+        }
+        if answered != Some(member.node) {
+            self.address_book().missed(member.node, addr);
+            return None;
+        }
+        connection
+    }
+
+    /// A manager is at this address.
+    pub(super) fn record_address(&self, node: NodeId, addr: SocketAddr) {
+        self.address_book().found(node, addr);
+    }
+
+    fn address_book(&self) -> MutexGuard<'_, AddressBook> {
+        self.address_book
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,180 @@
+//! The options of `docker swarm init --force-new-cluster` beside the addresses. Each one takes
+//! effect or is refused. Clients send zero, `false` or nothing for an option that was not given.
+
+use serde_json::Value;
+use swarm_state::{
+    NodeId, Operation, RequestError,
+    object::Cluster,
+    spec::{NodeSpec, SwarmSpec},
+};
+
+use super::{
+    Node,
+    errors::{internal, invalid_argument},
+    init::{DEFAULT_SUBNET_SIZE, parse_availability},
+};
+use crate::config::InitRequest;
+
+/// Refuses options that cannot change in an existing swarm. `cluster` is `None` if the manager does
+/// not run.
+pub(super) fn check_options(
+    request: &InitRequest,
+    cluster: Option<&Cluster>,
+) -> Result<(), RequestError> {
+    // Without `..`, so that a new option cannot be forgotten here.
+    let InitRequest {
+        listen_addr: _,
+        advertise_addr: _,
+        data_path_addr: _,
+        data_path_port,
+        default_pools,
+        subnet_size,
+        availability,
+        spec: _,
+        force_new_cluster: _,
+    } = request;
+    parse_availability(availability)?;
+
+    if *data_path_port != 0 && cluster.is_none_or(|it| it.data_path_port != *data_path_port) {
+        return Err(unchangeable("--data-path-port"));
+    }
+    if !default_pools.is_empty() && cluster.is_none_or(|it| it.default_pools != *default_pools) {
+        return Err(unchangeable("--default-addr-pool"));
+    }
+
+    // Docker's client sends its default also if the option was not given.
+    let has_subnet_size = ![0, DEFAULT_SUBNET_SIZE].contains(subnet_size);
+    if has_subnet_size && cluster.is_none_or(|it| it.subnet_size != *subnet_size) {
+        return Err(unchangeable("--default-addr-pool-mask-length"));
+    }
+    Ok(())
+}
+
+/// Changes the settings of the swarm and of its only manager, which leads already.
+pub(super) async fn apply_options(
+    node: &Node,
+    id: NodeId,
+    request: &InitRequest,
+) -> Result<(), RequestError> {
+    let applied = async {
+        update_cluster(node, &request.spec).await?;
+        update_availability(node, id, &request.availability).await
+    };
+
+    applied.await.map_err(|error| {
+        let text = format!(
+            "this node is now the only manager, but not all options were applied: {}; set them \
+             with \"docker swarm update\" and \"docker node update\"",
+            error.message
+        );
+        RequestError::new(error.kind, text)
+    })
+}
+
+fn unchangeable(option: &str) -> RequestError {
+    invalid_argument(format!(
+        "{option} cannot be changed with --force-new-cluster, because the networks of the swarm \
+         depend on it; leave the option out"
+    ))
+}
+
+async fn update_cluster(node: &Node, options: &SwarmSpec) -> Result<(), RequestError> {
+    let cluster = node.read(|state| state.cluster().cloned())?;
+    let cluster = cluster.ok_or_else(|| internal("the state contains no cluster"))?;
+    let spec = merge(&cluster.spec, options).map_err(internal)?;
+    if spec == cluster.spec {
+        return Ok(());
+    }
+
+    let update = Operation::UpdateCluster {
+        version: cluster.meta.version,
+        spec: Box::new(spec),
+        tokens: None,
+    };
+    node.propose(update).await.map(drop)
+}
+
+async fn update_availability(node: &Node, id: NodeId, option: &str) -> Result<(), RequestError> {
+    if option.is_empty() {
+        return Ok(());
+    }
+
+    let own = node.read(|state| state.node(id).cloned())?;
+    let own = own.ok_or_else(|| internal("the state does not contain this node"))?;
+    let update = Operation::UpdateNode {
+        id,
+        version: own.meta.version,
+        spec: NodeSpec {
+            availability: parse_availability(option)?,
+            ..own.spec
+        },
+    };
+    node.propose(update).await.map(drop)
+}
+
+/// `present` with the values in which `options` differs from an empty specification. It works on
+/// JSON, so that it also covers fields that are added later.
+fn merge(present: &SwarmSpec, options: &SwarmSpec) -> serde_json::Result<SwarmSpec> {
+    let mut merged = serde_json::to_value(present)?;
+    let unset = serde_json::to_value(SwarmSpec::default())?;
+    overwrite(&mut merged, serde_json::to_value(options)?, &unset);
+    serde_json::from_value(merged)
+}
+
+fn overwrite(target: &mut Value, given: Value, unset: &Value) {
+    match (target, given) {
+        (Value::Object(target), Value::Object(fields)) => {
+            for (name, value) in fields {
+                let unset = unset.get(&name).unwrap_or(&Value::Null);
+                if value != *unset {
+                    overwrite(target.entry(name).or_insert(Value::Null), value, unset);
+                }
+            }
+        }
+        (target, given) => *target = given,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use swarm_state::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn given_settings_replace_the_present_ones_and_the_others_stay() {
+        let spec = |json| serde_json::from_value::<SwarmSpec>(json).unwrap();
+        let present = spec(json!({"Raft": {"SnapshotInterval": 77}})).with_defaults();
+        let options = spec(json!({
+            "Orchestration": {"TaskHistoryRetentionLimit": 0},
+            "Raft": {"ElectionTick": 0},
+            "EncryptionConfig": {"AutoLockManagers": true},
+        }));
+
+        let mut expected = present.clone();
+        expected.orchestration.task_history_retention_limit = Some(0);
+        expected.encryption_config.auto_lock_managers = true;
+        assert_eq!(merge(&present, &options).unwrap(), expected);
+        assert_eq!(merge(&expected, &SwarmSpec::default()).unwrap(), expected);
+    }
+
+    #[test]
+    fn settings_of_the_networks_are_accepted_only_if_they_stay() {
+        let cluster = Cluster::new(ClusterId::from_random([1; 16]));
+        let accepts = |change: fn(&mut InitRequest)| {
+            let mut request = InitRequest::default();
+            change(&mut request);
+            check_options(&request, Some(&cluster)).is_ok()
+        };
+
+        assert!(accepts(|it| it.data_path_port = 4789));
+        assert!(accepts(|it| it.subnet_size = 24));
+        assert!(!accepts(|it| it.data_path_port = 5000));
+        assert!(!accepts(|it| it.subnet_size = 26));
+        assert!(!accepts(
+            |it| it.default_pools = vec!["10.9.0.0/16".parse().unwrap()]
+        ));
+        assert!(!accepts(|it| it.availability = "maybe".to_owned()));
+    }
+}
