@@ -31,6 +31,7 @@ mod member_list;
 mod membership;
 mod metadata;
 mod name;
+mod name_probe;
 mod output;
 #[cfg(feature = "serf")]
 pub mod serf;
@@ -49,6 +50,7 @@ pub use member::{Member, MemberState, ProtocolVersions};
 pub use membership::{InputError, Membership, SendError};
 pub use metadata::{Metadata, MetadataError};
 pub use name::{NameError, NetworkId, NodeName};
+pub use name_probe::NameProbe;
 pub use output::{Action, DialError, DialId, Event, Evidence, Input, Output, StreamId, Transmit};
 pub use stats::Stats;
 pub use table::{

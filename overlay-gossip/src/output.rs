@@ -172,6 +172,12 @@ pub enum Event {
         /// Address of the other node.
         claimed: SocketAddr,
     },
+    /// A node with the name of this one has asked whether this one runs, see
+    /// [`NameProbe`](crate::NameProbe).
+    NameProbed {
+        /// The source of its datagram.
+        from: SocketAddr,
+    },
     /// A member has called [`send_message`](crate::Membership::send_message). As in memberlist, the
     /// sender is not known.
     Message {

@@ -29,6 +29,7 @@ pub(super) fn event(node: &NodeName, event: &Event) {
         } => {
             warn!(%node, peer = %name, %known, %claimed, "two nodes use the same name");
         }
+        Event::NameProbed { from } => debug!(%node, %from, "another node has this name"),
         Event::Joined { peer, members } => info!(%node, %peer, members, "joined the cluster"),
         Event::JoinFailed { peer, error } => {
             warn!(%node, %peer, reason = %error, "cannot join; trying again")

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use rustls::{ClientConfig, ServerConfig};
+use swarm_state::NodeId;
 
 use crate::{
     addresses::NodeAddresses,
@@ -49,6 +50,12 @@ impl Credentials {
     /// The same node with another certificate.
     pub(crate) fn with_identity(&self, identity: NodeIdentity) -> Result<Self, TlsError> {
         Self::new(identity, self.addresses, Arc::clone(&self.epoch))
+    }
+
+    /// The manager of the present epoch that answers at this address.
+    pub(crate) async fn identify(&self, addr: SocketAddr) -> Option<NodeId> {
+        let connection = self.dial(addr, &Hello::Greet).await.ok()?;
+        Some(connection.peer()?.node_id)
     }
 
     /// Connects to a manager and sends the purpose of the connection. Fails if the manager belongs

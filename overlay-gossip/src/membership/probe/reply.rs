@@ -22,6 +22,10 @@ impl Membership {
             return;
         }
 
+        if ping.source.node == ping.node {
+            self.event(Event::NameProbed { from });
+        }
+
         // Members with extensions leave out their name.
         let sender = match ping.source.node {
             "" => self.members.by_addr(from).cloned(),

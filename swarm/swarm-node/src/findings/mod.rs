@@ -4,6 +4,7 @@
 //! cause. [`Node::findings`](crate::Node::findings) lists the sources.
 
 pub(crate) mod disk;
+pub(crate) mod duplicates;
 pub(crate) mod leader_contact;
 pub(crate) mod log;
 
@@ -35,6 +36,8 @@ pub enum Cause {
     ReadOnlyDisk,
     /// The swarm was continued without this manager.
     FormerManager,
+    /// Two hosts have the identity of one node.
+    DuplicateNode,
 }
 
 impl Finding {

@@ -11,6 +11,7 @@ use crate::{
         greeting::{Greeting, Refusal, Welcome},
         messages::Hello,
     },
+    security::CertRole,
 };
 
 impl Manager {
@@ -61,9 +62,15 @@ pub(super) async fn welcome(manager: &Manager, connection: &mut Connection, hell
         manager.credentials().epoch.learn(greeting.epoch).await;
     }
 
-    let refusal = manager.is_replaced().then_some(Refusal::Replaced);
-    if refusal.is_none() && matches!(hello, Hello::Raft | Hello::Control) {
-        manager.record_address(node, greeting.addr);
+    let mut refusal = None;
+    if manager.is_replaced() {
+        refusal = Some(Refusal::Replaced);
+    } else if hello.required_role() == Some(CertRole::Manager) {
+        if manager.is_duplicate(node, greeting.addr).await {
+            refusal = Some(Refusal::Duplicate);
+        } else {
+            manager.record_address(node, greeting.addr);
+        }
     }
 
     let newest = manager.credentials().epoch.epoch();

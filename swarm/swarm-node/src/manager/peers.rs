@@ -1,17 +1,25 @@
 //! Finds other managers by their ids, wherever they are now.
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     sync::{MutexGuard, PoisonError},
+    time::Duration,
 };
 
+use futures_util::future::join_all;
 use swarm_state::{
     NodeId,
     leader::{AddressBook, AddressHints},
 };
 
+use tokio::time::timeout;
+
 use super::{raft_member::Manager, state_machine::MemberContext};
 use crate::rpc::{Connection, messages::Hello};
+
+/// Time for a manager to answer at its known address. One that has moved waits this long once.
+const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Manager {
     /// The most probable address of a manager.
@@ -54,6 +62,30 @@ impl Manager {
             return None;
         }
         connection
+    }
+
+    /// Whether a manager that connects from `addr` is a copy, because it still answers at an address
+    /// that is known here. Two hosts must not vote and acknowledge entries as one member.
+    pub(super) async fn is_duplicate(&self, node: NodeId, addr: SocketAddr) -> bool {
+        if self.address_book().has_seen(node, addr) {
+            return false;
+        }
+        if node == self.node {
+            return addr != self.credentials().addresses.manager_addr();
+        }
+        let Some(member) = self.members().into_iter().find(|it| it.node == node) else {
+            return false;
+        };
+
+        let mut known = BTreeSet::from_iter(self.locate(&member));
+        known.extend(member.addr.parse::<SocketAddr>().ok());
+        known.remove(&addr);
+
+        let credentials = self.credentials();
+        let probes = known
+            .into_iter()
+            .map(|known| timeout(FORMER_ADDRESS_TIMEOUT, credentials.identify(known)));
+        join_all(probes).await.contains(&Ok(Some(node)))
     }
 
     /// A manager is at this address.

@@ -31,6 +31,7 @@ use super::{
 use crate::{
     clock,
     credentials::Credentials,
+    findings::duplicates::Duplicates,
     rpc::{
         Listener, ListenerHandle, ListenerStats,
         control::{ControlReply, ControlRequest},
@@ -65,6 +66,7 @@ pub(crate) struct Manager {
     pub(crate) data_key: DataKey,
     /// The epoch of the Raft group.
     pub(super) epoch: Epoch,
+    pub(crate) duplicates: Duplicates,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) log_requests: LogRequests,
     /// What this manager decides while it leads. Lock it after the state, see
@@ -125,6 +127,7 @@ impl Manager {
             node: config.node,
             data_key: config.data_key,
             epoch: config.epoch,
+            duplicates: Duplicates::default(),
             address_book: Mutex::default(),
             log_requests: LogRequests::default(),
             decisions: Mutex::new(Leader::new(config.node, clock::instant())),

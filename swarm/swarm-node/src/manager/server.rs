@@ -106,6 +106,11 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
         }
         Hello::Control => serve_control(manager, connection).await,
         Hello::Greet => {}
+        Hello::Duplicate => {
+            if let (Some(node), Some(greeting)) = (peer, connection.greeting) {
+                manager.duplicates.record(node, greeting.addr.ip());
+            }
+        }
     }
 }
 
@@ -204,7 +209,7 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
     } = manager.read(|state| Standing::of(node, state));
 
     let allowed = match hello {
-        Hello::Session | Hello::RenewCertificate(_) | Hello::Greet => true,
+        Hello::Session | Hello::RenewCertificate(_) | Hello::Greet | Hello::Duplicate => true,
         Hello::Raft => !removed && (!demoted || in_raft_group),
         Hello::Control => !removed && !demoted,
         Hello::RootCa | Hello::Locate | Hello::IssueCertificate(_) => !removed,

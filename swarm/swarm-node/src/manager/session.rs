@@ -10,7 +10,8 @@ use overlay_raft::Role;
 use swarm_state::{
     NodeId, NodeStatusUpdate, Operation, RequestError, State,
     leader::{
-        AssignmentUpdate, CHANGE_DEBOUNCE, Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput,
+        Admission, AssignmentUpdate, CHANGE_DEBOUNCE, Claim, Input, SESSION_READ_TIMEOUT,
+        SessionId, SessionOutput,
     },
     object::HostNetworks,
     spec::NodeState,
@@ -45,6 +46,7 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
         description,
         addr,
         data_path_addr,
+        moved,
         routes,
     }) = first
     else {
@@ -62,7 +64,17 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
         }
     }
 
-    let session = manager.decide(|leader| leader.open_session(clock::instant(), node));
+    let session = match open(&manager, Claim { node, addr, moved }) {
+        Ok(session) => session,
+        Err(Admission::Duplicate { original }) => {
+            manager.duplicates.record(node, addr);
+            let _ = connection
+                .send(&LeaderMessage::Duplicate { original })
+                .await;
+            return;
+        }
+        Err(Admission::Undecided | Admission::Admitted) => return, // the worker tries again
+    };
     let messages = manager.log_requests.open(session);
     let register = Operation::RegisterNode {
         id: node,
@@ -93,6 +105,17 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
 
     manager.log_requests.close(session);
     report(&manager, Input::Closed(session));
+}
+
+/// Admits the host and opens its session in one step, so that no other claim comes between.
+fn open(manager: &Manager, claim: Claim) -> Result<SessionId, Admission> {
+    let now = clock::instant();
+    manager.read(|state| {
+        manager.decide(|leader| match leader.admit(now, claim, state) {
+            Admission::Admitted => Ok(leader.open_session(now, claim.node)),
+            refusal @ (Admission::Undecided | Admission::Duplicate { .. }) => Err(refusal),
+        })
+    })
 }
 
 fn redirect(manager: &Manager) -> LeaderMessage {

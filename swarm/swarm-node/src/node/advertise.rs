@@ -67,6 +67,8 @@ pub(super) fn resolve(
         interface: host.interface_with(addresses.control.local),
         data_path_interface: host.interface_with(addresses.data_path.local),
         swarm_networks: Vec::new(),
+        moved_from: None,
+        has_moved_running: false,
         raft_id: None,
         epoch: Epoch::default(),
         managers: Vec::new(),
@@ -131,7 +133,7 @@ pub(super) fn is_default_listen_addr(text: &str) -> bool {
 /// if no address has changed, or if an interface has no new address, or several.
 pub(super) fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, RequestError> {
     let interfaces = read_interfaces()?;
-    let replaced = replace(stored, &interfaces, |lost, interface| {
+    let mut replaced = replace(stored, &interfaces, |lost, interface| {
         let Some(local) = only_address_of(interface, lost.local.is_ipv4(), &interfaces) else {
             return Ok(lost);
         };
@@ -142,6 +144,11 @@ pub(super) fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, Requ
         }
         Ok(MappedAddr::own(local))
     })?;
+
+    let former = stored.addresses.control.advertised;
+    if replaced.addresses.control.advertised != former {
+        replaced.moved_from = Some(former);
+    }
 
     let is_changed = replaced.addresses != stored.addresses;
     Ok(is_changed.then_some(replaced))

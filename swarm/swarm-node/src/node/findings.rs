@@ -7,7 +7,7 @@ use std::{
 
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{Inner, Node, lock};
+use super::{Inner, Node, duplicate, lock};
 use crate::findings::{Finding, disk, log::FindingLog};
 
 /// The log lags at most this long behind [`Node::findings`], and that behind the disk.
@@ -25,6 +25,17 @@ impl Node {
             let identity = node.worker.managers.credentials().identity;
             findings.extend(node.worker.managers.contact.finding(identity.subject()));
             findings.extend(node.manager.as_ref().and_then(|it| it.replacement()));
+
+            // A manager hears of its own copies in two ways.
+            let mut copies = node.worker.duplicates.findings();
+            for copy in node.manager.iter().flat_map(|it| it.duplicates.findings()) {
+                if !copies.contains(&copy) {
+                    copies.push(copy);
+                }
+            }
+            findings.append(&mut copies);
+        } else {
+            findings.extend(duplicate::finding(&self.inner.config.data_dir));
         }
 
         findings

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::{
     Membership, Node, ResumeError,
     advertise::{self, AddressOptions},
+    duplicate,
     errors::{ALREADY_IN_SWARM, LOCKED, NOT_A_MANAGER, cannot_start, internal, unavailable},
     forced_options::{apply_options, check_options},
     load_identity,
@@ -39,6 +40,10 @@ impl Node {
         };
         if stored.raft_id.is_none() {
             return Err(unavailable(NOT_A_MANAGER));
+        }
+
+        if let Some(finding) = duplicate::finding(&config.data_dir) {
+            return Err(unavailable(finding.to_string()));
         }
 
         // Everything that can fail without the log comes before the node is stopped.
@@ -142,6 +147,8 @@ pub(super) fn in_next_epoch(config: &NodeConfig, state: StateFile) -> StateFile 
     let known = KnownEpoch::load(&config.data_dir, state.epoch).epoch();
     StateFile {
         epoch: known.next(clock::now(), state.manager_addr()),
+        // The operator has chosen this host, whatever runs at an earlier address.
+        moved_from: None,
         ..state
     }
 }

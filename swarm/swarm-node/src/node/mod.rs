@@ -8,6 +8,7 @@ mod autolock;
 mod backup;
 mod certificate;
 mod data_dir;
+mod duplicate;
 mod ensure;
 mod errors;
 mod events;
@@ -223,6 +224,7 @@ impl Node {
             );
             moved.save(&config.data_dir).map_err(internal)?;
             state = moved;
+            state.has_moved_running = self.active().is_some();
         }
 
         // Only managers have a data key. In a locked swarm it also encrypts their private key.
@@ -230,6 +232,7 @@ impl Node {
         let data_key = if is_manager { self.data_key()? } else { None };
         let identity = load_identity(config, &state, data_key.as_ref())?;
         let credentials = state.credentials(config, identity)?;
+        self.refuse_duplicate(&state, &credentials).await?;
 
         let changes = self.inner.changes.clone();
         let manager = manager::resume(config, &credentials, &mut state, changes, data_key).await?;
@@ -260,6 +263,7 @@ impl Node {
         self.set_membership(Membership::Active(Arc::clone(&node)));
         tokio::spawn(self.clone().follow_role(Arc::downgrade(&node)));
         tokio::spawn(self.clone().follow_removal(Arc::downgrade(&node)));
+        tokio::spawn(self.clone().follow_original(Arc::downgrade(&node)));
         tokio::spawn(self.clone().follow_address(Arc::downgrade(&node)));
     }
 

@@ -2,15 +2,18 @@
 
 use std::{
     fs, io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use swarm_state::{RequestError, object::Epoch};
+use swarm_state::{RequestError, leader::Move, object::Epoch};
 
-use super::errors::{ALREADY_IN_SWARM, internal, unavailable};
+use super::{
+    duplicate,
+    errors::{ALREADY_IN_SWARM, internal, unavailable},
+};
 use crate::{
     addresses::NodeAddresses,
     config::NodeConfig,
@@ -32,6 +35,13 @@ pub(super) struct StateFile {
     pub(super) interface: String,
     /// The same for the data path.
     pub(super) data_path_interface: String,
+    /// The advertised address before its last change. If the node still runs there, this host is
+    /// a copy.
+    #[serde(default)]
+    pub(super) moved_from: Option<IpAddr>,
+    /// Whether this daemon has run at that address.
+    #[serde(skip)]
+    pub(super) has_moved_running: bool,
     /// Networks that the swarm used when the node joined. The gateway bridge avoids them.
     pub(super) swarm_networks: Vec<IpNet>,
     /// Id in the Raft group, if the node is a manager.
@@ -92,6 +102,10 @@ impl StateFile {
         WorkerConfig {
             node: node.clone(),
             addresses: self.addresses,
+            moved: self.moved_from.map(|from| Move {
+                from,
+                while_running: self.has_moved_running,
+            }),
             swarm_networks: self.swarm_networks.clone(),
         }
     }
@@ -132,6 +146,7 @@ pub(super) fn delete_membership(data_dir: &Path) {
     let _ = fs::remove_file(path(data_dir));
     let _ = fs::remove_file(data_dir.join("assignment.json"));
     KnownEpoch::delete(data_dir);
+    duplicate::delete_verdict(data_dir);
     Records::new(data_dir).remove_all();
     let _ = fs::remove_dir_all(raft_dir(data_dir));
     let _ = store::remove(&identity_dir(data_dir));

@@ -34,6 +34,8 @@ pub enum Hello {
     Control,
     /// Nothing follows: the nodes only compare their epochs.
     Greet,
+    /// Nothing follows: the sender is a copy of its node, and has stopped.
+    Duplicate,
 }
 
 impl Hello {
@@ -42,7 +44,9 @@ impl Hello {
     pub fn required_role(&self) -> Option<CertRole> {
         match self {
             Self::RootCa | Self::Locate | Self::IssueCertificate(_) => None,
-            Self::RenewCertificate(_) | Self::Session | Self::Greet => Some(CertRole::Worker),
+            Self::RenewCertificate(_) | Self::Session | Self::Greet | Self::Duplicate => {
+                Some(CertRole::Worker)
+            }
             Self::Raft | Self::Control => Some(CertRole::Manager),
         }
     }

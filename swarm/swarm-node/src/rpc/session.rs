@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use swarm_state::{
     Assignment, AssignmentChanges, AttachRequest, RequestError, TaskId, TaskStatusUpdate,
-    Timestamp, object::HostNetworks, spec::NodeDescription,
+    Timestamp, leader::Move, object::HostNetworks, spec::NodeDescription,
 };
 
 use super::logs::{LogOptions, TaskLine};
@@ -27,6 +27,8 @@ pub(crate) enum WorkerMessage {
         description: Box<NodeDescription>,
         addr: IpAddr,
         data_path_addr: Option<IpAddr>,
+        /// The last change of `addr`.
+        moved: Option<Move>,
         /// The host's own networks; `None` before they were read for the first time.
         routes: Option<HostNetworks>,
     },
@@ -86,6 +88,10 @@ pub(crate) enum LeaderMessage {
     },
     /// The node was removed from the swarm.
     Removed,
+    /// The node runs at another address, too, and that host keeps the identity.
+    Duplicate {
+        original: IpAddr,
+    },
 }
 
 /// A question or a wish of a worker.

@@ -97,9 +97,10 @@ async fn follow_assignment(
 
         agent.set_keys(keys(&assignment));
         join_peers(agent, &assignment);
-        join_networks(agent, &assignment, &mut joined);
-
-        worker.network.publish_profile(agent, &assignment);
+        if worker.owns(&assignment) {
+            join_networks(agent, &assignment, &mut joined);
+            worker.network.publish_profile(agent, &assignment);
+        }
         worker.network.read_gossip(agent);
 
         tokio::select! {
@@ -112,7 +113,7 @@ async fn follow_assignment(
 }
 
 /// The gossip keys, the current one first.
-fn keys(assignment: &Assignment) -> Vec<Key> {
+pub(crate) fn keys(assignment: &Assignment) -> Vec<Key> {
     assignment
         .gossip_keys
         .iter()
@@ -201,6 +202,8 @@ async fn handle_events(
     while let Some(event) = events.recv().await {
         if let Event::Message { payload } = event {
             worker.drains.handle_message(&payload);
+        } else if let Event::NameProbed { from } = event {
+            worker.duplicates.record(assignment.node, from.ip());
         }
     }
 }

@@ -52,10 +52,11 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
 };
 
-use crate::credentials::Credentials;
+use crate::{credentials::Credentials, findings::duplicates::Duplicates};
 use attachments::Attachments;
 use cluster::ClusterView;
 use drain::Drains;
+pub(crate) use gossip::keys as gossip_keys;
 use health::HealthTable;
 pub(crate) use launch_spec::container_labels;
 use leader_requests::LeaderRequests;
@@ -63,7 +64,8 @@ use managers::ManagerAccess;
 pub(crate) use managers::RenewError;
 use network::NodeNetwork;
 use reports::Reports;
-pub(crate) use session::members;
+pub(crate) use saved::load_assignment;
+pub(crate) use session::{manager_addresses, members};
 pub(crate) use shared::{Worker, WorkerConfig};
 
 /// Time for tasks to stop when the node leaves the swarm.
@@ -72,7 +74,7 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Whether the last assignment of this node names other managers; `None` if there is no assignment
 /// with managers.
 pub(crate) fn knows_other_managers(data_dir: &Path, node: NodeId) -> Option<bool> {
-    let managers = saved::load_assignment(data_dir, node)?.managers;
+    let managers = load_assignment(data_dir, node)?.managers;
     (!managers.is_empty()).then(|| managers.iter().any(|(id, _)| *id != node))
 }
 
@@ -84,7 +86,7 @@ pub(crate) fn start(
     mut managers: Vec<SocketAddr>,
 ) -> Result<Arc<Worker>, StartError> {
     let node = credentials.identity.subject().node_id;
-    let assignment = saved::load_assignment(&config.node.data_dir, node).map(Arc::new);
+    let assignment = load_assignment(&config.node.data_dir, node).map(Arc::new);
 
     // After a reboot the gateway bridge is created again, and the swarm may have grown.
     if let Some(assignment) = &assignment {
@@ -95,7 +97,7 @@ pub(crate) fn start(
     let network = NodeNetwork::start(&config, node)?;
     if let Some(assignment) = &assignment {
         network.set_assignment(assignment);
-        managers.extend(session::manager_addresses(assignment));
+        managers.extend(manager_addresses(assignment));
     }
 
     let worker = Arc::new(Worker {
@@ -107,6 +109,8 @@ pub(crate) fn start(
         drains: Drains::new(),
         health: HealthTable::default(),
         removed: watch::Sender::new(false),
+        original: watch::Sender::new(None),
+        duplicates: Duplicates::default(),
         leader: LeaderRequests::default(),
         attachments: Attachments::new(&config.node.data_dir),
         background_tasks: Mutex::new(Some(JoinSet::new())),

@@ -21,6 +21,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
 
         let mut usage = Usage::InUse;
         if let Some(assignment) = assignment
+            && assignment.epoch == worker.managers.credentials().epoch.epoch()
             && assignment.release_seq > *worker.reports.release_seq.borrow()
         {
             let is_used = || data_plane.read(|state| uses_released(state, &assignment));

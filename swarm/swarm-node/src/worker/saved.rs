@@ -19,7 +19,7 @@ const SERVICES_DELAY: Duration = Duration::from_secs(1);
 
 /// The last assignment of this node, with which it continues while no manager is reachable. An
 /// assignment of another membership is ignored.
-pub(super) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignment> {
+pub(crate) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignment> {
     let bytes = fs::read(assignment_file(data_dir)).ok()?;
     serde_json::from_slice(&bytes)
         .ok()

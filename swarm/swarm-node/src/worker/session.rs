@@ -132,7 +132,7 @@ async fn send_requests(
     worker.leader.serve(messages, responses).await;
 }
 
-pub(super) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
+pub(crate) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
     let managers = assignment.managers.iter();
     managers.filter_map(|(_, addr)| addr.parse().ok()).collect()
 }
@@ -197,6 +197,17 @@ impl Session<'_> {
     }
 
     async fn run(&self, connection: Connection) -> WorkerInput {
+        // A restored backup counts its releases from an earlier number again.
+        let epoch = self.worker.managers.credentials().epoch.epoch();
+        if self
+            .worker
+            .cluster
+            .assignment()
+            .is_some_and(|it| it.epoch != epoch)
+        {
+            self.worker.reports.release_seq.send_replace(0);
+        }
+
         host_routes::update(self.worker).await; // the leader must know them before it assigns networks
         self.machine()
             .handle_input(clock::instant(), WorkerInput::Connected);
@@ -284,6 +295,10 @@ impl Session<'_> {
                     return WorkerInput::Redirected(leader.and_then(|addr| addr.parse().ok()));
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
+                LeaderMessage::Duplicate { original } => {
+                    worker.original.send_replace(Some(original));
+                    return WorkerInput::Closed;
+                }
                 LeaderMessage::Logs {
                     request,
                     tasks,
@@ -374,6 +389,7 @@ impl Session<'_> {
                     description: Box::new(description),
                     addr: worker.config.addresses.control.advertised,
                     data_path_addr: Some(worker.config.addresses.data_path.advertised),
+                    moved: worker.config.moved,
                     routes,
                 }
             }

@@ -2,10 +2,12 @@
 
 use std::{
     fmt,
+    net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use ipnet::IpNet;
+use swarm_state::{Assignment, leader::Move};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
@@ -13,13 +15,18 @@ use super::{
     leader_requests::LeaderRequests, managers::ManagerAccess, network::NodeNetwork,
     reports::Reports,
 };
-use crate::{addresses::NodeAddresses, config::NodeConfig, runtime::TaskRuntime};
+use crate::{
+    addresses::NodeAddresses, config::NodeConfig, findings::duplicates::Duplicates,
+    runtime::TaskRuntime,
+};
 
 /// Settings of a worker.
 #[derive(Clone)]
 pub(crate) struct WorkerConfig {
     pub(crate) node: NodeConfig,
     pub(crate) addresses: NodeAddresses,
+    /// The last change of the advertised address.
+    pub(crate) moved: Option<Move>,
     /// Networks of the swarm and of other nodes, which the gateway bridge avoids.
     pub(crate) swarm_networks: Vec<IpNet>,
 }
@@ -38,6 +45,10 @@ pub(crate) struct Worker {
     pub(crate) attachments: Attachments,
     /// Whether the managers have removed the node from the swarm.
     pub(crate) removed: watch::Sender<bool>,
+    /// The address of the original, when the leader has found this host to be a copy.
+    pub(crate) original: watch::Sender<Option<IpAddr>>,
+    /// Copies of this node.
+    pub(crate) duplicates: Duplicates,
     /// They end with the worker. `None` when it has stopped.
     pub(super) background_tasks: Mutex<Option<JoinSet<()>>>,
 }
@@ -57,6 +68,12 @@ impl Worker {
             while tasks.try_join_next().is_some() {}
             tasks.spawn(future);
         }
+    }
+
+    /// Whether the managers have made this assignment for this host. If it was saved at another
+    /// address, the original may still use it: the node starts no task and publishes nothing.
+    pub(super) fn owns(&self, assignment: &Assignment) -> bool {
+        assignment.is_for(self.config.addresses.control.advertised)
     }
 
     pub(crate) fn has_stopped(&self) -> bool {

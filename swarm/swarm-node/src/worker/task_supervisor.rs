@@ -40,11 +40,12 @@ pub(super) fn adopt(worker: &Worker) -> BTreeMap<TaskId, AdoptedTask> {
 /// Starts a supervisor for each assigned task, until the worker stops.
 pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, AdoptedTask>) {
     let mut assignments = worker.cluster.assignment.subscribe();
+    let saved = assignments.borrow().clone();
     let ended = worker.runtime.ended();
     let mut tasks = LocalTasks::new(EarlierTasks {
         adopted: adopted.keys().copied().collect(),
         ended: ended.iter().filter_map(|id| id.parse().ok()).collect(),
-        has_saved_assignment: assignments.borrow().is_some(),
+        has_saved_assignment: saved.is_some_and(|saved| worker.owns(&saved)),
     });
     let mut senders: BTreeMap<TaskId, watch::Sender<Option<AssignedTask>>> = BTreeMap::new();
     let mut drivers = JoinSet::new();
@@ -56,7 +57,8 @@ pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, Adopt
                 if changed.is_err() {
                     return;
                 }
-                let Some(assignment) = assignments.borrow_and_update().clone() else {
+                let assignment = assignments.borrow_and_update().clone();
+                let Some(assignment) = assignment.filter(|it| worker.owns(it)) else {
                     continue;
                 };
 

@@ -26,6 +26,7 @@ mod examples;
 mod failures;
 mod firewalls;
 mod hosts;
+mod identity;
 mod ipv6;
 mod orchestrator;
 mod own_runtime;

@@ -189,7 +189,7 @@ fn managers_keep_their_votes_with_new_addresses() {
 }
 
 /// Replaces the IPv4 address of a node's interface.
-fn change_address(cluster: &mut Cluster, node: usize, addr: &str) {
+pub fn change_address(cluster: &mut Cluster, node: usize, addr: &str) {
     let addr = addr.parse().unwrap();
     let former = std::mem::replace(&mut cluster.nodes[node].addr, addr);
     let dev = LinkName::new("eth1").unwrap();
@@ -240,7 +240,7 @@ fn join_as_manager(cluster: &Cluster, manager: usize, node: usize) {
 }
 
 /// `docker swarm init --force-new-cluster`.
-fn force(cluster: &Cluster, node: usize) -> Result<(), String> {
+pub fn force(cluster: &Cluster, node: usize) -> Result<(), String> {
     let handle = cluster.nodes[node].handle.clone();
     let request = InitRequest {
         force_new_cluster: true,

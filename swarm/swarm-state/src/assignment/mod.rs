@@ -108,6 +108,13 @@ impl Assignment {
         manager.is_some_and(|manager| manager.raft_id == raft_id)
     }
 
+    /// Whether the managers have made it for the node at this address. A saved assignment for
+    /// another address may be in use there: the node can be a copy.
+    pub fn is_for(&self, addr: IpAddr) -> bool {
+        let own = self.nodes.iter().find(|node| node.id == self.node);
+        own.and_then(|node| node.addr).is_none_or(|it| it == addr)
+    }
+
     /// A copy that may be written to a worker's disk: it has no secrets of tasks, and no credentials
     /// for registries.
     #[must_use]

@@ -55,6 +55,11 @@ impl AddressBook {
         next.copied().unwrap_or(hints.recorded)
     }
 
+    /// Whether `node` has last shown its certificate at this address.
+    pub fn has_seen(&self, node: NodeId, addr: SocketAddr) -> bool {
+        self.seen.get(&node) == Some(&addr)
+    }
+
     /// `node` has shown its certificate at this address.
     pub fn found(&mut self, node: NodeId, addr: SocketAddr) {
         self.seen.retain(|_, seen| *seen != addr);

@@ -23,6 +23,7 @@
 //! attachment gets connections.
 
 mod address_book;
+mod admission;
 mod endpoint_supervisor;
 mod failed_nodes;
 mod local_tasks;
@@ -39,6 +40,8 @@ use std::time::{Duration, Instant};
 use crate::spec::NodeRole;
 use crate::{NodeId, Operation, PlanStep, ReplyValue, State, TaskId, Timestamp, reconcile};
 pub use address_book::{AddressBook, AddressHints};
+use admission::Holder;
+pub use admission::{Admission, Claim, Move};
 pub use endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
 };
@@ -65,6 +68,7 @@ pub struct Leader {
     /// The last session of each node.
     sessions: BTreeMap<NodeId, Session>,
     last_session: u64,
+    holders: BTreeMap<NodeId, Holder>,
     /// The highest release sequence that each node has acknowledged.
     release_acks: BTreeMap<NodeId, u64>,
     /// What the gossip has reported since the last check of the nodes.
@@ -167,6 +171,7 @@ impl Leader {
             since: now,
             sessions: BTreeMap::new(),
             last_session: 0,
+            holders: BTreeMap::new(),
             release_acks: BTreeMap::new(),
             absent_members: None,
             lost_connections: VecDeque::new(),

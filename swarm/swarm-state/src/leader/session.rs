@@ -80,7 +80,8 @@ impl Session {
 }
 
 impl Leader {
-    /// Opens a session, which replaces an earlier one of the node. Propose
+    /// Opens a session, which replaces an earlier one of the node, after [`admit`](Self::admit).
+    /// Propose
     /// [`Operation::RegisterNode`](crate::Operation::RegisterNode) for it, which makes the node
     /// ready, before the first [`poll_session`](Self::poll_session).
     pub fn open_session(&mut self, now: Instant, node: NodeId) -> SessionId {

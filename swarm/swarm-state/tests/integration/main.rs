@@ -12,6 +12,7 @@
 mod support;
 
 mod addresses;
+mod admission;
 mod attachments;
 mod audit;
 mod cluster_keys;

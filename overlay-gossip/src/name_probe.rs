@@ -1,0 +1,80 @@
+//! Finds out whether a member with this node's name runs at an address, without joining.
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::Config;
+use crate::wire::Decoder;
+use crate::wire::message::{IpBytes, Message, Ping, Source};
+use crate::wire::packet::Envelope;
+
+/// A ping for the name in a [`Config`]. Only a member with that name replies, and no member list
+/// changes. A node that finds itself at a new address can thus tell whether it has moved or is a
+/// copy. The member that replies gets [`Event::NameProbed`](crate::Event::NameProbed).
+///
+/// ```
+/// use std::time::Instant;
+/// use overlay_gossip::{Config, Input, Membership, NameProbe, NodeName, Output, Profile};
+///
+/// let config = |name| NodeName::new(name).map(|name| Config::new(name, Profile::Fast));
+/// let (now, from) = (Instant::now(), "10.0.0.2:40000".parse()?);
+/// let probe = NameProbe::new(&config("a")?, 1);
+///
+/// for (name, replies) in [("a", true), ("b", false)] {
+///     let mut member = Membership::new(config(name)?, now, 2);
+///     member.handle_input(now, Input::Datagram { from, payload: probe.datagram() })?;
+///
+///     let mut outputs = std::iter::from_fn(|| member.poll_output());
+///     let is_reply = |output| matches!(output, Output::Transmit(it) if probe.is_reply(&it.payload));
+///     assert_eq!(outputs.any(is_reply), replies);
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct NameProbe {
+    envelope: Envelope,
+    seq: u32,
+    datagram: Bytes,
+}
+
+impl NameProbe {
+    /// Uses the name, the keys and the label of `config`. Each probe needs another seed.
+    pub fn new(config: &Config, seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let envelope = Envelope::new(&config.keys, &config.label);
+        let seq = rng.random();
+
+        // The address is that of no member, so the reply goes to the source of the datagram.
+        let nowhere = IpBytes::new([0, 0, 0, 0].into());
+        let source = Source {
+            addr: nowhere.as_slice(),
+            port: 1,
+            node: config.name.as_str(),
+        };
+        let ping = Message::Ping(Ping::new(seq, config.name.as_str(), source));
+
+        Self {
+            datagram: envelope.wrap(&ping.to_vec(), false, &mut rng),
+            envelope,
+            seq,
+        }
+    }
+
+    /// The datagram to send. It can be sent again.
+    pub fn datagram(&self) -> &[u8] {
+        &self.datagram
+    }
+
+    /// Whether a received datagram is the reply.
+    pub fn is_reply(&self, payload: &[u8]) -> bool {
+        let mut decoder = Decoder::default();
+        let Ok(messages) = decoder.datagram(&self.envelope, payload) else {
+            return false;
+        };
+
+        messages.flatten().any(
+            |bytes| matches!(Message::parse(bytes), Ok(Message::Ack(ack)) if ack.seq == self.seq),
+        )
+    }
+}

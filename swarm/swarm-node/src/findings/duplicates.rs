@@ -1,0 +1,53 @@
+//! Hosts that have the identity of another one, as a manager or the original hears of them.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use swarm_state::NodeId;
+
+use super::{Cause, Finding};
+use crate::clock;
+
+/// A copy reports itself every few seconds until it leaves the swarm or is turned off.
+const RETENTION: Duration = Duration::from_secs(15);
+/// Nodes can report any number of addresses.
+const MAX_COPIES: usize = 16;
+
+/// The time of the last sign of each copy, by its node and address.
+#[derive(Debug, Default)]
+pub(crate) struct Duplicates(Mutex<BTreeMap<(NodeId, IpAddr), Instant>>);
+
+impl Duplicates {
+    pub(crate) fn record(&self, node: NodeId, copy: IpAddr) {
+        let mut copies = self.recent();
+        if copies.len() < MAX_COPIES || copies.contains_key(&(node, copy)) {
+            copies.insert((node, copy), clock::instant());
+        }
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let copies = self.recent();
+        let findings = copies.keys().map(|(node, copy)| {
+            Finding::new(
+                Cause::DuplicateNode,
+                format!(
+                    "the host at {copy} is a clone of node {node}: it has a copy of that node's \
+                     data directory, and is refused as a duplicate"
+                ),
+                format!("Run \"docker swarm leave --force\" on {copy}, and join it as a new node"),
+            )
+        });
+        findings.collect()
+    }
+
+    fn recent(&self) -> MutexGuard<'_, BTreeMap<(NodeId, IpAddr), Instant>> {
+        let mut copies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::instant();
+        copies.retain(|_, last| now < *last + RETENTION);
+        copies
+    }
+}

@@ -1,0 +1,259 @@
+//! Swapped addresses, former managers, and copies of a node's data directory.
+
+use std::{process::Command, time::Duration};
+
+use swarm_node::{Cause, InitRequest, LocalState};
+use swarm_state::{
+    NodeId, ServiceId, State, TaskId,
+    spec::{Availability, NodeState},
+};
+use test_harness::wait_until;
+
+use crate::{
+    cluster::Cluster,
+    recovery::{change_address, force},
+    specs::published_service,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+/// First all nodes get new addresses, and the operator gives the worker its former one again, as the
+/// handbook says. Then the managers swap theirs.
+#[test(namespaces)]
+fn managers_with_new_addresses_find_each_other_through_a_worker() {
+    let mut cluster = Cluster::new(3);
+    cluster.init();
+    cluster.join(1, true);
+    cluster.join(2, false);
+    wait_until("the managers know the worker", TIMEOUT, || {
+        (0..2).all(|node| cluster.nodes[node].handle.assignment().unwrap().nodes.len() == 3)
+    });
+
+    cluster.stop_daemon(2);
+    change_address(&mut cluster, 2, "192.168.99.152");
+
+    for hosts in [[150, 151], [151, 150]] {
+        (0..2).for_each(|node| cluster.stop_daemon(node));
+        for (node, host) in hosts.into_iter().enumerate() {
+            change_address(&mut cluster, node, &format!("192.168.99.{host}"));
+        }
+        (0..3).for_each(|node| drop(cluster.output(node, "ip neigh flush all")));
+        (0..2).for_each(|node| cluster.restart_daemon(node));
+
+        if hosts[0] == 150 {
+            cluster.restart_daemon(2);
+            wait_until("the nodes are lost", TIMEOUT, || {
+                has_finding(&cluster, 2, Cause::NoLeader)
+            });
+            change_address(&mut cluster, 2, "192.168.99.102");
+        }
+
+        wait_until("all nodes know the new addresses", TIMEOUT, || {
+            let knows = |node: usize, manager: usize| {
+                let addr = format!("{}:2377", cluster.nodes[manager].addr);
+                let known = cluster.nodes[node].handle.local_status().managers;
+                known.contains(&(id(&cluster, manager), addr))
+            };
+            (0..3).all(|node| knows(node, 0) && knows(node, 1))
+        });
+    }
+}
+
+/// The former managers return with a quorum while the new one is off, and the worker has restarted.
+#[test(namespaces)]
+fn former_managers_are_fenced_by_a_worker() {
+    let mut cluster = Cluster::new(4);
+    cluster.init();
+    (1..4).for_each(|node| cluster.join(node, node < 3));
+    (1..3).for_each(|node| cluster.crash_daemon(node));
+    let lost = id(&cluster, 1);
+
+    assert_eq!(force(&cluster, 0), Ok(()));
+    assert_ne!(node_state(&cluster, lost), NodeState::Ready);
+    wait_until("the worker has registered", TIMEOUT, || {
+        node_state(&cluster, id(&cluster, 3)) == NodeState::Ready
+    });
+    let service = cluster.create_service(published_service(2));
+    cluster.wait_for_tasks(0, service, 2);
+    let shims = cluster.shims(3);
+    assert_eq!(shims.len(), 1);
+
+    cluster.crash_daemon(0);
+    cluster.stop_daemon(3);
+    (1..4).for_each(|node| cluster.restart_daemon(node));
+    wait_until("the former managers say so", TIMEOUT, || {
+        (1..3).all(|node| has_finding(&cluster, node, Cause::FormerManager))
+    });
+    let spec = published_service(1);
+    let refused = cluster.try_create_service(1, spec).unwrap_err();
+    assert!(refused.contains("former manager"), "{refused}");
+    assert_eq!(cluster.shims(3), shims);
+
+    cluster.restart_daemon(0);
+    wait_until("they are workers", TIMEOUT, || {
+        (1..3).all(|node| !cluster.nodes[node].handle.local_status().is_manager)
+    });
+    assert_eq!(cluster.shims(3), shims);
+}
+
+/// Two managers are forced to continue alone, each while the other one is off.
+#[test(namespaces)]
+fn the_later_of_two_forced_clusters_wins() {
+    let mut cluster = Cluster::new(2);
+    cluster.init();
+    cluster.join(1, true);
+    cluster.crash_daemon(1);
+    assert_eq!(force(&cluster, 0), Ok(()));
+    cluster.crash_daemon(0);
+
+    cluster.restart_daemon(1);
+    let mut request = InitRequest {
+        force_new_cluster: true,
+        availability: "pause".to_owned(),
+        ..InitRequest::default()
+    };
+    request.spec.orchestration.task_history_retention_limit = Some(2);
+    let handle = cluster.nodes[1].handle.clone();
+    let winner = cluster
+        .run(1, async move { handle.init_with(request).await })
+        .unwrap();
+    cluster.read(1, |state| {
+        assert_eq!(state.cluster().unwrap().spec.history_limit(), Some(2));
+        assert_eq!(
+            state.node(winner).unwrap().spec.availability,
+            Availability::Pause
+        );
+    });
+
+    cluster.restart_daemon(0);
+    wait_until("the first one is a worker", TIMEOUT, || {
+        !cluster.nodes[0].handle.local_status().is_manager
+    });
+    assert!(cluster.nodes[1].handle.local_status().is_manager);
+}
+
+/// Neither restored manager has the address of the other one in its state.
+#[test(namespaces)]
+fn the_worker_follows_the_later_of_two_restores_of_one_backup() {
+    let mut cluster = Cluster::new(4);
+    cluster.init();
+    cluster.join(1, false);
+    let handle = cluster.nodes[0].handle.clone();
+    let backup = cluster
+        .run(0, async move { handle.backup().await })
+        .unwrap();
+    cluster.crash_daemon(0);
+
+    for host in [2, 3] {
+        let (handle, backup) = (cluster.nodes[host].handle.clone(), backup.clone());
+        let restored = cluster.run(
+            host,
+            async move { handle.restore(backup, "eth1".into()).await },
+        );
+        restored.unwrap();
+
+        let manager = Some((cluster.nodes[host].addr, 2377).into());
+        wait_until(
+            "the worker has an assignment of this manager",
+            TIMEOUT,
+            || cluster.nodes[1].handle.assignment().unwrap().epoch.manager == manager,
+        );
+    }
+    wait_until("the first one has stopped", TIMEOUT, || {
+        cluster.nodes[2].handle.local_status().state == LocalState::Error
+    });
+}
+
+#[test(namespaces)]
+fn clones_of_a_worker_and_of_a_manager_are_refused_and_reported() {
+    let mut cluster = Cluster::new(3);
+    cluster.init();
+    cluster.join(1, false);
+    let service = cluster.create_service(published_service(2));
+    cluster.wait_for_tasks(0, service, 2);
+    let tasks = cluster.read(0, |state| tasks_of(state, service));
+
+    for original in [1, 0] {
+        copy_identity(&mut cluster, original, 2);
+        cluster.restart_daemon(2);
+        assert_eq!(
+            cluster.nodes[2].handle.local_status().state,
+            LocalState::Error
+        );
+        assert!(force(&cluster, 2).is_err());
+        wait_until("all sides report the clone", TIMEOUT, || {
+            [0, original, 2]
+                .into_iter()
+                .all(|node| has_finding(&cluster, node, Cause::DuplicateNode))
+        });
+
+        cluster.leave(2);
+        assert!(!has_finding(&cluster, 2, Cause::DuplicateNode));
+    }
+    assert_eq!(cluster.read(0, |state| tasks_of(state, service)), tasks);
+    assert_eq!(cluster.running(0, service), 2);
+}
+
+#[test(namespaces)]
+fn an_original_that_returns_takes_its_identity_back_from_a_clone() {
+    let mut cluster = Cluster::new(3);
+    cluster.init();
+    cluster.join(1, false);
+    let worker = id(&cluster, 1);
+    let has_address_of = |cluster: &Cluster, host: usize| {
+        let status = cluster.read(0, |state| state.node(worker).unwrap().status.clone());
+        status.addr == Some(cluster.nodes[host].addr) && status.state == NodeState::Ready
+    };
+
+    cluster.stop_daemon(1);
+    copy_identity(&mut cluster, 1, 2);
+    cluster.restart_daemon(2);
+    wait_until(
+        "the clone is taken for a node that has moved",
+        TIMEOUT,
+        || has_address_of(&cluster, 2),
+    );
+
+    cluster.restart_daemon(1);
+    wait_until("the original is the node again", TIMEOUT, || {
+        cluster.nodes[2].handle.local_status().state == LocalState::Error
+            && has_address_of(&cluster, 1)
+    });
+    assert_eq!(
+        cluster.nodes[1].handle.local_status().state,
+        LocalState::Active
+    );
+}
+
+/// Stops the daemon of `copy`, and gives it the membership of `original`. Tasks are left out,
+/// because the hosts of this cluster see each other's processes.
+fn copy_identity(cluster: &mut Cluster, original: usize, copy: usize) {
+    cluster.stop_daemon(copy);
+    let [from, to] = [original, copy].map(|node| cluster.nodes[node].dir.path());
+    wait_until("the original has saved its assignment", TIMEOUT, || {
+        from.join("assignment.json").exists()
+    });
+
+    let files =
+        ["node.json", "assignment.json", "certificates", "raft"].map(|name| from.join(name));
+    let present = files.iter().filter(|file| file.exists());
+    let status = Command::new("cp").arg("-a").args(present).arg(to).status();
+    assert!(status.unwrap().success());
+}
+
+fn id(cluster: &Cluster, node: usize) -> NodeId {
+    cluster.nodes[node].handle.local_status().node_id.unwrap()
+}
+
+fn node_state(cluster: &Cluster, id: NodeId) -> NodeState {
+    cluster.read(0, |state| state.node(id).unwrap().status.state)
+}
+
+fn tasks_of(state: &State, service: ServiceId) -> Vec<TaskId> {
+    state.tasks_of(service).map(|task| task.id).collect()
+}
+
+fn has_finding(cluster: &Cluster, node: usize, cause: Cause) -> bool {
+    let findings = cluster.nodes[node].handle.findings();
+    findings.iter().any(|finding| finding.cause == cause)
+}

@@ -1,0 +1,155 @@
+//! Decides which host is a node, if two have its certificate. A clone of a machine looks like a
+//! node that has moved; the difference is that the original still answers.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::Leader;
+use crate::object::Node;
+use crate::{NodeId, State};
+
+/// A host's request for the session of a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Claim {
+    /// The node in its certificate.
+    pub node: NodeId,
+    /// Its advertised address.
+    pub addr: IpAddr,
+    /// The last change of that address.
+    pub moved: Option<Move>,
+}
+
+/// A change of a node's address.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Move {
+    /// The former address.
+    pub from: IpAddr,
+    /// Whether the present daemon ran at that address, so that no copy of a disk is the reason.
+    pub while_running: bool,
+}
+
+/// The answer to a [`Claim`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Admission {
+    /// Call [`Leader::open_session`] now.
+    Admitted,
+    /// Close the connection. The worker tries again, and by then it may be known whether the node
+    /// still runs at its former address.
+    Undecided,
+    /// Tell the host that it is a copy, and close the connection.
+    Duplicate {
+        /// The address of the host that keeps the identity.
+        original: IpAddr,
+    },
+}
+
+/// The host that was admitted last for a node.
+#[derive(Debug)]
+pub(super) struct Holder {
+    claim: Claim,
+    /// Since when other hosts claim the node, by their addresses.
+    rivals: BTreeMap<IpAddr, Instant>,
+}
+
+impl Leader {
+    /// Decides whether a host gets the session of a node.
+    pub fn admit(&mut self, now: Instant, claim: Claim, state: &State) -> Admission {
+        self.notice_pause(now);
+
+        let session = self.sessions.get(&claim.node);
+        let last_message = session.map(|session| session.last_message);
+        let is_connected = session.is_some_and(|session| session.is_connected);
+        let holder = self.holders.get_mut(&claim.node).filter(|_| is_connected);
+
+        let admission = match (holder, last_message, state.node(claim.node)) {
+            (Some(holder), Some(last_message), _) => holder.contest(now, claim, last_message),
+            (_, _, Some(node)) if node.may_be_running() && !claim.continues(node) => {
+                // The holder may be about to connect again.
+                let returns_until = match last_message {
+                    Some(last_message) if last_message >= self.since => {
+                        last_message + RECONNECT_TIME
+                    }
+                    Some(_) | None => self.since + LEADER_SEARCH_TIME,
+                };
+                if now < returns_until {
+                    Admission::Undecided
+                } else {
+                    Admission::Admitted
+                }
+            }
+            _ => Admission::Admitted,
+        };
+
+        if admission == Admission::Admitted {
+            let rivals = BTreeMap::new();
+            self.holders.insert(claim.node, Holder { claim, rivals });
+        }
+        admission
+    }
+}
+
+impl Claim {
+    /// Whether it comes from the host that the state knows as this node.
+    fn continues(&self, node: &Node) -> bool {
+        // The Raft group has checked the address of a manager already.
+        let manager = node.manager.as_ref();
+        let manager_addr = manager.and_then(|it| it.addr.parse::<SocketAddr>().ok());
+
+        node.status.addr.is_none_or(|addr| self.is_host_of(addr))
+            || manager_addr.is_some_and(|addr| addr.ip() == self.addr)
+    }
+
+    /// Whether it comes from the host that has this address, or has just lost it.
+    fn is_host_of(&self, addr: IpAddr) -> bool {
+        let has_just_left = |moved: Move| moved.while_running && moved.from == addr;
+        self.addr == addr || self.moved.is_some_and(has_just_left)
+    }
+
+    fn has_moved_from(&self, addr: IpAddr) -> bool {
+        self.moved.is_some_and(|moved| moved.from == addr)
+    }
+}
+
+impl Holder {
+    /// Decides about a claim while this host has a session.
+    fn contest(&mut self, now: Instant, claim: Claim, last_message: Instant) -> Admission {
+        // If the holder has come from the address of the claim, it is a copy that was started while
+        // the original was off. It loses the next contest.
+        let is_original =
+            self.claim.has_moved_from(claim.addr) && !claim.has_moved_from(self.claim.addr);
+        if is_original || claim.is_host_of(self.claim.addr) {
+            return Admission::Admitted;
+        }
+
+        self.rivals
+            .retain(|_, since| now < *since + MAX_CONTEST_TIME);
+        if self.rivals.len() < MAX_RIVALS {
+            self.rivals.entry(claim.addr).or_insert(now);
+        }
+
+        // Only a message that cannot have been on its way proves that both hosts run.
+        let since = self.rivals.get(&claim.addr).copied().unwrap_or(now);
+        if last_message < since + MAX_MESSAGE_DELAY {
+            return Admission::Undecided;
+        }
+
+        self.rivals.remove(&claim.addr);
+        Admission::Duplicate {
+            original: self.claim.addr,
+        }
+    }
+}
+
+/// Time for a worker to replace a connection that was closed.
+const RECONNECT_TIME: Duration = Duration::from_secs(1);
+/// Time for a worker to find a new leader.
+const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
+/// The last messages of a host that has ended arrive within this time.
+const MAX_MESSAGE_DELAY: Duration = Duration::from_millis(1500);
+/// An older claim was given up, and a later one from the same address starts again.
+const MAX_CONTEST_TIME: Duration = Duration::from_secs(6);
+/// A node chooses the addresses of its claims.
+const MAX_RIVALS: usize = 16;
