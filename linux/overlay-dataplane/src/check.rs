@@ -160,6 +160,7 @@ pub(crate) fn example_state(netns: Arc<NetNs>) -> Result<State, Box<dyn Error + 
         host.profile = HostProfile {
             ipv6: true,
             has_ipv6_address: true,
+            lacks_kernel_vxlan: false,
         };
         state.set_host(number.to_string(), host);
 

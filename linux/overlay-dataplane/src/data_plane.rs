@@ -13,8 +13,9 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, DataPlaneFailure, Report, State, WorkloadId, WorkloadSettings,
+    Config, DataPlaneFailure, HostId, Report, State, WorkloadId, WorkloadSettings,
     driver::{self, Request, Shared},
+    echo::EchoRequest,
     gateway::GatewayAddresses,
     host, links,
     seal_session::SealSession,
@@ -161,6 +162,23 @@ impl DataPlane {
     #[must_use]
     pub fn reports(&self) -> watch::Receiver<Arc<Report>> {
         self.reports.clone()
+    }
+
+    /// Whether the kernel of another host returns an echo through the tunnel within half a second.
+    /// It does while its data plane is paused or has ended, but not after a reboot.
+    ///
+    /// `None` if no echo is possible: this data plane has made no pass yet, or one of the two
+    /// hosts has no ingress network that the kernel forwards.
+    pub async fn echo(&self, host: impl Into<HostId>) -> Option<bool> {
+        let (reply, answer) = oneshot::channel();
+        let request = EchoRequest {
+            host: host.into(),
+            reply,
+        };
+
+        let requests = self.shared.echo_requests.borrow().clone()?;
+        requests.send(request).ok()?;
+        answer.await.ok()
     }
 
     /// Ends the pause of [`Config::is_paused`]: the description is complete.

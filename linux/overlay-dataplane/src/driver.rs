@@ -24,6 +24,7 @@ use tokio::{
 use crate::{
     Config, DataPlaneFailure, FailedObject, Report, State,
     dns::DnsServers,
+    echo::EchoRequest,
     kernel_changes::KernelChanges,
     path_mtu,
     reconciler::Reconciler,
@@ -45,6 +46,8 @@ pub(crate) struct Shared {
     pub(crate) changed: Notify,
     /// The topology of the last pass.
     pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
+    /// `None` or closed while the socket for echoes is not open.
+    pub(crate) echo_requests: watch::Sender<Option<mpsc::UnboundedSender<EchoRequest>>>,
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
 }
@@ -65,6 +68,7 @@ impl Shared {
             is_described: AtomicBool::new(false),
             changed: Notify::new(),
             topology: watch::Sender::new(None),
+            echo_requests: watch::Sender::new(None),
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::default(),
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
 
 use crate::{
-    DataPlaneFailure, FailedObject, Layout, PortKey, Report, control_ports, gateway_rules,
+    DataPlaneFailure, FailedObject, Layout, PortKey, Report, control_ports, echo, gateway_rules,
     link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE, bridge_name},
     multicast, namespace, path_mtu,
     routing_mesh::{self, Destinations},
@@ -173,6 +173,7 @@ fn tables(topology: &Topology) -> Ruleset {
     routing_mesh::add_tables(&mut ruleset, topology);
     multicast::add_tables(&mut ruleset, topology);
     path_mtu::add_table(&mut ruleset, topology);
+    echo::add_table(&mut ruleset, topology);
     user_plane_rules::add_tables(&mut ruleset, topology);
 
     for &ip in topology.gateway.ip_versions() {

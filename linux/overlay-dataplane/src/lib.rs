@@ -30,6 +30,7 @@ mod data_plane;
 mod description;
 pub mod dns;
 mod driver;
+mod echo;
 mod gateway;
 mod gateway_rules;
 pub mod host;

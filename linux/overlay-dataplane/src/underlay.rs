@@ -118,6 +118,7 @@ impl Underlay {
         HostProfile {
             ipv6: self.ipv6.is_enabled(),
             has_ipv6_address: self.reachable().any(|ip| ip.is_ipv6()),
+            lacks_kernel_vxlan: !self.kernel_vxlan,
         }
     }
 }

@@ -32,7 +32,7 @@ pub struct Host {
 ///
 /// Send it to the other hosts, and put it into their [`Host::profile`]. With the default value,
 /// published ports work over IPv4 only. A false value affects only connections to published
-/// ports.
+/// ports, and [echoes](crate::DataPlane::echo).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HostProfile {
@@ -40,6 +40,9 @@ pub struct HostProfile {
     pub(crate) ipv6: bool,
     /// Whether clients can reach it over IPv6.
     pub(crate) has_ipv6_address: bool,
+    /// Whether it may forward the ingress network in user space, and then returns no echoes.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub(crate) lacks_kernel_vxlan: bool,
 }
 
 impl Host {

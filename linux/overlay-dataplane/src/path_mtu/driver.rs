@@ -1,4 +1,5 @@
-//! Connects [`Discovery`] to its socket, the clock and the description.
+//! Connects [`Discovery`] to its socket, the clock and the description. [`Echoes`] use the same
+//! socket.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +13,7 @@ use std::{
 use overlay_linux::userspace::ProbeSocket;
 use tokio::{
     net::UdpSocket,
-    sync::watch,
+    sync::{mpsc, watch},
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until},
 };
@@ -25,6 +26,7 @@ use super::{
 };
 use crate::{
     driver::Shared,
+    echo::Echoes,
     topology::{DesiredState, Topology},
 };
 
@@ -88,23 +90,36 @@ impl Driver {
         let mut discovery = Discovery::new(self.findings.mtu, now(), rand::random());
         discovery.configure(now(), topology.underlay.mtu, &vteps(&topology));
 
+        let mut echoes = Echoes::default();
+        let (sender, mut echo_requests) = mpsc::unbounded_channel();
+        self.shared.echo_requests.send_replace(Some(sender));
+
         loop {
             while let Some(output) = discovery.poll_output() {
                 self.handle_output(output, &socket.sender, topology.vxlan_port)
                     .await;
             }
 
-            let deadline = discovery.poll_timeout().map(Instant::from_std);
+            let timeouts = [discovery.poll_timeout(), echoes.poll_timeout()];
+            let deadline = timeouts.into_iter().flatten().min().map(Instant::from_std);
             tokio::select! {
                 received = socket.receiver.recv_from(&mut buffer) => {
-                    if let Ok((len, from)) = received
-                        && let Some(message) = Message::parse(buffer.get(..len)?, from.ip())
-                    {
-                        discovery.handle_input(now(), from.ip(), message);
+                    let Ok((len, from)) = received else { continue };
+                    let payload = buffer.get(..len)?;
+                    match Message::parse(payload, from.ip()) {
+                        Some(message) => discovery.handle_input(now(), from.ip(), message),
+                        None => echoes.handle_datagram(payload),
                     }
+                }
+                Some(request) = echo_requests.recv() => {
+                    echoes.start(now(), &topology, request, rand::random());
                 }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     discovery.handle_timeout(now());
+                    echoes.handle_timeout(now(), |vtep, datagram| {
+                        let to = SocketAddr::new(vtep, topology.vxlan_port);
+                        let _ = socket.sender.send_to(datagram, to); // an error is a lost echo
+                    });
                 }
                 changed = self.states.changed() => {
                     changed.ok()?;

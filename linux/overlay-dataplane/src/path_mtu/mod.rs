@@ -38,7 +38,7 @@ use overlay_linux::{
 
 pub(crate) use self::driver::spawn;
 use crate::{
-    FailedObject, Report,
+    FailedObject, Report, echo,
     ip_fields::IpFields,
     topology::{OverlayInterface, Topology},
     underlay::HostIpv6,
@@ -53,21 +53,25 @@ pub(crate) struct Findings {
     pub(crate) socket_error: Option<String>,
 }
 
-/// Adds the rule that passes probes and acks from the port of VXLAN to their socket.
+/// Adds the rules that pass probes, acks and [echoes](echo) from the port of VXLAN to their socket.
 pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     if topology.peers.is_empty() {
         return;
     }
 
     let ip = IpFields::of(topology.underlay.addr);
-    let steer = Rule::new()
+    let probes = Rule::new()
         .when(Field::UdpDestination, topology.vxlan_port)
-        .when(Field::VxlanFlags, message::FLAGS)
-        .when(ip.destination, topology.underlay.addr)
-        .then(Statement::TransparentProxy(socket_addr(topology)))
-        .verdict(Verdict::Accept);
+        .when(Field::VxlanFlags, message::FLAGS);
 
-    let chain = Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(steer);
+    let mut chain = Chain::base(BaseChain::filter(Hook::Prerouting, -150));
+    for rule in [probes].into_iter().chain(echo::returned_echoes(topology)) {
+        let steer = rule
+            .when(ip.destination, topology.underlay.addr)
+            .then(Statement::TransparentProxy(socket_addr(topology)))
+            .verdict(Verdict::Accept);
+        chain.rules.push(steer);
+    }
     ruleset.table(ip.table(TABLE)).chain("steer", chain);
 }
 
@@ -140,4 +144,4 @@ fn socket_addr(topology: &Topology) -> SocketAddr {
     SocketAddr::new(loopback, topology.vxlan_port.wrapping_add(1))
 }
 
-const TABLE: &str = "swarm-probes";
+pub(crate) const TABLE: &str = "swarm-probes";

@@ -15,6 +15,7 @@ mod attachments;
 mod bad_input;
 mod cluster;
 mod dns;
+mod echo;
 mod guests;
 mod host;
 mod mac_addresses;

@@ -39,6 +39,10 @@ pub enum Field {
     VxlanFlags,
     /// The network identifier of a VXLAN header. Match VXLAN's UDP port first.
     VxlanVni,
+    /// The destination of the frame in a VXLAN packet. Match VXLAN's UDP port first.
+    VxlanEtherDestination,
+    /// The EtherType of the frame in a VXLAN packet. Match VXLAN's UDP port first.
+    VxlanEtherType,
     /// The type of the route to the packet's destination: [`Field::LOCAL`] if it is an address of
     /// this host.
     RouteOfDestination,
@@ -92,10 +96,10 @@ impl Field {
             Self::Iif | Self::Oif => Type::Device,
             Self::IifType => Type::HardwareType,
             Self::L4Protocol => Type::Protocol,
-            Self::EtherType => Type::EtherType,
+            Self::EtherType | Self::VxlanEtherType => Type::EtherType,
             Self::Mark | Self::CtMark => Type::Mark,
             Self::NfProtocol => Type::NfProtocol,
-            Self::EtherSource | Self::EtherDestination => Type::Ether,
+            Self::EtherSource | Self::EtherDestination | Self::VxlanEtherDestination => Type::Ether,
             Self::IpSource | Self::IpDestination => Type::Ipv4,
             Self::Ip6Source | Self::Ip6Destination => Type::Ipv6,
             Self::TransportSource

@@ -33,9 +33,12 @@ impl Protocol {
             Field::IpSource | Field::IpDestination => Some(Self::Ipv4),
             Field::Ip6Source | Field::Ip6Destination => Some(Self::Ipv6),
             Field::TcpSource | Field::TcpDestination | Field::TcpFlags => Some(Self::Tcp),
-            Field::UdpSource | Field::UdpDestination | Field::VxlanFlags | Field::VxlanVni => {
-                Some(Self::Udp)
-            }
+            Field::UdpSource
+            | Field::UdpDestination
+            | Field::VxlanFlags
+            | Field::VxlanVni
+            | Field::VxlanEtherDestination
+            | Field::VxlanEtherType => Some(Self::Udp),
             Field::IifName
             | Field::OifName
             | Field::Iif
@@ -115,6 +118,10 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::TcpFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1, dest),
         Field::VxlanFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 8, 1, dest),
         Field::VxlanVni => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 12, 3, dest),
+        Field::VxlanEtherDestination => {
+            instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 16, 6, dest)
+        }
+        Field::VxlanEtherType => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 28, 2, dest),
         Field::RouteOfSource => instruction::fib_type(NFTA_FIB_F_SADDR, dest),
         Field::RouteOfDestination => instruction::fib_type(NFTA_FIB_F_DADDR, dest),
         Field::SocketWildcard => instruction::socket(NFT_SOCKET_WILDCARD, dest),

@@ -1,0 +1,46 @@
+//! The kernel of a host returns echoes for as long as it has the host's network.
+
+use overlay_dataplane::{Forwarding, Host, Network, Vni};
+use test_harness::wait_until;
+
+use crate::cluster::{Cluster, block_on};
+
+#[test(namespaces)]
+fn a_host_answers_without_its_data_plane_but_not_after_a_reboot() {
+    let cluster = Cluster::new(2);
+    block_on(cluster.planes[1].stop());
+    wait_for_echo(&cluster, Some(true));
+
+    let state_dir = cluster.state_dir(1);
+    let failures = cluster.hosts[1].run(|| overlay_dataplane::remove_all(&state_dir));
+    assert_eq!(failures.unwrap(), []);
+    assert_eq!(block_on(cluster.planes[0].echo("1")), Some(false));
+}
+
+#[test(namespaces)]
+fn another_host_with_the_same_address_does_not_answer() {
+    let cluster = Cluster::new(3);
+    wait_for_echo(&cluster, Some(true));
+
+    let moved = Host::new(cluster.addr(2)).with_ingress_addr([10, 0, 0, 2].into());
+    cluster.planes[0].update(|state| state.set_host("1", moved));
+    wait_for_echo(&cluster, Some(false));
+}
+
+#[test(namespaces)]
+fn no_echo_is_possible_through_an_ingress_network_in_user_space() {
+    let cluster = Cluster::new(2);
+    wait_for_echo(&cluster, Some(true));
+
+    let mut ingress = Network::ingress(Vni::new(4096).unwrap(), "10.0.0.0/24".parse().unwrap());
+    ingress.forwarding = Forwarding::UserSpace;
+    cluster.update_all(|state| state.set_network("ingress", ingress.clone()).unwrap());
+    wait_for_echo(&cluster, None);
+}
+
+fn wait_for_echo(cluster: &Cluster, expected: Option<bool>) {
+    let limit = std::time::Duration::from_secs(20);
+    wait_until(&format!("the echo is {expected:?}"), limit, || {
+        block_on(cluster.planes[0].echo("1")) == expected
+    });
+}
