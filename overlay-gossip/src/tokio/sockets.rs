@@ -55,5 +55,6 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 const MAX_ATTEMPTS: u32 = 16;
-const TCP_BACKLOG: i32 = 256;
+/// While the process is paused, its kernel accepts connections until this queue is full.
+const TCP_BACKLOG: i32 = 4096;
 const RECEIVE_BUFFER_LEN: usize = 1 << 20;
