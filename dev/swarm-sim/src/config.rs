@@ -84,6 +84,12 @@ pub enum Mutation {
     EndpointsNotWithdrawn,
     /// The leader does not detect failed nodes.
     FailuresIgnored,
+    /// The leader replaces the tasks of a node whose daemon is dead, although its host answers.
+    DeadDaemonLosesTasks,
+    /// Nodes send no connections to a node whose daemon is dead, although its host answers.
+    DeadDaemonLosesTraffic,
+    /// Followers do not relay the sessions of nodes that do not reach the leader.
+    SessionsNotRelayed,
     /// The leader ignores that a daemon has announced its restart.
     RestartsIgnored,
     /// The leader ignores acknowledgements of released addresses.

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use swarm_state::spec::{Availability, UpdateOrder};
 
-use crate::{Failure, Link, NodeIndex, World};
+use crate::{Failure, Link, NodeIndex, World, partial_partition};
 
 /// Injects random faults and requests.
 ///
@@ -42,7 +42,7 @@ impl FaultInjector {
     }
 
     /// Injects faults for this time. Then it starts and activates all nodes and removes all
-    /// partitions; clocks stay as they are.
+    /// partitions; clocks stay as they are. Sometimes a long partial partition follows.
     ///
     /// # Errors
     ///
@@ -66,6 +66,10 @@ impl FaultInjector {
             world.set_availability(node, Availability::Active);
         }
         world.end_faults();
+
+        if self.rng.random_bool(0.2) {
+            partial_partition::inject(world, &mut self.rng)?;
+        }
         Ok(())
     }
 

@@ -34,6 +34,7 @@ mod manager;
 mod message;
 mod node;
 mod node_index;
+mod partial_partition;
 mod request_id;
 mod trace;
 mod worker;

@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use overlay_gossip::{DialError, DialId};
-use swarm_state::TaskStatusUpdate;
 use swarm_state::leader::AssignmentUpdate;
+use swarm_state::{NodeId, TaskStatusUpdate};
 
 use crate::NodeIndex;
 
@@ -43,6 +43,23 @@ pub(crate) enum LeaderMessage {
     Closed,
     /// The node was removed from the swarm. Without a sequence number.
     Removed,
+}
+
+/// A message of a session that a follower relays.
+#[derive(Clone, Debug)]
+pub(crate) enum Relayed {
+    FromWorker(Frame<WorkerMessage>),
+    ToLeader(Frame<WorkerMessage>),
+    FromLeader(Frame<LeaderMessage>),
+}
+
+/// The check of a host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Echo {
+    pub(crate) checker: Incarnation,
+    pub(crate) peer: NodeId,
+    /// The number of echoes that have not returned.
+    pub(crate) sent: u32,
 }
 
 /// A node between two power failures.
@@ -83,6 +100,10 @@ pub(crate) enum Message {
     },
     FromWorker(Frame<WorkerMessage>),
     FromLeader(Frame<LeaderMessage>),
+    /// With the worker of the session.
+    Relayed(NodeIndex, Relayed),
+    /// From a node to itself: the next echo is due.
+    Echo(Echo),
 }
 
 impl Message {
@@ -95,6 +116,8 @@ impl Message {
             Self::Dial { payload, .. } => ("dial", String::new(), payload),
             Self::DialReply { payload, .. } => ("reply", String::new(), payload),
             Self::DialFailed { failure, .. } => ("failed", format!("{failure:?}"), &[]),
+            Self::Relayed(worker, message) => ("relayed", format!("{worker} {message:?}"), &[]),
+            Self::Echo(echo) => ("echo", echo.peer.to_string(), &[]),
             Self::FromWorker(frame) => ("to leader", format!("{frame:?}"), &[]),
             Self::FromLeader(frame) => ("to worker", format!("{frame:?}"), &[]),
         }

@@ -1,7 +1,7 @@
 //! A simulated node: its running parts and its disks.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use overlay_gossip::{MemberState, Membership, NetworkId, Profile};
@@ -9,7 +9,7 @@ use overlay_raft::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
 use swarm_state::QuarantinedAddress;
-use swarm_state::leader::Member;
+use swarm_state::leader::{AbsentMembers, Liveness, Member};
 
 use crate::manager::{Manager, ManagerDisk, Time};
 use crate::message::{Incarnation, Message};
@@ -38,6 +38,8 @@ pub(crate) struct Node {
     promotions: u8,
     /// What a suspended node has received.
     suspended: Option<Vec<(NodeIndex, Message)>>,
+    /// The address at which its kernel returns echoes. It needs power, but no daemon.
+    pub(crate) tunnel: Option<IpAddr>,
     pub(crate) running: Option<RunningNode>,
 }
 
@@ -48,6 +50,9 @@ pub(crate) struct RunningNode {
     pub(crate) manager: Option<Manager>,
     pub(crate) gossip: Option<Membership>,
     pub(crate) networks: BTreeSet<NetworkId>,
+    pub(crate) liveness: Liveness,
+    /// The verdicts by which it selects endpoints.
+    pub(crate) absent: AbsentMembers,
     seed: u64,
     generation: u64,
 }
@@ -66,6 +71,7 @@ impl Node {
             clock_millis: 0,
             promotions: 0,
             suspended: None,
+            tunnel: None,
             running: None,
         }
     }
@@ -108,6 +114,8 @@ impl Node {
             manager,
             gossip: None,
             networks: BTreeSet::new(),
+            liveness: Liveness::default(),
+            absent: AbsentMembers::default(),
             seed,
             generation: self.generation,
         });
@@ -173,6 +181,7 @@ impl Node {
     /// Cuts the power: ends the daemon and all processes.
     pub(crate) fn power_off(&mut self) {
         self.end_daemon();
+        self.tunnel = None;
         self.worker_disk.power_off();
     }
 
@@ -237,7 +246,8 @@ impl Node {
         let running = self.running.as_ref()?;
         let gossip = running.gossip.as_ref().and_then(Membership::poll_timeout);
         let manager = running.manager.as_ref().and_then(Manager::poll_timeout);
-        [gossip, manager, running.worker.poll_timeout()]
+        let liveness = running.liveness.poll_timeout();
+        [gossip, manager, liveness, running.worker.poll_timeout()]
             .into_iter()
             .flatten()
             .min()
@@ -317,6 +327,7 @@ impl RunningNode {
                     node: member.name.as_str().parse().ok()?,
                     addr: member.addr.ip(),
                     is_up: member.state.is_up(),
+                    is_suspected: member.state == MemberState::Suspect,
                     has_left: member.state == MemberState::Left,
                 })
             })

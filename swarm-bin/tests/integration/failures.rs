@@ -125,6 +125,10 @@ fn a_daemon_that_returns_at_once_keeps_its_tasks(cluster: &Cluster, victim: usiz
 
 fn a_daemon_that_returns_late_ends_its_replaced_tasks(cluster: &Cluster, victim: usize) {
     let node = &cluster.nodes[victim];
+    cluster
+        .docker(0, "swarm update --dispatcher-heartbeat 1s")
+        .expect_success();
+
     let second_daemon = daemon_pid(cluster, victim);
     let before = cluster.task_processes();
     let background = cluster.start_requests(&[0, 1, 2]);

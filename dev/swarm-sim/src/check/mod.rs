@@ -108,6 +108,13 @@ pub enum Violation {
     },
     #[error("the confirmed config {config} does not exist any more")]
     WriteLost { config: ConfigId },
+    /// The leader has not waited for its timeout.
+    #[error("{leader} replaces the tasks of {node} early, although its host answers")]
+    TasksReplacedEarly { leader: NodeIndex, node: NodeIndex },
+    #[error("{node} sends no connections to {peer}, although its host answers")]
+    LivingHostAvoided { node: NodeIndex, peer: NodeIndex },
+    #[error("{node} is marked as down, although it reaches a manager")]
+    ConnectedNodeDown { node: NodeIndex },
     /// The gossip refused a record of a worker.
     #[error("{node} cannot publish the endpoint {task}: {reason}")]
     PublishFailed {

@@ -50,8 +50,7 @@ impl Manager {
         .min()
     }
 
-    /// Does what the leader has to do now. `absent` are the members that are not alive according to
-    /// the gossip.
+    /// Does what the leader has to do now. `absent` are the verdicts on the other nodes.
     pub(crate) fn run_leader(&mut self, time: Time, absent: &AbsentMembers) {
         let is_ready = self.is_ready();
         let Some(leadership) = &mut self.leadership else {
@@ -166,6 +165,9 @@ impl Manager {
                     update.message
                 );
                 self.out.push_back(ManagerOutput::Note(text));
+                if update.message == "heartbeat failure" {
+                    self.out.push_back(ManagerOutput::GivesUp(update.id));
+                }
             }
         }
         self.propose(time, operation, Purpose::Leader);

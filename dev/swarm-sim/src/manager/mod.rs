@@ -83,6 +83,8 @@ pub(crate) enum ManagerOutput {
     },
     /// The connection to a node is lost, which is evidence for the gossip.
     LostConnection(NodeId),
+    /// The leader gives up a node that has not left.
+    GivesUp(NodeId),
     Note(String),
 }
 

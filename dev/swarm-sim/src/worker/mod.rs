@@ -67,6 +67,8 @@ pub(crate) struct Worker {
 #[derive(Debug)]
 pub(crate) enum WorkerOutput {
     Send(NodeIndex, Frame<WorkerMessage>),
+    /// The same to a manager that has to relay it.
+    SendThrough(NodeIndex, Frame<WorkerMessage>),
     /// There is a new assignment, which determines the peers and networks of the gossip.
     Assigned,
     Publish {

@@ -160,7 +160,10 @@ impl Worker {
             body,
         };
         connection.next_sent += 1;
-        self.out
-            .push_back(WorkerOutput::Send(connection.manager, frame));
+        self.out.push_back(if self.session.is_relayed() {
+            WorkerOutput::SendThrough(connection.manager, frame)
+        } else {
+            WorkerOutput::Send(connection.manager, frame)
+        });
     }
 }

@@ -98,6 +98,8 @@ impl World {
             | Message::Raft { .. }
             | Message::RaftClosed
             | Message::DialFailed { .. }
+            | Message::Relayed(..)
+            | Message::Echo(_)
             | Message::FromWorker(_)
             | Message::FromLeader(_) => {}
         }
@@ -111,6 +113,8 @@ impl World {
             | Message::RaftClosed
             | Message::FromWorker(_)
             | Message::FromLeader(_) => self.deliver_to_swarm(from, to, message),
+            Message::Relayed(worker, message) => self.relay(from, to, worker, message),
+            Message::Echo(echo) => self.send_echo(echo),
             Message::Dial {
                 stream,
                 from,
@@ -145,7 +149,7 @@ impl World {
         }
     }
 
-    fn deliver_to_swarm(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
+    pub(super) fn deliver_to_swarm(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
         let time = self.time_of(to);
         let Some(running) = &mut self.node_mut(to).running else {
             return;
@@ -224,7 +228,13 @@ impl World {
         }
     }
 
-    fn enqueue(&mut self, at: Instant, from: NodeIndex, to: NodeIndex, message: Message) {
+    pub(super) fn enqueue(
+        &mut self,
+        at: Instant,
+        from: NodeIndex,
+        to: NodeIndex,
+        message: Message,
+    ) {
         if to.index() < self.nodes.len() {
             self.queue.push(at, Delivery { from, to, message });
         }

@@ -13,7 +13,7 @@ use super::{Failure, World};
 use crate::NodeIndex;
 use crate::check::{Applied, Violation};
 use crate::manager::ManagerOutput;
-use crate::message::Message;
+use crate::message::{Message, Relayed};
 use crate::node::{ENDPOINTS, Node};
 use crate::worker::WorkerOutput;
 
@@ -65,7 +65,10 @@ impl World {
                 self.handle_manager_output(node, output);
             } else if let Some(output) = running.gossip.as_mut().and_then(Membership::poll_output) {
                 self.handle_gossip_output(node, output);
-            } else if !self.handle_changes(node) && !self.follow_role(node) {
+            } else if !self.handle_changes(node)
+                && !self.follow_role(node)
+                && !self.check_hosts(node)
+            {
                 return;
             }
         }
@@ -84,8 +87,8 @@ impl World {
             .as_ref()
             .is_some_and(|manager| manager.is_due(time.now))
         {
-            let absent = running.members().into_iter().collect();
-            if let Some(manager) = &mut running.manager {
+            let absent = self.verdicts_for_leader(node);
+            if let Some(manager) = self.manager_mut(node) {
                 manager.run_leader(time, &absent);
             }
             return true;
@@ -134,11 +137,15 @@ impl World {
         for network in left {
             self.tables.left(node, &network);
         }
+        self.update_liveness(node);
     }
 
     fn handle_worker_output(&mut self, node: NodeIndex, output: WorkerOutput) {
         match output {
             WorkerOutput::Send(to, frame) => self.send(node, to, Message::FromWorker(frame)),
+            WorkerOutput::SendThrough(to, frame) => {
+                self.send(node, to, Message::Relayed(node, Relayed::FromWorker(frame)));
+            }
             WorkerOutput::Assigned => self.apply_assignment(node),
             WorkerOutput::Publish {
                 network,
@@ -199,7 +206,8 @@ impl World {
                     self.send_datagram(node, to, &Message::Raft { message });
                 }
             }
-            ManagerOutput::Send(to, frame) => self.send(node, to, Message::FromLeader(frame)),
+            ManagerOutput::Send(to, frame) => self.send_to_worker(node, to, frame),
+            ManagerOutput::GivesUp(id) => self.check_down(node, id),
             ManagerOutput::Reply(id, result) => self.handle_result(node, id, result),
             ManagerOutput::Read(id) => self.read_finished(node, id),
             ManagerOutput::Applied {
@@ -225,6 +233,10 @@ impl World {
             }
             ManagerOutput::Leads { term } => {
                 self.note(format!("{node} leads in term {term}"));
+                for other in self.nodes() {
+                    self.note_session(node, other);
+                }
+
                 let Some(manager) = self.nodes.get(node.index()).and_then(Node::manager) else {
                     return;
                 };

@@ -4,6 +4,8 @@ mod clients;
 mod deliver;
 mod event_loop;
 mod faults;
+mod liveness;
+mod relay;
 mod requests;
 mod roles;
 
@@ -25,6 +27,7 @@ use crate::trace::Trace;
 use crate::{Config, NodeIndex};
 use clients::Clients;
 use deliver::Delivery;
+use liveness::Contacts;
 
 /// A cluster on a virtual clock. The seed determines all events.
 ///
@@ -56,6 +59,9 @@ pub struct World {
     last_stream: u64,
     /// The dialer of each open stream.
     streams: BTreeMap<u64, (Incarnation, DialId)>,
+    /// The follower that relays a session, by its worker and its number.
+    relays: BTreeMap<(NodeIndex, u64), NodeIndex>,
+    contacts: Contacts,
     requests: VecDeque<(RequestId, Request)>,
     pending: Option<(Incarnation, Instant)>,
     next_request_at: Instant,
@@ -112,6 +118,8 @@ impl World {
             queue: EventQueue::default(),
             last_stream: 0,
             streams: BTreeMap::new(),
+            relays: BTreeMap::new(),
+            contacts: Contacts::default(),
             requests: VecDeque::new(),
             pending: None,
             next_request_at: origin,

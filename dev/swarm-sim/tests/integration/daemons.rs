@@ -25,12 +25,22 @@ fn tasks(world: &World) -> Vec<TaskId> {
     world.state().unwrap().tasks().keys().copied().collect()
 }
 
-/// Whether all tasks continue although a daemon stops for five seconds.
+/// Whether all tasks continue although a daemon stops for longer than three heartbeat periods.
 fn tasks_survive_a_restart(config: Config) -> Result<bool, Failure> {
     let mut world = swarm(config)?;
+    let cluster = world.state().unwrap().cluster().unwrap();
+    let mut spec = serde_json::to_value(&cluster.spec).unwrap();
+    spec["Dispatcher"]["HeartbeatPeriod"] = 4_000_000_000_u64.into();
+    world.request(Operation::UpdateCluster {
+        version: cluster.meta.version,
+        spec: serde_json::from_value(spec).unwrap(),
+        tokens: None,
+    });
+    world.settle(secs(30))?;
+
     let (node, before) = (world.busiest().unwrap(), tasks(&world));
     world.stop_daemon(node);
-    world.run_for(secs(5))?;
+    world.run_for(secs(13))?;
     world.power_on(node);
     world.settle(secs(30))?;
     Ok(tasks(&world) == before)
@@ -113,7 +123,7 @@ fn replace_tasks_of_a_crashed_daemon(config: Config) -> Result<(), Failure> {
     let mut world = swarm(config)?;
     let node = world.busiest().unwrap();
     world.crash_daemon(node);
-    world.run_until(secs(8), |world| world.running("web") == 6)?;
+    world.run_until(secs(20), |world| world.running("web") == 6)?;
     world.scale("web", 12);
     world.run_for(secs(70))?;
     world.power_on(node);

@@ -14,7 +14,7 @@ use super::{
     raft_member::{Manager, propose_error},
     state_machine::variant_name,
 };
-use crate::{clock, worker::members};
+use crate::clock;
 
 /// A command of the leader that was not applied.
 struct FailedCommand {
@@ -127,8 +127,8 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCom
     let answer = match output {
         Output::Propose(operation) => Input::Applied(propose(manager, operation).await?.value),
         Output::ListAbsentMembers => {
-            let members = manager.gossip.get().map(members).unwrap_or_default();
-            Input::AbsentMembers(members.into_iter().collect())
+            let absent = manager.absent.get().map(|absent| absent.borrow().clone());
+            Input::AbsentMembers(absent.unwrap_or_default())
         }
         Output::RemoveManager(node) => {
             // Without a quorum this fails, and the leader asks again.

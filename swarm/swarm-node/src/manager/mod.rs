@@ -15,6 +15,7 @@ mod logs;
 mod peers;
 mod raft_member;
 mod raft_transport;
+mod relay;
 mod root_rotation;
 mod server;
 mod session;

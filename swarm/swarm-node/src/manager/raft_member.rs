@@ -15,7 +15,7 @@ use overlay_raft::{
 use rustls::{ServerConfig, pki_types::CertificateDer};
 use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
-    leader::{AddressBook, Leader, ManagerState},
+    leader::{AbsentMembers, AddressBook, Leader, ManagerState},
     object::Epoch,
 };
 use tokio::{
@@ -74,6 +74,8 @@ pub(crate) struct Manager {
     decisions: Mutex<Leader>,
     /// Tells the leader which nodes are dead; set once the worker has started the gossip.
     pub(super) gossip: OnceLock<Agent>,
+    /// The verdicts of this node's worker on the other nodes.
+    pub(super) absent: OnceLock<watch::Receiver<AbsentMembers>>,
     credentials: watch::Sender<Credentials>,
     listener: ListenerHandle,
     background_tasks: Mutex<JoinSet<()>>,
@@ -132,6 +134,7 @@ impl Manager {
             log_requests: LogRequests::default(),
             decisions: Mutex::new(Leader::new(config.node, clock::instant())),
             gossip: OnceLock::new(),
+            absent: OnceLock::new(),
             credentials: watch::Sender::new(config.credentials),
             listener: config.listener.handle(),
             background_tasks: Mutex::new(JoinSet::new()),
@@ -140,7 +143,8 @@ impl Manager {
     }
 
     /// Passes the gossip to the leader's failure detection. Called once per manager.
-    pub(crate) fn set_gossip(&self, gossip: Agent) {
+    pub(crate) fn set_gossip(&self, gossip: Agent, absent: watch::Receiver<AbsentMembers>) {
+        let _ = self.absent.set(absent);
         let _ = self.gossip.set(gossip);
     }
 

@@ -15,7 +15,7 @@ use swarm_state::{
     spec::NodeRole,
 };
 
-use super::{control, fence, raft_member::Manager, raft_transport, session};
+use super::{control, fence, raft_member::Manager, raft_transport, relay, session};
 use crate::{
     clock,
     rpc::{
@@ -104,6 +104,21 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
                 }
             }
         }
+        Hello::RelayedSession => {
+            if let Some(node) = peer {
+                tokio::select! {
+                    () = relay::serve(Arc::clone(&manager), connection, node) => {}
+                    () = manager.replaced() => {}
+                }
+            }
+        }
+        Hello::SessionOf { node } => {
+            tokio::select! {
+                () = session::serve(Arc::clone(&manager), connection, node) => {}
+                () = loses_control(&manager, peer) => {}
+                () = manager.replaced() => {}
+            }
+        }
         Hello::Control => serve_control(manager, connection).await,
         Hello::Greet => {}
         Hello::Duplicate => {
@@ -176,14 +191,16 @@ async fn serve_control(manager: Arc<Manager>, mut connection: Connection) {
 
     // Only a stream of logs lasts. Other requests must not be cancelled half-way.
     let is_stream = matches!(request, ControlRequest::Logs { .. });
-    let lost_right = async {
-        while is_allowed(&manager, peer, &Hello::Control) {
-            tokio::time::sleep(PERMISSION_CHECK_INTERVAL).await;
-        }
-    };
     tokio::select! {
         () = control::serve(Arc::clone(&manager), connection, request) => {}
-        () = lost_right, if is_stream => {}
+        () = loses_control(&manager, peer), if is_stream => {}
+    }
+}
+
+/// Returns when the peer has lost the rights of a manager.
+async fn loses_control(manager: &Manager, peer: Option<NodeId>) {
+    while is_allowed(manager, peer, &Hello::Control) {
+        tokio::time::sleep(PERMISSION_CHECK_INTERVAL).await;
     }
 }
 
@@ -209,9 +226,13 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
     } = manager.read(|state| Standing::of(node, state));
 
     let allowed = match hello {
-        Hello::Session | Hello::RenewCertificate(_) | Hello::Greet | Hello::Duplicate => true,
+        Hello::Session
+        | Hello::RelayedSession
+        | Hello::RenewCertificate(_)
+        | Hello::Greet
+        | Hello::Duplicate => true,
         Hello::Raft => !removed && (!demoted || in_raft_group),
-        Hello::Control => !removed && !demoted,
+        Hello::Control | Hello::SessionOf { .. } => !removed && !demoted,
         Hello::RootCa | Hello::Locate | Hello::IssueCertificate(_) => !removed,
     };
     if !allowed {

@@ -265,6 +265,6 @@ async fn connect_gossip(worker: &Worker, manager: Option<&Manager>) {
     if let Ok(gossip) = started.wait_for(Option::is_some).await
         && let Some(gossip) = gossip.clone()
     {
-        manager.set_gossip(gossip);
+        manager.set_gossip(gossip, worker.cluster.absent.subscribe());
     }
 }

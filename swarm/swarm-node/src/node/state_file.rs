@@ -145,6 +145,7 @@ pub(super) fn delete_incomplete(data_dir: &Path) -> Result<(), RequestError> {
 pub(super) fn delete_membership(data_dir: &Path) {
     let _ = fs::remove_file(path(data_dir));
     let _ = fs::remove_file(data_dir.join("assignment.json"));
+    let _ = fs::remove_file(data_dir.join("endpoints.json"));
     KnownEpoch::delete(data_dir);
     duplicate::delete_verdict(data_dir);
     Records::new(data_dir).remove_all();

@@ -188,7 +188,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
     /// # Errors
     /// As [`Frames::send`].
     pub async fn send<T: Serialize + ?Sized>(&mut self, message: &T) -> Result<(), FrameError> {
-        send_frame(&mut self.sink, encode(message)?, self.limit).await
+        self.send_bytes(encode(message)?).await
+    }
+
+    /// Sends raw bytes as one frame.
+    ///
+    /// # Errors
+    /// As [`Frames::send`].
+    pub async fn send_bytes(&mut self, frame: Bytes) -> Result<(), FrameError> {
+        send_frame(&mut self.sink, frame, self.limit).await
     }
 }
 

@@ -30,6 +30,13 @@ pub enum Hello {
     Raft,
     /// A worker's session follows.
     Session,
+    /// The same from a worker that does not reach the leader: a follower relays the session.
+    RelayedSession,
+    /// A session follows that another manager relays.
+    SessionOf {
+        /// The worker, whose certificate that manager has verified.
+        node: NodeId,
+    },
     /// Requests follow that another manager forwards to the leader.
     Control,
     /// Nothing follows: the nodes only compare their epochs.
@@ -44,10 +51,12 @@ impl Hello {
     pub fn required_role(&self) -> Option<CertRole> {
         match self {
             Self::RootCa | Self::Locate | Self::IssueCertificate(_) => None,
-            Self::RenewCertificate(_) | Self::Session | Self::Greet | Self::Duplicate => {
-                Some(CertRole::Worker)
-            }
-            Self::Raft | Self::Control => Some(CertRole::Manager),
+            Self::RenewCertificate(_)
+            | Self::Session
+            | Self::RelayedSession
+            | Self::Greet
+            | Self::Duplicate => Some(CertRole::Worker),
+            Self::Raft | Self::Control | Self::SessionOf { .. } => Some(CertRole::Manager),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use overlay_gossip::tokio::Agent;
-use swarm_state::{Assignment, NetworkId};
+use swarm_state::{Assignment, NetworkId, leader::AbsentMembers};
 use tokio::sync::watch;
 
 /// The node's assignment from the leader, and its gossip agent.
@@ -14,6 +14,8 @@ pub(crate) struct ClusterView {
     pub(super) saved_assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// `None` before the first assignment.
     pub(crate) gossip: watch::Sender<Option<Agent>>,
+    /// The nodes whose daemons the gossip does not reach, by what their hosts answer.
+    pub(crate) absent: watch::Sender<AbsentMembers>,
     /// Changes whenever a leader has registered this node.
     pub(crate) session_started: watch::Sender<()>,
 }
@@ -25,6 +27,7 @@ impl ClusterView {
             assignment: watch::Sender::new(assignment),
             saved_assignment: watch::Sender::new(None),
             gossip: watch::Sender::new(None),
+            absent: watch::Sender::default(),
             session_started: watch::Sender::default(),
         }
     }

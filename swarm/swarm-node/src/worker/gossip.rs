@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use overlay_gossip::{Config, Event, Key, NetworkId, NodeName, Profile, tokio::Agent};
+use overlay_gossip::{Config, Event, Key, NetworkId, NodeName, Phase, Profile, tokio::Agent};
 use swarm_state::Assignment;
 use tokio::{
     sync::{mpsc::UnboundedReceiver, watch},
@@ -17,7 +17,9 @@ use tokio::{
 };
 
 use super::{
-    saved,
+    liveness,
+    network::publish_endpoints,
+    saved, saved_endpoints,
     shared::{Worker, WorkerConfig},
 };
 use crate::clock;
@@ -49,12 +51,15 @@ pub(super) async fn run(worker: Arc<Worker>) {
             }
         }
     };
+    withdraw_lost_workloads(&worker, &agent, &first);
     worker.cluster.gossip.send_replace(Some(agent.clone()));
     join_down_peers(&agent, &first);
 
     tokio::join!(
         follow_assignment(&worker, &agent, assignments),
         handle_events(&worker, &first, events),
+        liveness::run(&worker, &agent),
+        saved_endpoints::run(&worker, &agent),
         worker.drains.send_queries(&agent),
         worker.drains.answer_queries(&agent, &worker.network),
     );
@@ -77,6 +82,30 @@ async fn start(
     let listen = SocketAddr::new(control.local, config.node.gossip_port);
     let advertise = SocketAddr::new(control.advertised, config.node.gossip_port);
     Agent::bind(gossip, listen, advertise).await
+}
+
+/// Other nodes use the records of the earlier daemon until this one replaces them. Those of
+/// workloads that have not survived, as after a reboot, are withdrawn here.
+fn withdraw_lost_workloads(worker: &Worker, agent: &Agent, assignment: &Assignment) {
+    let mut assigned: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for task in assignment.tasks.iter().map(|it| &it.task) {
+        let networks = task.networks.iter().map(|it| it.network_id);
+        assigned.insert(task.id, networks.collect());
+    }
+    for attachment in assignment.own_attachments() {
+        let networks = attachment.networks().map(|it| it.network_id);
+        assigned.insert(attachment.id, networks.collect());
+    }
+    for adopted in worker.network.workloads() {
+        assigned.remove(&adopted);
+    }
+
+    // The gossip withdraws only records of its own run.
+    for (id, mut networks) in assigned {
+        networks.retain(|network| assignment.networks.iter().any(|it| it.id == *network));
+        publish_endpoints(agent, id, &networks, Phase::Starting);
+        publish_endpoints(agent, id, &networks, Phase::Gone);
+    }
 }
 
 async fn follow_assignment(

@@ -21,6 +21,7 @@ mod images;
 mod launch_spec;
 mod leader_requests;
 mod listening;
+mod liveness;
 mod logs;
 mod managers;
 mod network;
@@ -29,6 +30,7 @@ mod own_tasks;
 mod release_acks;
 mod reports;
 mod saved;
+mod saved_endpoints;
 mod session;
 mod shared;
 mod task_driver;
@@ -65,7 +67,7 @@ pub(crate) use managers::RenewError;
 use network::NodeNetwork;
 use reports::Reports;
 pub(crate) use saved::load_assignment;
-pub(crate) use session::{manager_addresses, members};
+pub(crate) use session::manager_addresses;
 pub(crate) use shared::{Worker, WorkerConfig};
 
 /// Time for tasks to stop when the node leaves the swarm.
@@ -97,6 +99,7 @@ pub(crate) fn start(
     let network = NodeNetwork::start(&config, node)?;
     if let Some(assignment) = &assignment {
         network.set_assignment(assignment);
+        network.set_saved_endpoints(saved_endpoints::load(&config.node.data_dir));
         managers.extend(manager_addresses(assignment));
     }
 
@@ -140,6 +143,7 @@ impl Worker {
         self.abort_background_tasks();
 
         saved::save_assignment(self);
+        saved_endpoints::save(&self.config.node.data_dir, &self.network.remote_endpoints());
         self.network.data_plane.stop().await;
         if let Some(agent) = self.cluster.gossip() {
             agent.shutdown().await;
@@ -180,6 +184,7 @@ impl Worker {
 
         let data_dir = &self.config.node.data_dir;
         saved::delete_assignment(data_dir);
+        saved_endpoints::delete(data_dir);
         let _ = std::fs::remove_dir_all(data_dir.join("tasks"));
     }
 }

@@ -16,12 +16,13 @@ use swarm_state::{
 use tokio::{
     sync::mpsc,
     task::JoinSet,
-    time::{sleep, sleep_until},
+    time::{sleep, sleep_until, timeout},
 };
 
 use super::{host_routes, logs::LogStreams, shared::Worker};
 use crate::{
     clock,
+    credentials::Credentials,
     findings::leader_contact::SessionFailure,
     rpc::{
         Connection, DialError, FrameReader, FrameWriter,
@@ -92,6 +93,7 @@ pub(crate) fn members(agent: &Agent) -> Vec<Member> {
             node: member.name.as_str().parse().ok()?,
             addr: member.addr.ip(),
             is_up: member.state.is_up(),
+            is_suspected: member.state == MemberState::Suspect,
             has_left: member.state == MemberState::Left,
         })
     });
@@ -165,7 +167,7 @@ impl Session<'_> {
 
     async fn connect(&self, manager: SocketAddr) -> WorkerInput {
         let credentials = self.worker.managers.credentials();
-        let dialed = credentials.dial(manager, &Hello::Session).await;
+        let dialed = self.dial(&credentials, manager).await;
         let epoch = credentials.epoch.epoch();
         if matches!(dialed, Ok(_) | Err(DialError::Unanswered { .. })) {
             self.worker.managers.add_address(manager);
@@ -194,6 +196,23 @@ impl Session<'_> {
             .managers
             .contact
             .session_failed(manager, failure);
+    }
+
+    async fn dial(
+        &self,
+        credentials: &Credentials,
+        addr: SocketAddr,
+    ) -> Result<Connection, DialError> {
+        let hello = if self.machine().is_relayed() {
+            Hello::RelayedSession
+        } else {
+            Hello::Session
+        };
+
+        let limit = self.machine().dial_timeout(clock::instant());
+        let after = limit.unwrap_or(Duration::MAX);
+        let dialed = timeout(after, credentials.dial(addr, &hello)).await;
+        dialed.unwrap_or(Err(DialError::Timeout { addr, after }))
     }
 
     async fn run(&self, connection: Connection) -> WorkerInput {

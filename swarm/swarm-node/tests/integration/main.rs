@@ -28,6 +28,7 @@ mod firewalls;
 mod hosts;
 mod identity;
 mod ipv6;
+mod liveness;
 mod orchestrator;
 mod own_runtime;
 mod recovery;

@@ -1,4 +1,5 @@
-//! Decides which nodes are down, from their sessions and the gossip.
+//! Decides which nodes are down, from their sessions and the verdicts of
+//! [`Liveness`](super::Liveness).
 
 use std::time::{Duration, Instant};
 
@@ -19,15 +20,16 @@ impl Leader {
 
         let mut failed = Vec::new();
         for node in ready.map(|node| node.id) {
-            if node == self.node || self.is_restarting(now, node) {
+            if node == self.node {
                 continue;
             }
 
             // The node's process may have ended, or its host is silent. With this hint the gossip
             // can confirm it earlier than with its own probes.
-            let is_absent = members.dead.contains(&node) || members.left.contains(&node);
+            let is_absent = members.away.contains(&node) || !members.gets_traffic(node);
             let session = self.sessions.get(&node);
-            let has_lost_connection = session.is_some_and(|session| !session.is_connected);
+            let has_lost_connection =
+                session.is_some_and(|it| !it.is_connected && !it.is_restarting);
             if has_lost_connection && !is_absent {
                 self.lost_connections.push_back(node);
             }
@@ -42,15 +44,6 @@ impl Leader {
         }
 
         failed
-    }
-
-    /// Sessions of earlier terms say nothing about their nodes, except for a recent announcement of
-    /// a restart.
-    pub(super) fn forget_closed_sessions(&mut self, now: Instant) {
-        self.sessions.retain(|_, session| {
-            let may_return = session.is_restarting && now < session.last_message + RESTART_TIMEOUT;
-            session.is_connected || may_return
-        });
     }
 
     /// Why a ready node is down; `None` if it is not.
@@ -72,11 +65,11 @@ impl Leader {
         let silence = self.silence(now, node);
         let period = heartbeat_period(state);
 
-        // A longer period is the user's request to tolerate longer interruptions, so the verdict
-        // of the gossip does not count then.
+        // A longer period is the user's request to tolerate longer interruptions, so a silent host
+        // keeps its tasks then.
         let trusts_gossip = period <= Dispatcher::DEFAULT_PERIOD.duration();
         let has_crashed = trusts_gossip && members.dead.contains(&node) && silence > CRASH_GRACE;
-        let has_timed_out = silence > period.saturating_mul(MISSED_PERIODS).max(MIN_SILENCE);
+        let has_timed_out = silence > self.timeout(node, period);
 
         if has_crashed || has_timed_out {
             Some("heartbeat failure")
@@ -85,13 +78,17 @@ impl Leader {
         }
     }
 
-    /// Whether the node's daemon has announced a restart that can still succeed.
-    fn is_restarting(&self, now: Instant, node: NodeId) -> bool {
-        let is_announced = self
-            .sessions
-            .get(&node)
-            .is_some_and(|session| session.is_restarting);
-        is_announced && self.silence(now, node) < RESTART_TIMEOUT
+    /// The time without a message after which a node is down, although its host answers.
+    fn timeout(&self, node: NodeId, period: Duration) -> Duration {
+        // A node that has had no session in this term may have announced its restart to an
+        // earlier leader.
+        let may_restart = self.sessions.get(&node).is_none_or(|it| it.is_restarting);
+        let shortest = if may_restart {
+            RESTART_TIMEOUT
+        } else {
+            MIN_SILENCE
+        };
+        period.saturating_mul(MISSED_PERIODS).max(shortest)
     }
 
     /// The time since the last message of a node.
@@ -111,14 +108,15 @@ fn heartbeat_period(state: &State) -> Duration {
         .unwrap_or(Dispatcher::DEFAULT_PERIOD.duration())
 }
 
-/// A node that the gossip declares dead stays ready while its last message is newer than this: a
-/// supervisor may restart a crashed daemon in this time.
+/// A node whose host is silent stays ready while its last message is newer than this: three
+/// heartbeats.
 const CRASH_GRACE: Duration = Duration::from_millis(1500);
-/// Time for a restart that the daemon has announced. Its tasks are not replaced meanwhile.
+/// Time for a restart that the daemon has announced. Its tasks are not replaced meanwhile, unless
+/// its host falls silent.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node without a message for this many heartbeat periods is down, whatever the gossip says. 3,
+/// A node without a message for this many heartbeat periods is down, although its host answers. 3,
 /// as SwarmKit.
 const MISSED_PERIODS: u32 = 3;
-/// The shortest timeout of a node. After an election, nodes need this time to notice it and to find
-/// the new leader.
+/// The shortest timeout of a node. A node needs this time to notice that its session is silent,
+/// and to open another one.
 const MIN_SILENCE: Duration = Duration::from_secs(5);

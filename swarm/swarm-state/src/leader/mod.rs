@@ -20,12 +20,13 @@
 //!
 //! [`WorkerSession`] is the other end of a session. [`LocalTasks`] and [`TaskSupervisor`] decide
 //! what the worker does with the tasks that it gets, and [`EndpointSupervisor`] when a task or an
-//! attachment gets connections.
+//! attachment gets connections. [`Liveness`] decides on each node which other nodes have failed.
 
 mod address_book;
 mod admission;
 mod endpoint_supervisor;
 mod failed_nodes;
+mod liveness;
 mod local_tasks;
 mod role_change;
 mod session;
@@ -33,7 +34,7 @@ mod skipped_steps;
 mod task_supervisor;
 mod worker_session;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -45,6 +46,7 @@ pub use admission::{Admission, Claim, Move};
 pub use endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
 };
+pub use liveness::{AbsentMembers, HostAnswer, Liveness};
 pub use local_tasks::{EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};
 use session::Session;
@@ -71,7 +73,7 @@ pub struct Leader {
     holders: BTreeMap<NodeId, Holder>,
     /// The highest release sequence that each node has acknowledged.
     release_acks: BTreeMap<NodeId, u64>,
-    /// What the gossip has reported since the last check of the nodes.
+    /// What [`Liveness`] has reported since the last check of the nodes.
     absent_members: Option<AbsentMembers>,
     /// Nodes to report to the gossip.
     lost_connections: VecDeque<NodeId>,
@@ -119,31 +121,10 @@ pub struct Member {
     pub addr: IpAddr,
     /// Whether it is part of the cluster, also if it is suspected to have failed.
     pub is_up: bool,
+    /// Whether it is up, but has not answered a probe.
+    pub is_suspected: bool,
     /// Whether it has announced its end.
     pub has_left: bool,
-}
-
-/// The members of the gossip that are not alive.
-#[derive(Clone, Debug, Default)]
-pub struct AbsentMembers {
-    /// Those that have failed.
-    pub dead: BTreeSet<NodeId>,
-    /// Those that have announced their end.
-    pub left: BTreeSet<NodeId>,
-}
-
-impl FromIterator<Member> for AbsentMembers {
-    fn from_iter<T: IntoIterator<Item = Member>>(members: T) -> Self {
-        let mut absent = Self::default();
-        for member in members.into_iter().filter(|member| !member.is_up) {
-            if member.has_left {
-                absent.left.insert(member.node);
-            } else {
-                absent.dead.insert(member.node);
-            }
-        }
-        absent
-    }
 }
 
 /// Work for the driver.
@@ -152,7 +133,7 @@ pub enum Output {
     /// Commit this operation, then answer with [`Input::Applied`]. If it fails, call
     /// [`Leader::lead`] as after an election.
     Propose(Operation),
-    /// Answer with [`Input::AbsentMembers`].
+    /// Answer with [`Input::AbsentMembers`], from the [`Liveness`] of this node.
     ListAbsentMembers,
     /// Remove this node from the Raft group and propose [`Operation::UnsetManager`], then answer
     /// with [`Input::RemovalFinished`].
@@ -190,7 +171,8 @@ impl Leader {
     pub fn lead(&mut self, now: Instant, term: u64) {
         if term != self.term {
             self.term = term;
-            self.forget_closed_sessions(now);
+            // Sessions of earlier terms say nothing about their nodes.
+            self.sessions.retain(|_, session| session.is_connected);
             self.since = now;
         }
 

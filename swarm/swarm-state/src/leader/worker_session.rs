@@ -11,6 +11,9 @@
 //! [`WorkerSession::poll_report`] returns, and calls both again after each input, after each change
 //! of the reports, and at [`WorkerSession::poll_timeout`]. It closes a connection when
 //! [`WorkerSession::manager`] does not return its manager any more.
+//!
+//! A manager that does not lead names the leader. If the worker cannot reach that one, it asks the
+//! manager to relay the session ([`WorkerSession::is_relayed`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -34,8 +37,10 @@ pub struct WorkerSession {
     last_searched: Option<IpAddr>,
     /// Known managers that were tried since then.
     attempts_since_search: usize,
-    /// The leader, as the last manager named it.
-    leader: Option<SocketAddr>,
+    /// The next attempt, if the last one has determined it.
+    next_route: Option<Route>,
+    /// The manager that fell silent during the last session.
+    lost_manager: Option<SocketAddr>,
     attempts: usize,
     next_attempt: Instant,
     connection: Option<Connection>,
@@ -49,9 +54,19 @@ struct Manager {
     addr: SocketAddr,
 }
 
+/// A way to the leader.
+#[derive(Clone, Copy, Debug)]
+struct Route {
+    manager: SocketAddr,
+    /// Whether the manager is asked to relay the session.
+    is_relayed: bool,
+    /// The manager that has named this one as the leader, until a message of the leader arrives.
+    named_by: Option<SocketAddr>,
+}
+
 #[derive(Debug)]
 struct Connection {
-    manager: SocketAddr,
+    route: Route,
     /// The node that had this address in the gossip when the connection began.
     node: Option<NodeId>,
     /// The gossip had declared the manager dead before. It is outdated, or there is no other
@@ -134,7 +149,8 @@ impl WorkerSession {
             last_contact: now,
             last_searched: None,
             attempts_since_search: 0,
-            leader: None,
+            next_route: None,
+            lost_manager: None,
             attempts: 0,
             next_attempt: now,
             connection: None,
@@ -159,10 +175,12 @@ impl WorkerSession {
             return;
         }
 
+        let manager = connection.route.manager;
         let present = connection.node.and_then(|node| self.gossip_addr(node));
-        let has_moved = present.is_some_and(|ip| ip != connection.manager.ip());
-        if has_moved || self.is_dead(connection.manager) {
+        if present.is_some_and(|ip| ip != manager.ip()) {
             self.disconnect(now, None);
+        } else if self.is_dead(manager) {
+            self.lose_manager(now, manager);
         }
     }
 
@@ -170,7 +188,19 @@ impl WorkerSession {
     pub fn manager(&self) -> Option<SocketAddr> {
         self.connection
             .as_ref()
-            .map(|connection| connection.manager)
+            .map(|connection| connection.route.manager)
+    }
+
+    /// Whether [`manager`](Self::manager) has to be asked to relay the session to the leader.
+    pub fn is_relayed(&self) -> bool {
+        let connection = self.connection.as_ref();
+        connection.is_some_and(|connection| connection.route.is_relayed)
+    }
+
+    /// Time for the driver to connect; `None`: its own, longer timeout. It is short at first, so
+    /// that a node finds the one manager that it reaches before the leader gives it up.
+    pub fn dial_timeout(&self, now: Instant) -> Option<Duration> {
+        (now < self.last_contact + QUICK_DIAL_TIME).then_some(QUICK_DIAL_TIMEOUT)
     }
 
     /// Handles an event of the present connection.
@@ -178,7 +208,7 @@ impl WorkerSession {
         let Some(connection) = &mut self.connection else {
             return;
         };
-        let manager = connection.manager;
+        let route = connection.route;
 
         match input {
             WorkerInput::Connected => {
@@ -193,16 +223,18 @@ impl WorkerSession {
             }
             WorkerInput::Received => {
                 self.last_contact = now;
+                self.lost_manager = None;
+                connection.route.named_by = None;
                 if let Some(established) = &mut connection.established {
                     established.last_received = now;
                 }
             }
             WorkerInput::Redirected(leader) => {
-                // A redirect to the same manager would make the worker dial again without a pause.
-                self.disconnect(now, leader.filter(|addr| *addr != manager))
+                let next = leader.and_then(|leader| self.follow_redirect(route, leader));
+                self.disconnect(now, next);
             }
-            WorkerInput::Closed => self.disconnect(now, None),
-            WorkerInput::DescriptionChanged => self.disconnect(now, Some(manager)),
+            WorkerInput::Closed => self.handle_end(now),
+            WorkerInput::DescriptionChanged => self.disconnect(now, Some(route)),
             WorkerInput::Removed => {
                 self.connection = None;
                 self.is_removed = true;
@@ -218,24 +250,19 @@ impl WorkerSession {
             return None;
         }
 
-        let next = self
-            .leader
-            .take()
-            .or_else(|| self.search(now))
-            .or_else(|| self.next_manager());
-        let Some(manager) = next else {
+        let Some(route) = self.select_route(now) else {
             self.next_attempt = now + RETRY_INTERVAL;
             return None;
         };
 
-        let ignores_gossip = self.is_dead(manager);
+        let ignores_gossip = self.is_dead(route.manager);
         self.connection = Some(Connection {
-            manager,
-            node: self.node_at(manager),
+            route,
+            node: self.node_at(route.manager),
             ignores_gossip,
             established: None,
         });
-        Some(manager)
+        Some(route.manager)
     }
 
     /// The next message to the leader; `None` if there is none now, or no connection.
@@ -309,19 +336,73 @@ impl WorkerSession {
             && let Some(session) = &connection.established
             && session.read_deadline() <= now
         {
+            self.handle_end(now);
+        }
+    }
+
+    /// The connection has failed, was closed or is silent.
+    fn handle_end(&mut self, now: Instant) {
+        let Some(connection) = &self.connection else {
+            return;
+        };
+        let route = connection.route;
+        let session = connection.established.as_ref();
+
+        if let Some(follower) = route.named_by {
+            self.disconnect(now, Some(Route::through(follower)));
+        } else if session.is_some_and(|session| session.is_manager_silent(now)) {
+            self.lose_manager(now, route.manager);
+        } else {
             self.disconnect(now, None);
         }
     }
 
-    /// The next attempt goes to `leader` at once, or to another manager after a pause.
-    fn disconnect(&mut self, now: Instant, leader: Option<SocketAddr>) {
+    /// Gives up a manager that does not answer. It is tried again after all others.
+    fn lose_manager(&mut self, now: Instant, manager: SocketAddr) {
+        let managers = self.reachable_managers();
+        if let Some(position) = managers.iter().position(|it| *it == manager) {
+            self.attempts = position + 1;
+        }
+
+        // A manager that has not answered at all must not replace the lost leader.
+        self.lost_manager.get_or_insert(manager);
+        self.disconnect(now, None);
+    }
+
+    /// The way to the leader that a manager has named.
+    fn follow_redirect(&self, from: Route, leader: SocketAddr) -> Option<Route> {
+        // A redirect to the same manager would make the worker dial again without a pause.
+        if leader == from.manager {
+            return None;
+        }
+        if self.lost_manager == Some(leader) && !from.is_relayed {
+            return Some(Route::through(from.manager));
+        }
+
+        Some(Route {
+            named_by: (!from.is_relayed).then_some(from.manager),
+            ..Route::to(leader)
+        })
+    }
+
+    /// The next attempt takes this route at once, or goes to another manager after a pause.
+    fn disconnect(&mut self, now: Instant, next: Option<Route>) {
         self.connection = None;
-        self.next_attempt = if leader.is_some() {
+        self.next_attempt = if next.is_some() {
             now
         } else {
             now + RETRY_INTERVAL
         };
-        self.leader = leader;
+        self.next_route = next;
+    }
+
+    fn select_route(&mut self, now: Instant) -> Option<Route> {
+        if let Some(route) = self.next_route.take() {
+            return Some(route);
+        }
+
+        let manager = self.search(now).or_else(|| self.next_manager())?;
+        Some(Route::to(manager))
     }
 
     /// The known managers in turn.
@@ -414,7 +495,29 @@ impl WorkerSession {
     }
 }
 
+impl Route {
+    const fn to(manager: SocketAddr) -> Self {
+        Self {
+            manager,
+            is_relayed: false,
+            named_by: None,
+        }
+    }
+
+    const fn through(follower: SocketAddr) -> Self {
+        Self {
+            is_relayed: true,
+            ..Self::to(follower)
+        }
+    }
+}
+
 impl Established {
+    /// An overdue heartbeat shows that this process was paused, which explains the silence.
+    fn is_manager_silent(&self, now: Instant) -> bool {
+        self.read_deadline() <= now && now < self.next_heartbeat + HEARTBEAT_INTERVAL
+    }
+
     fn read_deadline(&self) -> Instant {
         self.last_received + SESSION_READ_TIMEOUT
     }
@@ -443,3 +546,7 @@ const SEARCH_DELAY: Duration = Duration::from_secs(5);
 pub const SESSION_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after an attempt that found no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Enough for one lost SYN, which TCP repeats after a second.
+const QUICK_DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
+/// After this time without a leader, slow connections get more than [`QUICK_DIAL_TIMEOUT`].
+const QUICK_DIAL_TIME: Duration = Duration::from_secs(15);

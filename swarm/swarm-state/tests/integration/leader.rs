@@ -46,9 +46,7 @@ fn a_silent_node_is_down_after_15_s_although_the_gossip_sees_it() {
 fn the_heartbeat_period_determines_when_a_silent_node_is_down() {
     for (seconds, is_dead, millis) in [(2, false, 6000), (20, false, 60_000), (20, true, 60_000)] {
         let mut test = LeaderTest::new(2);
-        let period = serde_json::json!(seconds * 1_000_000_000_u64);
-        test.world
-            .edit(|state| state["cluster"]["spec"]["Dispatcher"]["HeartbeatPeriod"] = period);
+        test.set_heartbeat_period(seconds);
         test.open_session(test.world.nodes[1]);
         test.absent
             .dead
@@ -93,13 +91,24 @@ fn a_node_that_restarts_stays_ready_for_15_s() {
     let session = test.open_session(node);
     test.handle(Input::Restarting(session));
     test.handle(Input::Closed(session));
-    test.absent.dead.insert(node);
+    test.set_heartbeat_period(1);
     test.run(14_900);
     assert_eq!(test.down(), []);
     assert!(
         test.lost_connections.is_empty(),
         "the restart was announced"
     );
+    test.run(200);
+    assert_eq!(test.down().len(), 1);
+}
+
+#[test]
+fn a_new_leader_waits_for_a_restart_that_was_announced_to_another_one() {
+    let mut test = LeaderTest::new(2);
+    test.set_heartbeat_period(1);
+    test.absent.away.insert(test.world.nodes[1]);
+    test.run(14_900);
+    assert_eq!(test.down(), []);
     test.run(200);
     assert_eq!(test.down().len(), 1);
 }
@@ -329,6 +338,12 @@ impl LeaderTest {
             assignments: BTreeMap::new(),
             removals: Vec::new(),
         }
+    }
+
+    fn set_heartbeat_period(&mut self, seconds: u64) {
+        let period = serde_json::json!(seconds * 1_000_000_000);
+        self.world
+            .edit(|state| state["cluster"]["spec"]["Dispatcher"]["HeartbeatPeriod"] = period);
     }
 
     fn open_session(&mut self, node: NodeId) -> SessionId {

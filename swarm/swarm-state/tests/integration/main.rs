@@ -24,6 +24,7 @@ mod jobs;
 mod keys;
 mod lb_policy;
 mod leader;
+mod liveness;
 mod model;
 mod placement;
 mod quarantine;

@@ -69,6 +69,7 @@ fn a_manager_that_has_failed_or_moved_is_left_at_once() {
         node: managers[manager].0,
         addr: addr(host).ip(),
         is_up,
+        is_suspected: false,
         has_left: false,
     };
     assert_eq!(test.dial(), Some(addr(0)));
@@ -105,6 +106,7 @@ fn the_leader_is_found_after_two_managers_have_swapped_their_addresses() {
         node: test.assignment.managers[manager].0,
         addr: addr(host).ip(),
         is_up: true,
+        is_suspected: false,
         has_left: false,
     });
     test.session.set_members(test.now, swapped);
@@ -115,6 +117,46 @@ fn the_leader_is_found_after_two_managers_have_swapped_their_addresses() {
 
     test.session.set_members(test.now, swapped);
     assert_eq!(test.session.manager(), Some(addr(0)));
+}
+
+#[test]
+fn a_follower_relays_the_session_if_the_leader_that_it_names_cannot_be_reached() {
+    let mut test = SessionTest::new(3);
+    assert_eq!(test.dial(), Some(addr(0)));
+    test.handle(WorkerInput::Redirected(Some(addr(2))));
+    assert_eq!(
+        (test.dial(), test.session.is_relayed()),
+        (Some(addr(2)), false)
+    );
+
+    test.handle(WorkerInput::Closed);
+    assert_eq!(
+        (test.dial(), test.session.is_relayed()),
+        (Some(addr(0)), true)
+    );
+}
+
+#[test]
+fn a_leader_that_has_fallen_silent_is_not_dialled_again_unless_this_node_was_paused() {
+    for was_paused in [false, true] {
+        let mut test = SessionTest::new(2);
+        test.dial();
+        test.handle(WorkerInput::Connected);
+        test.handle(WorkerInput::Received);
+        for _ in 0..6 {
+            if !was_paused {
+                test.reports();
+            }
+            test.now += Duration::from_millis(500);
+        }
+        assert_eq!(test.dial(), None);
+
+        test.now += Duration::from_millis(200);
+        assert_eq!(test.dial(), Some(addr(1)));
+        test.handle(WorkerInput::Redirected(Some(addr(0))));
+        test.dial();
+        assert_eq!(test.session.is_relayed(), !was_paused);
+    }
 }
 
 struct SessionTest {

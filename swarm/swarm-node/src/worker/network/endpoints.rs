@@ -4,18 +4,26 @@
 //! The key of a record is the workload's id, and its value is empty: addresses, names and ports come
 //! from the managers. A record counts only if they assigned this workload in this network to the
 //! record's owner, so no node can claim the traffic of others.
+//!
+//! Whether the gossip calls a record stale does not matter: workloads outlive their daemon.
+//! [`AbsentMembers`] says which nodes have failed.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use overlay_dataplane::{Endpoint, Phase, State};
 use overlay_gossip::{NodeName, Record, RecordChange, TableDiff, tokio::Agent};
 use swarm_state::{
     AssignedService, Assignment, NetworkId, NodeId, TaskId,
+    leader::AbsentMembers,
     object::{Attachment, NetworkAttachment},
 };
 
 use super::describe;
+use crate::worker::saved_endpoints::SavedEndpoint;
 
 /// Publishes the phase of a local task in some of its networks.
 pub(in crate::worker) fn publish_endpoints(
@@ -38,6 +46,9 @@ pub(super) struct Endpoints {
     workloads: BTreeMap<TaskId, Assigned>,
     /// The known records of each network.
     pub(super) tables: BTreeMap<NetworkId, TableDiff>,
+    /// What the earlier daemon knew, and no record has replaced yet.
+    saved: BTreeMap<(TaskId, NetworkId), SavedEndpoint>,
+    absent: AbsentMembers,
 }
 
 /// A workload of any node in the assignment.
@@ -131,8 +142,42 @@ impl Endpoints {
                 && let Some(record) = table.records().get(owner, id.as_str())
             {
                 self.apply_record(state, record);
+            } else if let Some(record) = self.saved.get(&(id, network)).and_then(to_record) {
+                self.apply_record(state, &record);
             }
         }
+    }
+
+    /// Uses the endpoints of the earlier daemon, as if they were records.
+    pub(super) fn set_saved(&mut self, state: &mut State, saved: Vec<SavedEndpoint>) {
+        let by_key = saved.into_iter().map(|it| ((it.workload, it.network), it));
+        self.saved = by_key.collect();
+        self.apply_all(state);
+    }
+
+    /// Forgets the saved endpoints of these nodes. Returns the changes to apply.
+    pub(super) fn take_saved(&mut self, nodes: &BTreeSet<NodeId>) -> Vec<RecordChange> {
+        let mut removals = Vec::new();
+        self.saved.retain(|_, saved| {
+            let is_outdated = nodes.contains(&saved.node);
+            if is_outdated {
+                removals.extend(to_record(saved).map(RecordChange::Removed));
+            }
+            !is_outdated && self.workloads.contains_key(&saved.workload)
+        });
+        removals
+    }
+
+    pub(super) fn has_saved(&self) -> bool {
+        !self.saved.is_empty()
+    }
+
+    /// All known endpoints of assigned workloads.
+    pub(super) fn to_save(&self) -> impl Iterator<Item = SavedEndpoint> {
+        let records = self.tables.values().flat_map(|it| it.records().iter());
+        let saved = self.saved.values().copied();
+        let all = records.filter_map(to_saved).chain(saved);
+        all.filter(|it| self.workloads.get(&it.workload).and_then(Assigned::node) == Some(it.node))
     }
 
     /// Reads the records that have changed since the last call.
@@ -147,10 +192,11 @@ impl Endpoints {
     }
 
     /// Applies changed records. Ignores those that the managers do not confirm.
-    pub(super) fn apply(&self, state: &mut State, changes: Vec<RecordChange>) {
+    pub(super) fn apply(&mut self, state: &mut State, changes: Vec<RecordChange>) {
         for change in changes {
             match change {
                 RecordChange::Added(record) | RecordChange::Changed { new: record, .. } => {
+                    self.replace_saved(&record);
                     self.apply_record(state, &record);
                 }
                 RecordChange::Removed(record) => {
@@ -162,12 +208,39 @@ impl Endpoints {
         }
     }
 
+    /// Applies the records of the nodes that have lost or regained their traffic.
+    pub(super) fn set_absent_members(&mut self, state: &mut State, absent: &AbsentMembers) {
+        let former = std::mem::replace(&mut self.absent, absent.clone());
+
+        self.apply_of_owners(state, |owner| {
+            former.gets_traffic(owner) != absent.gets_traffic(owner)
+        });
+    }
+
     /// Applies all known records again.
     pub(super) fn apply_all(&self, state: &mut State) {
-        for table in self.tables.values() {
-            for record in table.records().iter() {
+        self.apply_of_owners(state, |_| true);
+    }
+
+    fn apply_of_owners(&self, state: &mut State, is_selected: impl Fn(NodeId) -> bool) {
+        let saved: Vec<Record> = self.saved.values().filter_map(to_record).collect();
+        let records = self.tables.values().flat_map(|it| it.records().iter());
+
+        for record in saved.iter().chain(records) {
+            if record.owner.as_str().parse().is_ok_and(&is_selected) {
                 self.apply_record(state, record);
             }
+        }
+    }
+
+    fn replace_saved(&mut self, record: &Record) {
+        let Some(new) = to_saved(record) else {
+            return;
+        };
+
+        let key = (new.workload, new.network);
+        if self.saved.get(&key).is_some_and(|it| it.node == new.node) {
+            self.saved.remove(&key);
         }
     }
 
@@ -196,6 +269,12 @@ impl Endpoints {
         endpoint.aliases.clone_from(&network.aliases);
         endpoint.phase = phase(record);
         assigned.complete(&mut endpoint);
+
+        // A task of a failed node keeps its FDB entry, because it may still run and have
+        // connections.
+        if !self.absent.gets_traffic(node) {
+            endpoint.phase = Phase::Gone;
+        }
         Some(endpoint)
     }
 }
@@ -245,13 +324,35 @@ impl Assigned {
     }
 }
 
-/// A task of a failed node gets no new connections. It keeps its FDB entry, because it may still
-/// run and have connections.
-const fn phase(record: &Record) -> Phase {
-    if record.stale {
-        return Phase::Gone;
-    }
+fn to_saved(record: &Record) -> Option<SavedEndpoint> {
+    Some(SavedEndpoint {
+        node: record.owner.as_str().parse().ok()?,
+        workload: record.key.parse().ok()?,
+        network: record.network.as_str().parse().ok()?,
+        is_ready: record.phase == overlay_gossip::Phase::Ready,
+    })
+}
 
+fn to_record(saved: &SavedEndpoint) -> Option<Record> {
+    let phase = if saved.is_ready {
+        overlay_gossip::Phase::Ready
+    } else {
+        overlay_gossip::Phase::Starting
+    };
+
+    Some(Record {
+        network: overlay_gossip::NetworkId::new(saved.network.as_str()).ok()?,
+        table: TABLE.to_owned(),
+        key: saved.workload.to_string(),
+        owner: NodeName::new(saved.node.as_str()).ok()?,
+        version: 0,
+        phase,
+        value: Bytes::new(),
+        stale: true,
+    })
+}
+
+const fn phase(record: &Record) -> Phase {
     match record.phase {
         overlay_gossip::Phase::Starting => Phase::Starting,
         overlay_gossip::Phase::Ready => Phase::Ready,

@@ -12,7 +12,7 @@ mod profiles;
 mod workloads;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -20,7 +20,7 @@ use overlay_dataplane::{
     Config, DataPlane, NetNs, Phase, PortKey, PublishedPort, StartError, State, UpdateError,
 };
 use overlay_gossip::tokio::Agent;
-use swarm_state::{Assignment, NetworkId, NodeId, TaskId};
+use swarm_state::{Assignment, NetworkId, NodeId, TaskId, leader::AbsentMembers};
 use tokio::sync::watch;
 
 use self::{
@@ -32,7 +32,7 @@ pub(super) use self::{
     endpoints::publish_endpoints,
     workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
 };
-use super::{host_routes, shared::WorkerConfig};
+use super::{host_routes, saved_endpoints::SavedEndpoint, shared::WorkerConfig};
 use crate::HostPort;
 
 /// The data plane of this node, and what it has been told.
@@ -123,6 +123,41 @@ impl NodeNetwork {
             described.endpoints.apply(state, records);
         });
         self.changes.send_replace(());
+    }
+
+    /// Sets which nodes get no new connections.
+    pub(super) fn set_absent_members(&self, absent: &AbsentMembers) {
+        let mut described = self.described();
+        self.data_plane
+            .update(|state| described.endpoints.set_absent_members(state, absent));
+        self.changes.send_replace(());
+    }
+
+    /// Describes the endpoints that the earlier daemon knew. Records of the gossip replace them.
+    pub(super) fn set_saved_endpoints(&self, saved: Vec<SavedEndpoint>) {
+        let mut described = self.described();
+        self.data_plane
+            .update(|state| described.endpoints.set_saved(state, saved));
+    }
+
+    /// Removes the saved endpoints of these nodes. Returns whether those of others remain.
+    pub(super) fn forget_saved_endpoints(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let mut described = self.described();
+        let removals = described.endpoints.take_saved(nodes);
+        if !removals.is_empty() {
+            self.data_plane
+                .update(|state| described.endpoints.apply(state, removals));
+            self.changes.send_replace(());
+        }
+        described.endpoints.has_saved()
+    }
+
+    /// The endpoints of the other nodes, for the next daemon.
+    pub(super) fn remote_endpoints(&self) -> Vec<SavedEndpoint> {
+        let described = self.described();
+        let this_node = described.assignment.as_ref().map(|it| it.node);
+        let endpoints = described.endpoints.to_save();
+        endpoints.filter(|it| Some(it.node) != this_node).collect()
     }
 
     /// Tells the other nodes what the data plane has found out about this host.

@@ -55,22 +55,46 @@ fn a_record_that_arrives_before_its_assignment_counts_afterwards() {
 }
 
 #[test]
-fn a_stale_record_keeps_its_endpoint_without_new_connections() {
+fn an_endpoint_gets_new_connections_until_its_node_has_failed() {
     let swarm = Swarm::new();
-    let ready = record(swarm.web, swarm.node, swarm.ingress);
-
     swarm.receive(vec![Record {
         stale: true,
-        ..ready.clone()
+        ..record(swarm.web, swarm.node, swarm.ingress)
     }]);
-    assert_eq!(swarm.phases(), [(swarm.web, Phase::Gone)]);
-    assert!(!swarm.network.is_ready(swarm.web));
+    assert!(swarm.network.is_ready(swarm.web));
 
-    swarm.receive(vec![ready]);
+    let mut absent = AbsentMembers::default();
+    absent.dead.insert(swarm.node);
+    swarm.network.set_absent_members(&absent);
+    assert_eq!(swarm.phases(), [(swarm.web, Phase::Gone)]);
+
+    absent.away.append(&mut absent.dead);
+    swarm.network.set_absent_members(&absent);
     assert!(swarm.network.is_ready(swarm.web));
 
     swarm.receive(Vec::new());
     assert_eq!(swarm.phases(), []);
+}
+
+#[test]
+fn a_saved_endpoint_counts_until_a_record_replaces_it_or_its_node_is_back() {
+    for has_record in [false, true] {
+        let swarm = Swarm::new();
+        swarm.network.set_saved_endpoints(vec![SavedEndpoint {
+            node: swarm.node,
+            workload: swarm.web,
+            network: swarm.ingress,
+            is_ready: true,
+        }]);
+        assert!(swarm.network.forget_saved_endpoints(&BTreeSet::new()));
+        assert!(swarm.network.is_ready(swarm.web));
+
+        if has_record {
+            swarm.receive(vec![record(swarm.web, swarm.node, swarm.ingress)]);
+        }
+        assert!(!swarm.network.forget_saved_endpoints(&[swarm.node].into()));
+        assert_eq!(swarm.network.is_ready(swarm.web), has_record);
+    }
 }
 
 /// One node, whose data plane stays paused, so the kernel is not changed.

@@ -1,0 +1,167 @@
+//! A dead daemon is not a dead host, and a node that reaches any manager stays in the swarm.
+
+use std::time::Duration;
+
+use swarm_sim::{Config, Failure, FaultInjector, Mutation, NodeIndex, Violation, World};
+use swarm_state::TaskId;
+use swarm_state::spec::NodeState;
+
+#[test]
+fn a_daemon_that_is_away_for_10_s_keeps_its_tasks_and_its_traffic() -> Result<(), Failure> {
+    let faults = [World::suspend, World::crash_daemon, World::stop_daemon];
+    for (managers, nodes) in [(1, 2), (1, 4), (3, 4)] {
+        let mut world = swarm(managers, nodes)?;
+        let before = tasks(&world);
+
+        for fault in faults {
+            for node in [world.leader().unwrap(), NodeIndex(nodes - 1)] {
+                fault(&mut world, node);
+                world.run_for(secs(10))?;
+                assert_eq!(senders(&world, node), world.nodes().count() - 1);
+
+                world.end_faults();
+                world.settle(secs(30))?;
+                assert_eq!(tasks(&world), before, "{node} of {nodes}");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_daemon_that_stays_away_loses_its_tasks_and_its_traffic() -> Result<(), Failure> {
+    let mut world = swarm(1, 4)?;
+    let node = NodeIndex(3);
+
+    world.crash_daemon(node);
+    world.run_for(secs(16))?;
+
+    assert!(is_down(&world, node));
+    assert_eq!((senders(&world, node), world.running("web")), (0, 6));
+    Ok(())
+}
+
+#[test]
+fn a_silent_host_loses_its_traffic_without_a_leader() -> Result<(), Failure> {
+    let mut world = swarm(1, 4)?;
+    world.crash_daemon(NodeIndex(0));
+    world.run_for(secs(20))?;
+
+    world.power_off(NodeIndex(3));
+    world.run_until(secs(3), |world| senders(world, NodeIndex(3)) == 0)?;
+
+    assert_eq!(senders(&world, NodeIndex(0)), 2);
+    Ok(())
+}
+
+#[test]
+fn a_host_that_falls_silent_after_its_daemon_is_given_up_within_a_second() -> Result<(), Failure> {
+    for fault in [World::suspend, World::stop_daemon] {
+        let mut world = swarm(1, 4)?;
+        let node = NodeIndex(3);
+        fault(&mut world, node);
+        world.run_for(secs(5))?;
+
+        world.power_off(node);
+        world.run_for(secs(1))?;
+
+        assert!(is_down(&world, node));
+        assert_eq!(senders(&world, node), 0);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_node_that_reaches_only_a_follower_gets_new_tasks() -> Result<(), Failure> {
+    for is_manager in [false, true] {
+        let mut world = swarm(3, 4)?;
+        let leader = world.leader().unwrap();
+        let node = NodeIndex(if is_manager { (leader.0 + 1) % 3 } else { 3 });
+
+        world.cut(node, leader);
+        world.run_while_connected(node, secs(20))?;
+        world.scale("web", 12);
+        world.run_until(secs(5), |world| world.running("web") == 12)?;
+
+        assert_eq!(world.state().unwrap().tasks_on(node.node_id()).count(), 3);
+    }
+    Ok(())
+}
+
+#[test]
+fn random_faults_find_tasks_that_are_replaced_early() {
+    let found = first_violation(Mutation::DeadDaemonLosesTasks);
+    assert!(
+        matches!(found, Violation::TasksReplacedEarly { .. }),
+        "{found}"
+    );
+}
+
+#[test]
+fn random_faults_find_a_living_host_without_traffic() {
+    let found = first_violation(Mutation::DeadDaemonLosesTraffic);
+    assert!(
+        matches!(found, Violation::LivingHostAvoided { .. }),
+        "{found}"
+    );
+}
+
+#[test]
+fn random_faults_find_sessions_that_are_not_relayed() {
+    let found = first_violation(Mutation::SessionsNotRelayed);
+    assert!(
+        matches!(found, Violation::ConnectedNodeDown { .. }),
+        "{found}"
+    );
+}
+
+fn first_violation(mutation: Mutation) -> Violation {
+    for seed in 0..100 {
+        let mut world = World::new(Config {
+            managers: 3,
+            mutation: Some(mutation),
+            ..Config::new(seed, 5)
+        });
+        world.start();
+
+        let result = FaultInjector::new(seed).run(&mut world, secs(12));
+        if let Err(Failure::Violated { violation, .. }) = result {
+            return violation;
+        }
+    }
+    panic!("{mutation:?} is not detected");
+}
+
+/// A settled swarm with six tasks.
+fn swarm(managers: u8, nodes: u8) -> Result<World, Failure> {
+    let mut world = World::new(Config {
+        managers,
+        ..Config::new(1, nodes)
+    });
+    world.start();
+    world.settle(secs(30))?;
+
+    let network = world.create_network("net");
+    world.create_service("web", 6, &[network]);
+    world.settle(secs(30))?;
+    Ok(world)
+}
+
+fn tasks(world: &World) -> Vec<TaskId> {
+    world.state().unwrap().tasks().keys().copied().collect()
+}
+
+/// The number of other nodes that send new connections to this one.
+fn senders(world: &World, node: NodeIndex) -> usize {
+    let others = world.nodes().filter(|other| *other != node);
+    others.filter(|it| world.sends_traffic(*it, node)).count()
+}
+
+fn is_down(world: &World, node: NodeIndex) -> bool {
+    let known = world.state().unwrap().node(node.node_id()).unwrap();
+    known.status.state == NodeState::Down
+}
+
+const fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}

@@ -1,0 +1,60 @@
+//! Relays the session of a node that reaches this manager, but not the leader.
+//!
+//! ```text
+//!   worker ── Hello::RelayedSession ──▶ follower ── Hello::SessionOf { node } ──▶ leader
+//! ```
+//!
+//! The follower has verified the node's certificate, and the leader trusts managers. Frames pass
+//! unchanged, so the timeouts of both ends cover the whole path.
+
+use std::{sync::Arc, time::Duration};
+
+use swarm_state::{NodeId, leader::SESSION_READ_TIMEOUT};
+
+use super::{raft_member::Manager, session};
+use crate::rpc::{Connection, FrameReader, FrameWriter, messages::Hello, session::LeaderMessage};
+
+/// Relays a session until one of its ends closes it, or another manager leads.
+pub(super) async fn serve(manager: Arc<Manager>, mut worker: Connection, node: NodeId) {
+    if manager.is_leader() {
+        return session::serve(manager, worker, node).await;
+    }
+
+    let mut status = manager.raft.status();
+    let leader_id = status.borrow().leader;
+    let leader_changed = async move {
+        let _ = status.wait_for(|status| status.leader != leader_id).await;
+    };
+    tokio::pin!(leader_changed);
+
+    let leader = tokio::select! {
+        leader = dial_leader(&manager, node) => leader,
+        () = &mut leader_changed => None,
+    };
+    let Some(leader) = leader else {
+        let _ = worker.send(&LeaderMessage::Redirect { leader: None }).await;
+        return;
+    };
+
+    tracing::info!(%node, "relaying the session of a node that does not reach the leader");
+    let (from_worker, to_worker) = worker.split();
+    let (from_leader, to_leader) = leader.split();
+    tokio::select! {
+        () = copy_frames(from_worker, to_leader, Some(SESSION_READ_TIMEOUT)) => {}
+        () = copy_frames(from_leader, to_worker, None) => {}
+        () = leader_changed => {}
+    }
+}
+
+async fn dial_leader(manager: &Manager, node: NodeId) -> Option<Connection> {
+    let hello = Hello::SessionOf { node };
+    manager.dial(&manager.leader()?, &hello).await
+}
+
+async fn copy_frames(mut from: FrameReader, mut to: FrameWriter, timeout: Option<Duration>) {
+    while let Ok(frame) = from.recv_bytes(timeout).await {
+        if to.send_bytes(frame.freeze()).await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Decides whether another node is up, away or silent, as a state machine without I/O.
+//!
+//! | the gossip reaches its daemon | its kernel answers | the node is | its traffic | its tasks |
+//! |---|---|---|---|---|
+//! | yes | | up | stays | stay |
+//! | no | yes | away | stays | stay until the leader's timeout |
+//! | no | no | silent | ends | are replaced |
+//!
+//! Each node runs this machine, so traffic avoids a silent host without a leader, too. The result
+//! is [`AbsentMembers`]: the node selects its endpoints by it, and the leader marks nodes as down
+//! by that of its own node.
+//!
+//! The driver checks each host that [`Liveness::poll_check`] returns, and answers with
+//! [`Liveness::handle_answer`]. It polls again after each input and at [`Liveness::poll_timeout`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::Member;
+use crate::{Assignment, NodeId};
+
+/// What one node knows about the hosts of the others.
+#[derive(Debug, Default)]
+pub struct Liveness {
+    /// The nodes of the assignment whose daemons are not known to be alive.
+    peers: BTreeMap<NodeId, Peer>,
+    /// The hosts that the driver checks now.
+    checking: BTreeSet<NodeId>,
+}
+
+/// The nodes whose daemons the gossip does not reach. All others are up.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct AbsentMembers {
+    /// Their hosts answer, or are being checked for the first time.
+    pub away: BTreeSet<NodeId>,
+    /// They have failed: their hosts are silent, or the leader has given them up.
+    pub dead: BTreeSet<NodeId>,
+    /// Their hosts are silent, and the gossip has not seen them since its start. After a power
+    /// failure of all nodes, they may still be booting.
+    pub unseen: BTreeSet<NodeId>,
+    /// They have announced their end.
+    pub left: BTreeSet<NodeId>,
+}
+
+/// The result of a check of a host.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum HostAnswer {
+    /// An echo has returned through the tunnel: the node's network is still in its kernel.
+    Echo,
+    /// No echo is possible, but a connection was accepted or refused. A host that has rebooted
+    /// refuses it, too.
+    Connection,
+    /// Nothing has returned.
+    Silence,
+}
+
+#[derive(Debug)]
+struct Peer {
+    daemon: Daemon,
+    /// Whether the leader has marked the node as down.
+    is_down: bool,
+    is_silent: bool,
+    next_check: Instant,
+}
+
+/// What the gossip says about a daemon that is not known to be alive.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Daemon {
+    Unseen,
+    Suspected,
+    Dead,
+    Left,
+}
+
+impl AbsentMembers {
+    /// Whether the tasks and attachments of a node get new connections.
+    pub fn gets_traffic(&self, node: NodeId) -> bool {
+        !self.dead.contains(&node) && !self.unseen.contains(&node) && !self.left.contains(&node)
+    }
+}
+
+impl Liveness {
+    /// Sets the nodes of the swarm and the members of the gossip.
+    pub fn set_nodes(&mut self, now: Instant, assignment: &Assignment, members: &[Member]) {
+        let members: BTreeMap<NodeId, &Member> = members.iter().map(|it| (it.node, it)).collect();
+        let mut former = std::mem::take(&mut self.peers);
+
+        let others = assignment.nodes.iter();
+        for node in others.filter(|node| node.id != assignment.node) {
+            let daemon = match members.get(&node.id) {
+                None => Daemon::Unseen,
+                Some(member) if member.has_left => Daemon::Left,
+                Some(member) if !member.is_up => Daemon::Dead,
+                Some(member) if member.is_suspected => Daemon::Suspected,
+                Some(_) => continue,
+            };
+
+            let known = former.remove(&node.id);
+            let mut peer = known.unwrap_or_else(|| Peer::new(now, daemon));
+            peer.daemon = daemon;
+            peer.is_down = node.down;
+            self.peers.insert(node.id, peer);
+        }
+    }
+
+    /// The next node whose host has to be checked. Call it until it returns `None`.
+    pub fn poll_check(&mut self, now: Instant) -> Option<NodeId> {
+        let (_, node) = self.next_check().filter(|(at, _)| *at <= now)?;
+        self.checking.insert(node);
+        Some(node)
+    }
+
+    /// Handles the result of a check.
+    pub fn handle_answer(&mut self, now: Instant, node: NodeId, answer: HostAnswer) {
+        self.checking.remove(&node);
+        let Some(peer) = self.peers.get_mut(&node) else {
+            return;
+        };
+
+        match answer {
+            HostAnswer::Echo => peer.is_silent = false,
+            // A host that was silent may have lost its tasks. Only its daemon can tell.
+            HostAnswer::Connection => {}
+            HostAnswer::Silence => peer.is_silent = true,
+        }
+
+        // The verdict on a suspect is near, and needs a recent answer.
+        let interval = if peer.is_silent && peer.daemon != Daemon::Suspected {
+            SILENT_CHECK_INTERVAL
+        } else {
+            CHECK_INTERVAL
+        };
+        peer.next_check = now + interval;
+    }
+
+    /// The time of the next check. `None` while all daemons are alive.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.next_check().map(|(at, _)| at)
+    }
+
+    /// The verdicts.
+    pub fn absent_members(&self) -> AbsentMembers {
+        let mut absent = AbsentMembers::default();
+        for (node, peer) in &self.peers {
+            let has_failed = peer.is_silent || peer.is_down;
+            let nodes = match peer.daemon {
+                Daemon::Suspected => continue,
+                Daemon::Left => &mut absent.left,
+                Daemon::Dead if has_failed => &mut absent.dead,
+                Daemon::Unseen if has_failed => &mut absent.unseen,
+                Daemon::Dead | Daemon::Unseen => &mut absent.away,
+            };
+            nodes.insert(*node);
+        }
+        absent
+    }
+
+    /// The host that has waited longest comes first.
+    fn next_check(&self) -> Option<(Instant, NodeId)> {
+        if self.checking.len() >= MAX_CHECKS {
+            return None;
+        }
+
+        self.peers
+            .iter()
+            .filter(|(node, peer)| peer.needs_checks() && !self.checking.contains(node))
+            .map(|(node, peer)| (peer.next_check, *node))
+            .min()
+    }
+}
+
+impl Peer {
+    /// Checks begin with the suspicion, so that they do not delay the verdict of the gossip.
+    fn new(now: Instant, daemon: Daemon) -> Self {
+        let next_check = if daemon == Daemon::Unseen {
+            now + JOIN_TIME
+        } else {
+            now
+        };
+
+        Self {
+            daemon,
+            is_down: false,
+            is_silent: false,
+            next_check,
+        }
+    }
+
+    fn needs_checks(&self) -> bool {
+        !self.is_down && self.daemon != Daemon::Left
+    }
+}
+
+/// Pause between two checks of a host that answers.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause between two checks of a silent host.
+const SILENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for the gossip to find a node. Otherwise each start would check all hosts.
+const JOIN_TIME: Duration = Duration::from_millis(250);
+/// Checks at the same time. It limits the packets and sockets of a node after a large partition.
+const MAX_CHECKS: usize = 256;

@@ -1,0 +1,96 @@
+//! The verdicts on other nodes, without a network.
+
+use std::time::{Duration, Instant};
+
+use swarm_state::leader::{HostAnswer, Liveness, Member};
+use swarm_state::{AssignedNode, Assignment, NodeId, assignment};
+
+use crate::support::World;
+
+#[test]
+fn a_host_is_checked_from_the_suspicion_on_and_fails_only_with_its_daemon() {
+    let (assignment, peer) = two_nodes();
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    let mut member = Member {
+        is_up: true,
+        ..dead(peer)
+    };
+    liveness.set_nodes(now, &assignment, &[member]);
+    assert_eq!(liveness.poll_timeout(), None);
+
+    member.is_suspected = true;
+    liveness.set_nodes(now, &assignment, &[member]);
+    assert_eq!(liveness.poll_check(now), Some(peer));
+    liveness.handle_answer(now, peer, HostAnswer::Silence);
+    assert!(liveness.absent_members().gets_traffic(peer));
+
+    liveness.set_nodes(now, &assignment, &[dead(peer)]);
+    assert_eq!(liveness.absent_members().dead, [peer].into());
+}
+
+#[test]
+fn only_an_echo_brings_a_silent_host_back() {
+    let (assignment, peer) = two_nodes();
+    let (mut liveness, mut now) = (Liveness::default(), Instant::now());
+    liveness.set_nodes(now, &assignment, &[dead(peer)]);
+
+    for (answer, gets_traffic) in [
+        (HostAnswer::Connection, true),
+        (HostAnswer::Silence, false),
+        (HostAnswer::Connection, false),
+        (HostAnswer::Echo, true),
+    ] {
+        assert_eq!(liveness.poll_check(now), Some(peer));
+        liveness.handle_answer(now, peer, answer);
+        assert_eq!(liveness.absent_members().gets_traffic(peer), gets_traffic);
+        now += Duration::from_secs(1);
+    }
+}
+
+#[test]
+fn a_silent_node_that_the_gossip_has_never_seen_gets_no_traffic_but_is_not_dead() {
+    let (assignment, peer) = two_nodes();
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    liveness.set_nodes(now, &assignment, &[]);
+    liveness.handle_answer(now, peer, HostAnswer::Silence);
+
+    let absent = liveness.absent_members();
+    assert!(!absent.gets_traffic(peer) && absent.dead.is_empty());
+}
+
+#[test]
+fn at_most_256_hosts_are_checked_at_once() {
+    let (mut assignment, _) = two_nodes();
+    let template = assignment.nodes[0].clone();
+    let mut members = Vec::new();
+    for number in 1000..2000_u128 {
+        let id = NodeId::from_random(number.to_le_bytes());
+        assignment.nodes.push(AssignedNode {
+            id,
+            ..template.clone()
+        });
+        members.push(dead(id));
+    }
+
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    liveness.set_nodes(now, &assignment, &members);
+    assert_eq!(std::iter::from_fn(|| liveness.poll_check(now)).count(), 256);
+    assert_eq!(liveness.poll_timeout(), None);
+}
+
+/// The assignment of one node, and the other node.
+fn two_nodes() -> (Assignment, NodeId) {
+    let world = World::new(2);
+    let assignment = assignment(&world.state, world.nodes[0]).unwrap();
+    (assignment, world.nodes[1])
+}
+
+fn dead(node: NodeId) -> Member {
+    Member {
+        node,
+        addr: [192, 0, 2, 2].into(),
+        is_up: false,
+        is_suspected: false,
+        has_left: false,
+    }
+}
