@@ -22,6 +22,7 @@
 //! | [`notifications`] | notifications about changes of links, addresses, routes and nf_tables |
 //! | [`conntrack`] | connection tracking: list and delete entries |
 //! | [`userspace`] | the user-space data plane: overlay networks without VXLAN devices, also encrypted |
+//! | [`keeper`] | sockets that stay open while a program restarts |
 //! | [`userns`] | user namespaces: root privileges for ordinary users |
 //! | [`mount`] | mounts and host name of a task |
 //! | [`process`] | processes, identified by more than their number |
@@ -29,6 +30,7 @@
 //! Of the libraries of this project only this one has `unsafe` code.
 
 pub mod conntrack;
+pub mod keeper;
 pub mod link;
 pub mod mount;
 mod netlink;

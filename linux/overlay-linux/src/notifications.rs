@@ -150,14 +150,66 @@ impl AsRawFd for Notifications {
     }
 }
 
-/// Whether links, addresses, routes or policy rules have changed, at the cost of one small socket.
+/// A subscription to changes of permanent neighbours, of FDB entries, and of the sysctls that the
+/// kernel announces, such as `forwarding` and `rp_filter`.
+///
+/// These are no part of [`Notifications`], because the kernel also announces each entry that it
+/// learns. Ask now and then instead of waiting for them.
+#[derive(Debug)]
+pub struct SettingChanges(Socket);
+
+impl SettingChanges {
+    /// Subscribes to the calling thread's network namespace.
+    ///
+    /// # Errors
+    ///
+    /// Those of opening a netlink socket.
+    pub fn open() -> io::Result<Self> {
+        let groups = [[libc::RTNLGRP_NEIGH].as_slice(), &SYSCTL_GROUPS].concat();
+        subscribe(libc::NETLINK_ROUTE, &groups, RECEIVE_BUFFER_LEN).map(Self)
+    }
+
+    /// Whether a program may have changed any since the last call. Does not block.
+    #[must_use]
+    pub fn drain(&self) -> bool {
+        let mut has_changed = false;
+        let mut start = [0; 26];
+        loop {
+            match recv(self.0.as_raw_fd(), &mut start, MsgFlags::MSG_DONTWAIT) {
+                Ok(_) => has_changed |= !is_about_learned_entry(start),
+                Err(Errno::EAGAIN) => return has_changed,
+                Err(Errno::ENOBUFS | Errno::EINTR) => has_changed = true,
+                Err(_) => return true,
+            }
+        }
+    }
+}
+
+/// `start` is a `struct nlmsghdr`, and a `struct ndmsg` up to its state.
+fn is_about_learned_entry(start: [u8; 26]) -> bool {
+    let kind = u16::from_ne_bytes([start[4], start[5]]);
+    let port = &start[12..16];
+    let family = start[16];
+    let state = u16::from_ne_bytes([start[24], start[25]]);
+
+    // A deleted neighbour has lost its state, but the message has the port of the requester.
+    let is_requested = port != [0; 4];
+    let is_static_fdb_entry = i32::from(family) == libc::AF_BRIDGE && state & libc::NUD_NOARP != 0;
+    let is_set = is_requested || is_static_fdb_entry || state & libc::NUD_PERMANENT != 0;
+
+    let is_entry = (libc::RTM_NEWNEIGH..=libc::RTM_GETNEIGH).contains(&kind);
+    is_entry && !is_set
+}
+
+/// Whether links, addresses, routes, policy rules or announced sysctls have changed, at the cost of one small socket.
 pub(crate) struct RouteChanges(Socket);
 
 impl RouteChanges {
     /// Subscribes to the calling thread's network namespace.
     pub(crate) fn open() -> io::Result<Self> {
         // The kernel raises the length of the buffer to its minimum.
-        subscribe(libc::NETLINK_ROUTE, &ROUTE_GROUPS, 0).map(Self)
+        let groups = [ROUTE_GROUPS.as_slice(), &SYSCTL_GROUPS].concat();
+        subscribe(libc::NETLINK_ROUTE, &groups, 0).map(Self)
     }
 
     /// Whether anything may have changed since the last call. Does not block.
@@ -221,6 +273,7 @@ const ROUTE_GROUPS: [u32; 7] = [
     libc::RTNLGRP_IPV6_ROUTE,
     libc::RTNLGRP_IPV6_RULE,
 ];
+const SYSCTL_GROUPS: [u32; 2] = [libc::RTNLGRP_IPV4_NETCONF, libc::RTNLGRP_IPV6_NETCONF];
 const NFNLGRP_NFTABLES: u32 = libc::NFNLGRP_NFTABLES.cast_unsigned();
 /// In bytes.
 const RECEIVE_BUFFER_LEN: usize = 64 * 1024;

@@ -147,6 +147,18 @@ impl PidFd {
         }
     }
 
+    /// A copy of one of the process's descriptors. It needs the permission to trace the process.
+    pub(crate) fn copy_descriptor(&self, number: libc::c_int) -> io::Result<OwnedFd> {
+        let process = self.fd.as_raw_fd();
+
+        // SAFETY: the arguments of pidfd_getfd(2) are integers.
+        let result = unsafe { libc::syscall(libc::SYS_pidfd_getfd, process, number, 0) };
+        let raw_fd = libc::c_int::try_from(Errno::result(result)?).map_err(|_| Errno::EBADF)?;
+
+        // SAFETY: the descriptor is new, so nothing else owns it.
+        Ok(unsafe { OwnedFd::from_raw_fd(raw_fd) })
+    }
+
     /// Waits until the process ends, which need not be a child, or until the timeout (at most 24
     /// days). Returns whether it ended.
     ///
@@ -178,6 +190,12 @@ impl PidFd {
 impl AsFd for PidFd {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
+    }
+}
+
+impl From<PidFd> for OwnedFd {
+    fn from(process: PidFd) -> Self {
+        process.fd
     }
 }
 

@@ -49,6 +49,7 @@ pub(super) enum Command {
     Stats {
         reply: SyncSender<Box<UserPlaneStats>>,
     },
+    Resume,
     Stop,
 }
 

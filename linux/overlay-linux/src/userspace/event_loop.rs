@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CpuSet, sched_setaffinity, sched_yield};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::unistd::Pid;
@@ -33,6 +34,8 @@ pub(super) struct EventLoop {
     underlay: Underlay,
     commands: CommandReceiver,
     epoll: Epoll,
+    /// Whether packets wait in their sockets.
+    is_paused: bool,
     vtep: Vtep,
     seal: Seal,
     ports: BTreeMap<PortId, Port>,
@@ -83,6 +86,7 @@ impl EventLoop {
             underlay,
             commands,
             epoll,
+            is_paused: true,
             vtep: Vtep::new(),
             seal: Seal::new(config.local.ip(), config.session),
             ports: BTreeMap::new(),
@@ -99,9 +103,17 @@ impl EventLoop {
         }
     }
 
-    /// Runs until the command `Stop`.
+    /// Forwards from the command `Resume` until the command `Stop`.
     pub(super) fn run(mut self) {
         self.stats.scheduling_error = self.set_scheduling().err();
+
+        while self.is_paused {
+            let wakeup = PollFd::new(self.commands.wakeup.as_fd(), PollFlags::POLLIN);
+            let _ = poll(&mut [wakeup], PollTimeout::NONE);
+            if self.handle_commands() {
+                return;
+            }
+        }
 
         let mut events = [EpollEvent::empty(); MAX_EVENTS];
         let mut busy_poll = BusyPoll::new(self.busy_poll_duration(), now());
@@ -308,6 +320,7 @@ impl EventLoop {
                 Command::Stats { reply } => {
                     let _ = reply.send(Box::new(self.stats()));
                 }
+                Command::Resume => self.is_paused = false,
                 Command::Stop => return true,
             }
         }

@@ -34,7 +34,7 @@ mod port;
 mod probe_socket;
 mod reconcile;
 mod stats;
-mod sys;
+pub(crate) mod sys;
 mod transmit_queue;
 mod underlay;
 mod unsegmented;

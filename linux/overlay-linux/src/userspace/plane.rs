@@ -13,6 +13,7 @@ use super::error::UserPlaneError;
 use super::event_loop::EventLoop;
 use super::stats::UserPlaneStats;
 use super::underlay::Underlay;
+use crate::keeper::SocketKeeper;
 
 /// A running user-space data plane: a thread that forwards frames between the tasks of this node
 /// and other nodes.
@@ -43,6 +44,7 @@ use super::underlay::Underlay;
 #[derive(Debug)]
 pub struct UserPlane {
     commands: CommandSender,
+    pub(super) keeper: SocketKeeper,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -52,12 +54,30 @@ impl UserPlane {
     /// # Errors
     /// [`UserPlaneError::Listen`], [`UserPlaneError::Send`], [`UserPlaneError::Start`].
     pub fn start(config: UserPlaneConfig) -> Result<Self, UserPlaneError> {
+        let plane = Self::start_paused(config, SocketKeeper::default())?;
+        plane.resume();
+        Ok(plane)
+    }
+
+    /// Starts a data plane that continues with the sockets of the last one, and reads no packet
+    /// before [`resume`](Self::resume). So the packets that have arrived during a restart are
+    /// forwarded when their networks, keys and ports are set again.
+    ///
+    /// `keeper` gets the receiving socket, and those that
+    /// [`UserPlaneNetworks`](super::UserPlaneNetworks) opens.
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start).
+    pub fn start_paused(
+        config: UserPlaneConfig,
+        keeper: SocketKeeper,
+    ) -> Result<Self, UserPlaneError> {
         let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
         let wakeup = EventFd::from_value_and_flags(0, flags)
             .map_err(|errno| UserPlaneError::start("create an eventfd", errno))?;
         let (sender, receiver) = command_channel(wakeup);
 
-        let underlay = Underlay::open(&config)?;
+        let underlay = Underlay::open(&config, &keeper)?;
         let epoll = EventLoop::epoll(&underlay, &receiver)
             .map_err(|error| UserPlaneError::start("poll sockets", error))?;
 
@@ -68,8 +88,14 @@ impl UserPlane {
 
         Ok(Self {
             commands: sender,
+            keeper,
             thread: Some(thread),
         })
+    }
+
+    /// Begins to forward packets, if it has not yet.
+    pub fn resume(&self) {
+        let _ = self.commands.send(Command::Resume); // fails if the thread has stopped
     }
 
     /// Adds or replaces a network.

@@ -6,6 +6,7 @@ use std::io;
 use overlay_core::{Location, Network, PortId, Vni};
 
 use super::{PacketSocket, PortDevice, UserPlane, UserPlaneError};
+use crate::keeper::Kept;
 use crate::link::Netlink;
 
 /// The networks of a [`UserPlane`], as [`reconcile`](Self::reconcile) has set them.
@@ -31,8 +32,8 @@ use crate::link::Netlink;
 #[derive(Debug, Default)]
 pub struct UserPlaneNetworks {
     networks: BTreeMap<Vni, Network>,
-    /// The network of each attached port.
-    ports: BTreeMap<PortId, Vni>,
+    /// The attached ports.
+    ports: BTreeMap<PortId, Kept>,
 }
 
 /// What [`UserPlaneNetworks::reconcile`] did.
@@ -84,14 +85,17 @@ impl UserPlaneNetworks {
 
         let mut report = UserPlaneReport::default();
         for (port, vni) in desired_ports {
-            if !self.ports.contains_key(&port) {
-                if let Err(error) = attach(plane, port) {
-                    report.failed.push((vni, error));
-                    continue;
-                }
-                report.steps += 1;
+            if self.ports.contains_key(&port) {
+                continue;
             }
-            self.ports.insert(port, vni);
+
+            match attach(plane, port) {
+                Ok(kept) => {
+                    self.ports.insert(port, kept);
+                    report.steps += 1;
+                }
+                Err(error) => report.failed.push((vni, error)),
+            }
         }
 
         self.set_networks(plane, desired, &mut report);
@@ -175,19 +179,33 @@ fn ports(network: &Network) -> impl Iterator<Item = PortId> {
         })
 }
 
-fn attach(plane: &UserPlane, port: PortId) -> Result<(), UserPlaneError> {
-    let socket = open_socket(port).map_err(|source| UserPlaneError::Attach { port, source })?;
-    plane.attach(port, PortDevice::Packet(socket))
+fn attach(plane: &UserPlane, port: PortId) -> Result<Kept, UserPlaneError> {
+    let (socket, kept) =
+        open_socket(plane, port).map_err(|source| UserPlaneError::Attach { port, source })?;
+    plane.attach(port, PortDevice::Packet(socket))?;
+    Ok(kept)
 }
 
-fn open_socket(port: PortId) -> io::Result<PacketSocket> {
-    let socket = PacketSocket::open(port.get())?;
-    Ok(socket.with_big_tcp(&Netlink::open()?))
+/// The kernel does not give the index of a deleted interface to a new one, so a kept socket is still
+/// bound to the right one.
+fn open_socket(plane: &UserPlane, port: PortId) -> io::Result<(PacketSocket, Kept)> {
+    let interface_index = port.get();
+    let (fd, kept) = plane.keeper.open(&format!("port {interface_index}"), || {
+        Ok(PacketSocket::open(interface_index)?.fd)
+    })?;
+
+    let socket = PacketSocket {
+        fd,
+        interface_index,
+        big_tcp: false,
+    };
+    Ok((socket.with_big_tcp(&Netlink::open()?), kept))
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
+    use std::os::fd::AsFd as _;
 
     use super::*;
     use crate::userspace::UserPlaneConfig;
@@ -236,7 +254,8 @@ mod tests {
             ..UserPlaneConfig::default()
         })
         .unwrap();
-        let ports = [0, 1, 2].map(|port| (PortId::new(port), Vni::MAX)).into();
+        let kept = || plane.keeper.keep("port", io::stdin().as_fd());
+        let ports = [0, 1, 2].map(|port| (PortId::new(port), kept())).into();
         (
             plane,
             UserPlaneNetworks {

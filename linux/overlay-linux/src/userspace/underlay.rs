@@ -11,11 +11,13 @@ use overlay_core::offload::VerifiedChecksum;
 use super::config::UserPlaneConfig;
 use super::error::UserPlaneError;
 use super::sys::{self, FilterInstruction, RawSocketAddr};
+use crate::keeper::{Kept, SocketKeeper};
 
 /// One receiving socket, and several sending ones, each with its own source port.
 #[derive(Debug)]
 pub(super) struct Underlay {
     pub(super) receiver: OwnedFd,
+    _kept: Kept,
     pub(super) senders: Vec<OwnedFd>,
     reachable: Reachable,
     remote_port: u16,
@@ -30,10 +32,14 @@ enum Reachable {
 }
 
 impl Underlay {
-    pub(super) fn open(config: &UserPlaneConfig) -> Result<Self, UserPlaneError> {
+    pub(super) fn open(
+        config: &UserPlaneConfig,
+        keeper: &SocketKeeper,
+    ) -> Result<Self, UserPlaneError> {
         let local = config.local;
-        let receiver =
-            open_receiver(config).map_err(|source| UserPlaneError::Listen { local, source })?;
+        let (receiver, kept) = keeper
+            .open(&format!("underlay {local}"), || open_receiver(config))
+            .map_err(|source| UserPlaneError::Listen { local, source })?;
         let senders = (0..config.source_ports.max(1))
             .map(|_| open_sender(config))
             .collect::<io::Result<_>>()
@@ -47,6 +53,7 @@ impl Underlay {
 
         Ok(Self {
             receiver,
+            _kept: kept,
             senders,
             reachable,
             remote_port: config.remote_port,

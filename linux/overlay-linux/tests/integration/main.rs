@@ -18,6 +18,7 @@ extern crate test_harness;
 mod common;
 mod conntrack;
 mod hosts;
+mod keeper;
 mod link_plan;
 mod macvlan;
 mod nft_packets;

@@ -9,9 +9,8 @@ mod send;
 
 pub(super) use device::{bind_packet_socket, interface_exists, open_tap, set_promiscuous};
 pub(super) use message::RawSocketAddr;
-pub(super) use option::{
-    FilterInstruction, attach_filter, drops, set_int_option, set_receive_buffer, set_send_buffer,
-};
+pub(super) use option::{FilterInstruction, attach_filter, drops, set_receive_buffer};
+pub(crate) use option::{set_int_option, set_send_buffer};
 pub(super) use receive::ReceiveBatch;
 pub(super) use schedule::{set_nice, set_realtime};
 pub(super) use send::{OutgoingMessage, SendBatch};

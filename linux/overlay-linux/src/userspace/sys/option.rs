@@ -4,7 +4,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use nix::errno::Errno;
 use nix::libc;
 
-pub(in super::super) fn set_int_option(
+pub(crate) fn set_int_option(
     fd: BorrowedFd<'_>,
     level: i32,
     option: i32,
@@ -20,7 +20,7 @@ pub(in super::super) fn set_receive_buffer(fd: BorrowedFd<'_>, len: usize) -> io
 }
 
 /// Sets the size of the send buffer in bytes; without privilege `net.core.wmem_max` is the limit.
-pub(in super::super) fn set_send_buffer(fd: BorrowedFd<'_>, len: usize) -> io::Result<()> {
+pub(crate) fn set_send_buffer(fd: BorrowedFd<'_>, len: usize) -> io::Result<()> {
     set_buffer(fd, len, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)
 }
 

@@ -1,0 +1,311 @@
+//! Keeps sockets open while a program restarts.
+//!
+//! A closed socket refuses packets and loses those that it has queued. An open one that no program
+//! reads queues them, and its clients only wait. So a small process holds a copy of each socket, and
+//! the next run of the program continues with these.
+//!
+//! ```text
+//!   this run ── keep ──▶ queue of a Unix socket ◀── holds it ── /bin/sh, then sleep
+//!   next run ◀── pidfd_getfd ──┘
+//! ```
+
+mod process;
+mod queue;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use self::process::KeeperProcess;
+use self::queue::Queue;
+
+/// Makes sockets and other descriptors outlive this process, also if it is killed.
+///
+/// Clones are handles of the same keeper. The default one keeps nothing and starts no process.
+///
+/// ```no_run
+/// use std::{net::UdpSocket, time::Duration};
+/// use overlay_linux::keeper::SocketKeeper;
+///
+/// let keeper = SocketKeeper::start("/var/lib/mine/keeper".as_ref(), Duration::from_secs(60))?;
+/// let (socket, _kept) = keeper.open("dns", || UdpSocket::bind("127.0.0.1:53"))?;
+/// keeper.close_unclaimed();
+///
+/// socket.recv_from(&mut [0; 512])?; // also what has arrived since the last run
+/// keeper.hand_over();
+/// # Ok::<(), std::io::Error>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct SocketKeeper(Arc<Shared>);
+
+/// The keeper's copy of a socket. Dropping this closes the copy within milliseconds, unless the
+/// keeper has been [handed over](SocketKeeper::hand_over).
+#[derive(Debug)]
+pub struct Kept {
+    keeper: SocketKeeper,
+    id: u64,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// `None` if nothing is kept any more.
+    sockets: Mutex<Option<Sockets>>,
+    /// Wakes the thread that removes copies.
+    changed: Condvar,
+}
+
+#[derive(Debug)]
+struct Sockets {
+    queue: Queue,
+    /// The entries of the queue that are in use.
+    wanted: BTreeSet<u64>,
+    /// Whether the queue has others.
+    has_unwanted: bool,
+    next_id: u64,
+    /// The sockets of the last run that this one has not asked for yet, by name and id.
+    inherited: BTreeMap<(String, u64), OwnedFd>,
+    failure: Option<io::Error>,
+}
+
+impl SocketKeeper {
+    /// Starts a keeper with the sockets of the one that `file` names, and ends that one. Only a
+    /// keeper in the calling thread's network namespace counts.
+    ///
+    /// It holds the sockets for `hold_time` (whole seconds) after the end of this process, or after
+    /// [`hand_over`](Self::hand_over). If the former sockets are not available,
+    /// [`take_failure`](Self::take_failure) has the reason.
+    ///
+    /// # Errors
+    ///
+    /// `/bin/sh` cannot be started, or `file` cannot be written. The former keeper has ended, so
+    /// its ports are free.
+    pub fn start(file: &Path, hold_time: Duration) -> io::Result<Self> {
+        let former = process::find(file);
+
+        // The former keeper ends last, so that a crash at any time leaves one with all sockets.
+        let started = Sockets::new().and_then(|mut sockets| {
+            if let Some(former) = &former {
+                let queue = process::queue_of(former);
+                sockets.failure = queue.and_then(|it| sockets.inherit(it.as_fd())).err();
+            }
+            let process = KeeperProcess::start(file, sockets.queue.as_fd(), hold_time)?;
+            Ok((sockets, process))
+        });
+        if let Some(former) = &former {
+            process::end(former)?;
+        }
+        let (sockets, process) = started?;
+
+        let keeper = Self::default();
+        *keeper.sockets() = Some(sockets);
+
+        let shared = keeper.clone();
+        let file = file.to_owned();
+        let thread = thread::Builder::new().name("keeper".to_owned());
+        thread.spawn(move || shared.maintain(process, file, hold_time))?;
+        Ok(keeper)
+    }
+
+    /// Ends the keeper that `file` names, which closes its sockets, and deletes the file.
+    ///
+    /// # Errors
+    ///
+    /// The keeper belongs to another user.
+    pub fn remove(file: &Path) -> io::Result<()> {
+        if let Some(keeper) = process::find(file) {
+            process::end(&keeper)?;
+        }
+        let _ = std::fs::remove_file(file); // there may be none
+        Ok(())
+    }
+
+    /// The last run's socket with this name, or else a new one from `create`, which is kept.
+    ///
+    /// # Errors
+    ///
+    /// Those of `create`.
+    pub fn open<S: AsFd + From<OwnedFd>>(
+        &self,
+        name: &str,
+        create: impl FnOnce() -> io::Result<S>,
+    ) -> io::Result<(S, Kept)> {
+        if let Some((fd, kept)) = self.claim(name) {
+            return Ok((fd.into(), kept));
+        }
+
+        let socket = create()?;
+        let kept = self.keep(name, socket.as_fd());
+        Ok((socket, kept))
+    }
+
+    /// One of the last run's sockets with this name. It stays kept.
+    #[must_use]
+    pub fn claim(&self, name: &str) -> Option<(OwnedFd, Kept)> {
+        let mut sockets = self.sockets();
+        let inherited = &mut sockets.as_mut()?.inherited;
+
+        let with_name = (name.to_owned(), 0)..=(name.to_owned(), u64::MAX);
+        let key = inherited.range(with_name).next()?.0.clone();
+        let fd = inherited.remove(&key)?;
+        Some((fd, self.kept(key.1)))
+    }
+
+    /// Keeps a copy of a socket. Names are one line of at most 100 bytes, and need not be unique.
+    ///
+    /// A socket that cannot be kept works all the same; see [`take_failure`](Self::take_failure).
+    #[must_use]
+    pub fn keep(&self, name: &str, socket: BorrowedFd<'_>) -> Kept {
+        let mut sockets = self.sockets();
+        let Some(sockets) = sockets.as_mut() else {
+            return self.kept(0);
+        };
+
+        let id = sockets.new_id();
+        if let Err(error) = sockets.add(id, name, socket) {
+            sockets.failure = Some(error);
+        }
+        self.kept(id)
+    }
+
+    /// Closes the last run's sockets that this one has not asked for. Each keeps its network
+    /// namespace alive.
+    pub fn close_unclaimed(&self) {
+        let mut sockets = self.sockets();
+        let Some(sockets) = sockets.as_mut().filter(|it| !it.inherited.is_empty()) else {
+            return;
+        };
+
+        for (_, id) in std::mem::take(&mut sockets.inherited).into_keys() {
+            sockets.release(id);
+        }
+        sockets.remove_unwanted();
+    }
+
+    /// Leaves the present sockets to the next run. Call it before you drop them. The keeper
+    /// process runs until this call or the end of this process, and then for its hold time.
+    pub fn hand_over(&self) {
+        if let Some(mut sockets) = self.sockets().take() {
+            sockets.remove_unwanted();
+        }
+        self.0.changed.notify_one();
+    }
+
+    /// Why a socket was not inherited or is not kept, if that has happened since the last call.
+    #[must_use]
+    pub fn take_failure(&self) -> Option<io::Error> {
+        self.sockets().as_mut()?.failure.take()
+    }
+
+    /// Removes released copies, and replaces a keeper process that was killed.
+    fn maintain(&self, mut process: KeeperProcess, file: PathBuf, hold_time: Duration) {
+        loop {
+            let is_idle = |it: &mut Option<Sockets>| it.as_ref().is_some_and(|it| !it.has_unwanted);
+            let (mut guard, _) = self
+                .0
+                .changed
+                .wait_timeout_while(self.sockets(), CHECK_INTERVAL, is_idle)
+                .unwrap_or_else(PoisonError::into_inner);
+            let Some(sockets) = guard.as_mut() else {
+                break;
+            };
+
+            sockets.remove_unwanted();
+            if process.has_ended() {
+                match KeeperProcess::start(&file, sockets.queue.as_fd(), hold_time) {
+                    Ok(started) => process = started,
+                    Err(error) => sockets.failure = Some(error),
+                }
+            }
+
+            drop(guard);
+            thread::sleep(REMOVAL_INTERVAL);
+        }
+
+        process.release();
+    }
+
+    fn kept(&self, id: u64) -> Kept {
+        Kept {
+            keeper: self.clone(),
+            id,
+        }
+    }
+
+    fn sockets(&self) -> MutexGuard<'_, Option<Sockets>> {
+        self.0
+            .sockets
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        if let Some(sockets) = self.keeper.sockets().as_mut() {
+            sockets.release(self.id);
+            self.keeper.0.changed.notify_one();
+        }
+    }
+}
+
+impl Sockets {
+    fn new() -> io::Result<Self> {
+        Ok(Self {
+            queue: Queue::new()?,
+            wanted: BTreeSet::new(),
+            has_unwanted: false,
+            next_id: 0,
+            inherited: BTreeMap::new(),
+            failure: None,
+        })
+    }
+
+    /// Copies the entries of another keeper's queue.
+    fn inherit(&mut self, former: BorrowedFd<'_>) -> io::Result<()> {
+        let entries = queue::read_all(former)?;
+        self.queue.append(&entries)?;
+
+        for entry in entries {
+            self.next_id = self.next_id.max(entry.id);
+            self.wanted.insert(entry.id);
+            self.inherited.insert((entry.name, entry.id), entry.fd);
+        }
+        Ok(())
+    }
+
+    const fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    fn add(&mut self, id: u64, name: &str, socket: BorrowedFd<'_>) -> io::Result<()> {
+        if self.queue.is_fragmented() {
+            self.queue.retain(&self.wanted)?;
+        }
+
+        self.wanted.insert(id);
+        self.queue.push(id, name, socket)
+    }
+
+    fn release(&mut self, id: u64) {
+        self.has_unwanted |= self.wanted.remove(&id);
+    }
+
+    /// After a failure, the next removal takes these copies with it.
+    fn remove_unwanted(&mut self) {
+        if std::mem::take(&mut self.has_unwanted)
+            && let Err(error) = self.queue.retain(&self.wanted)
+        {
+            self.failure = Some(error);
+        }
+    }
+}
+
+/// The time after which a killed keeper process is replaced.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Copies that are released within this time are removed together: each removal copies the queue.
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);

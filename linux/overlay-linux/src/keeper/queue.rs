@@ -1,0 +1,219 @@
+//! Descriptors in the receive queue of a Unix socket (`SCM_RIGHTS`). They stay open as long as any
+//! process has that socket, which need not know about them.
+//!
+//! A message has up to [`BATCH_LEN`] descriptors, and a line `ID NAME` for each. Messages are read
+//! with `MSG_PEEK`, and removed only after their replacements are queued. So a crash may leave an
+//! entry twice, but never loses one.
+
+use std::collections::BTreeSet;
+use std::io::{self, IoSlice};
+use std::mem::{offset_of, size_of, zeroed};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+
+use nix::errno::Errno;
+use nix::libc;
+use nix::sys::socket::{
+    AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, recv, sendmsg, socketpair,
+};
+
+use crate::userspace::sys::{set_int_option, set_send_buffer};
+
+/// A queue that only this process changes.
+#[derive(Debug)]
+pub(super) struct Queue {
+    receiver: OwnedFd,
+    sender: OwnedFd,
+    messages: usize,
+    /// The number of messages with one entry since the last [`retain`](Self::retain).
+    pushed: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) id: u64,
+    pub(super) name: String,
+    pub(super) fd: OwnedFd,
+}
+
+impl Queue {
+    pub(super) fn new() -> io::Result<Self> {
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let (receiver, sender) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
+        set_send_buffer(sender.as_fd(), BUFFER_LEN)?;
+
+        Ok(Self {
+            receiver,
+            sender,
+            messages: 0,
+            pushed: 0,
+        })
+    }
+
+    pub(super) fn push(&mut self, id: u64, name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
+        if name.len() > MAX_NAME_LEN || name.contains('\n') {
+            let message = format!("{name:?} is not one line of at most {MAX_NAME_LEN} bytes");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
+
+        self.pushed += 1;
+        self.send(&line(id, name), &[fd.as_raw_fd()])
+    }
+
+    pub(super) fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
+        for batch in entries.chunks(BATCH_LEN) {
+            let text: String = batch.iter().map(|it| line(it.id, &it.name)).collect();
+            let fds: Vec<RawFd> = batch.iter().map(|it| it.fd.as_raw_fd()).collect();
+            self.send(&text, &fds)?;
+        }
+        Ok(())
+    }
+
+    /// Whether [`retain`](Self::retain) should merge small messages. Each takes 1 KiB of the buffer.
+    pub(super) const fn is_fragmented(&self) -> bool {
+        self.pushed >= MAX_SMALL_MESSAGES
+    }
+
+    /// Removes all entries but these. It needs only a few descriptors at a time.
+    pub(super) fn retain(&mut self, ids: &BTreeSet<u64>) -> io::Result<()> {
+        let former_messages = self.messages;
+        let mut missing = ids.clone();
+        let mut batch = Vec::new();
+
+        rewind(self.as_fd())?;
+        for _ in 0..former_messages {
+            for entry in peek(self.as_fd())?.unwrap_or_default() {
+                if missing.remove(&entry.id) {
+                    batch.push(entry);
+                }
+                if batch.len() == BATCH_LEN {
+                    self.append(&batch)?;
+                    batch.clear();
+                }
+            }
+        }
+        self.append(&batch)?;
+
+        // Without a buffer for them, the kernel closes the descriptors of a received message.
+        for _ in 0..former_messages {
+            recv(self.receiver.as_raw_fd(), &mut [0], MsgFlags::empty())?;
+            self.messages -= 1;
+        }
+        self.pushed = 0;
+        Ok(())
+    }
+
+    fn send(&mut self, text: &str, fds: &[RawFd]) -> io::Result<()> {
+        sendmsg::<()>(
+            self.sender.as_raw_fd(),
+            &[IoSlice::new(text.as_bytes())],
+            &[ControlMessage::ScmRights(fds)],
+            MsgFlags::MSG_NOSIGNAL,
+            None,
+        )?;
+        self.messages += 1;
+        Ok(())
+    }
+}
+
+/// The socket that keeps the entries open.
+impl AsFd for Queue {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.receiver.as_fd()
+    }
+}
+
+/// Copies the entries of a queue, each id once.
+pub(super) fn read_all(queue: BorrowedFd<'_>) -> io::Result<Vec<Entry>> {
+    let mut seen = BTreeSet::new();
+    let mut entries = Vec::new();
+
+    rewind(queue)?;
+    while let Some(message) = peek(queue)? {
+        entries.extend(message.into_iter().filter(|entry| seen.insert(entry.id)));
+    }
+    Ok(entries)
+}
+
+fn line(id: u64, name: &str) -> String {
+    format!("{id} {name}\n")
+}
+
+/// Makes [`peek`] begin with the first message.
+fn rewind(queue: BorrowedFd<'_>) -> io::Result<()> {
+    set_int_option(queue, libc::SOL_SOCKET, libc::SO_PEEK_OFF, 0)
+}
+
+/// Copies the entries of the next message. `None` after the last one.
+fn peek(queue: BorrowedFd<'_>) -> io::Result<Option<Vec<Entry>>> {
+    let mut text = [0; MAX_MESSAGE_LEN];
+    let (len, fds) = match peek_message(queue, &mut text) {
+        Ok((0, _)) | Err(Errno::EAGAIN) => return Ok(None),
+        message => message?,
+    };
+
+    let text = String::from_utf8_lossy(text.get(..len).unwrap_or_default());
+    let mut entries = Vec::new();
+    for (line, fd) in text.lines().zip(fds) {
+        if let Some((id, name)) = line.split_once(' ')
+            && let Ok(id) = id.parse()
+        {
+            let name = name.to_owned();
+            entries.push(Entry { id, name, fd });
+        }
+    }
+    Ok(Some(entries))
+}
+
+/// A control message with descriptors.
+#[repr(C)]
+struct Rights {
+    header: libc::cmsghdr,
+    fds: [RawFd; BATCH_LEN],
+}
+
+/// Returns the length of the text, and the descriptors. The function of `nix` would leak those of a
+/// message that arrives in part, at the limit of open files.
+#[allow(
+    clippy::unnecessary_cast,
+    clippy::cast_possible_truncation,
+    reason = "the types of the lengths depend on the C library"
+)]
+fn peek_message(queue: BorrowedFd<'_>, text: &mut [u8]) -> nix::Result<(usize, Vec<OwnedFd>)> {
+    // SAFETY: both consist of integers and raw pointers, for which zero is valid.
+    let (mut rights, mut message): (Rights, libc::msghdr) = unsafe { (zeroed(), zeroed()) };
+    let mut buffer = libc::iovec {
+        iov_base: text.as_mut_ptr().cast(),
+        iov_len: text.len(),
+    };
+    message.msg_iov = &raw mut buffer;
+    message.msg_iovlen = 1;
+    message.msg_control = (&raw mut rights).cast();
+    message.msg_controllen = size_of::<Rights>() as _;
+
+    let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT | libc::MSG_CMSG_CLOEXEC;
+    // SAFETY: `message` points to `text` and `rights`, with their lengths, and both outlive the call.
+    let len = Errno::result(unsafe { libc::recvmsg(queue.as_raw_fd(), &raw mut message, flags) })?;
+
+    let mut fds = Vec::new();
+    if (rights.header.cmsg_level, rights.header.cmsg_type) == (libc::SOL_SOCKET, libc::SCM_RIGHTS) {
+        let fds_len = (rights.header.cmsg_len as usize).saturating_sub(offset_of!(Rights, fds));
+        for &fd in rights.fds.iter().take(fds_len / size_of::<RawFd>()) {
+            // SAFETY: the kernel has just created this descriptor, so nothing else owns it.
+            fds.push(unsafe { OwnedFd::from_raw_fd(fd) });
+        }
+    }
+
+    if message.msg_flags & libc::MSG_CTRUNC != 0 {
+        return Err(Errno::EMFILE);
+    }
+    Ok((len.unsigned_abs(), fds))
+}
+
+const BATCH_LEN: usize = 32;
+const MAX_NAME_LEN: usize = 100;
+/// An id has at most 20 digits.
+const MAX_MESSAGE_LEN: usize = BATCH_LEN * (MAX_NAME_LEN + 22);
+const MAX_SMALL_MESSAGES: usize = 128;
+/// Without privilege, `net.core.wmem_max` is the limit. Its smallest default is enough for about
+/// 2,000 entries.
+const BUFFER_LEN: usize = 16 << 20;
