@@ -38,13 +38,21 @@ pub struct Config {
     pub dns_servers: Option<Vec<IpAddr>>,
     /// The time between two comparisons with the kernel. 5 s. Most changes by other programs are
     /// repaired earlier, because the kernel announces them. With more than 16 namespaces, the
-    /// sysctls, permanent neighbours and `gso_max_size` in each are compared only with every
-    /// second to twelfth check.
+    /// host is read only after an announced change, or after at most 2 minutes. What the kernel
+    /// does not announce in a workload's namespace (most sysctls, permanent neighbours and
+    /// `gso_max_size`) is then compared with every second to twelfth reading.
     pub check_interval: Duration,
     /// Whether the kernel stays unchanged until [`resume`](crate::DataPlane::resume) is called.
     /// False: the first update is applied. Set it if, after a restart, you learn the state in
     /// several steps. Otherwise workloads would lose what you have not described yet.
+    /// DNS and the networks in user space wait, too; see [`serve`](crate::DataPlane::serve).
     pub is_paused: bool,
+    /// How long the sockets of DNS and of the networks in user space stay open after this data plane
+    /// has ended, also by a crash. Queries and packets wait in them for the next one.
+    ///
+    /// A child process holds them: `/bin/sh`, which then runs `sleep`. With `None`, the default,
+    /// there is no such process; queries are refused, and packets are lost.
+    pub socket_hold_time: Option<Duration>,
     /// Whether encryption may start with this host's clock if `state_dir` is empty. True.
     ///
     /// Other hosts accept only sessions that are newer than the last one, and sessions follow the
@@ -66,6 +74,7 @@ impl Config {
             dns_servers: None,
             check_interval: Duration::from_secs(5),
             is_paused: false,
+            socket_hold_time: None,
             trusts_clock: true,
         }
     }

@@ -27,7 +27,7 @@ use crate::{
 ///
 /// A network namespace has at most one data plane. When it is dropped, devices and rules stay, so
 /// workloads keep their connections while your program restarts. DNS and encrypted networks pause
-/// until then. [`remove_all`](crate::remove_all) deletes everything.
+/// until then, and lose nothing with [`Config::socket_hold_time`]. [`remove_all`](crate::remove_all) deletes everything.
 ///
 /// ```no_run
 /// use overlay_dataplane::{Config, DataPlane, Host, Network, Vni};
@@ -181,6 +181,15 @@ impl DataPlane {
         answer.await.ok()
     }
 
+    /// Begins to answer DNS queries and to forward the networks in user space, although the data
+    /// plane is [paused](Config::is_paused). The kernel stays unchanged.
+    ///
+    /// Call it after a restart, as soon as you have described what the last data plane knew.
+    /// Earlier, a waiting query would get the answer that its name does not exist.
+    pub fn serve(&self) {
+        let _ = self.requests.send(Request::Serve);
+    }
+
     /// Ends the pause of [`Config::is_paused`]: the description is complete.
     pub fn resume(&self) {
         let _ = self.requests.send(Request::Resume);
@@ -213,7 +222,7 @@ impl DataPlane {
     }
 
     /// Stops the data plane, and waits until it changes nothing any more and has closed its
-    /// sockets. Dropping it does the same without waiting.
+    /// sockets or left them to the next one. Dropping it does the same without waiting.
     pub async fn stop(&self) {
         let _ = self.requests.send(Request::Stop);
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass |
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
-//! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn |
+//! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; on a large host without changes [mostly nothing](crate::check_schedule) |
 
 use std::{
     sync::{
@@ -15,16 +15,19 @@ use std::{
 };
 
 use overlay_core::seal::Session;
+use overlay_linux::keeper::SocketKeeper;
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
-    task::spawn_blocking,
+    task::{JoinError, spawn_blocking},
     time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
 };
 
 use crate::{
     Config, DataPlaneFailure, FailedObject, Report, State,
+    check_schedule::CheckSchedule,
     dns::DnsServers,
     echo::EchoRequest,
+    kept_sockets,
     kernel_changes::KernelChanges,
     path_mtu,
     reconciler::Reconciler,
@@ -50,18 +53,21 @@ pub(crate) struct Shared {
     pub(crate) echo_requests: watch::Sender<Option<mpsc::UnboundedSender<EchoRequest>>>,
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
+    keeper: SocketKeeper,
 }
 
 /// A request of the handle. The driver stops when the handle is dropped, too.
 #[derive(Debug)]
 pub(crate) enum Request {
     Sync(oneshot::Sender<Arc<Report>>),
+    Serve,
     Resume,
     Stop,
 }
 
 impl Shared {
     pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
+        let keeper = kept_sockets::take_over(&config);
         Self {
             config,
             state: RwLock::new(state),
@@ -70,7 +76,8 @@ impl Shared {
             topology: watch::Sender::new(None),
             echo_requests: watch::Sender::new(None),
             seal_session: Mutex::new(seal_session),
-            user_plane: UserPlaneHandle::default(),
+            user_plane: UserPlaneHandle::new(keeper.clone()),
+            keeper,
         }
     }
 
@@ -113,9 +120,14 @@ pub(crate) async fn run(
         reports,
         applied_states,
         waiting: Vec::new(),
-        is_paused: shared.config.is_paused,
+        stage: if shared.config.is_paused {
+            Stage::Paused
+        } else {
+            Stage::Running
+        },
         kernel: KernelChanges::subscribe(),
         next_check: Instant::now() + shared.config.check_interval,
+        schedule: CheckSchedule::new(),
         dns_servers: DnsServers::default(),
         dns_version: 0,
         passes: None,
@@ -131,14 +143,26 @@ struct Driver<'a> {
     applied_states: watch::Sender<Option<DesiredState>>,
     /// Callers of `sync` who wait for the next pass.
     waiting: Vec<oneshot::Sender<Arc<Report>>>,
-    is_paused: bool,
+    stage: Stage,
     kernel: KernelChanges,
     next_check: Instant,
+    schedule: CheckSchedule,
     dns_servers: DnsServers,
     /// The topology version for which `dns_servers` run.
     dns_version: u64,
     /// `None` before the first pass, and after a panic in one.
     passes: Option<Passes>,
+}
+
+/// How much the data plane does with its description.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Stage {
+    /// Nothing: it may be incomplete.
+    Paused,
+    /// It answers DNS queries and forwards packets.
+    Serving,
+    /// It also changes the kernel.
+    Running,
 }
 
 /// Why a pass runs.
@@ -166,23 +190,34 @@ impl Driver<'_> {
                 }
             }
 
-            // DNS does not wait for the end of a pause: running workloads need it.
-            self.update_dns_servers();
-            if self.is_paused {
+            if self.stage == Stage::Paused {
                 continue;
             }
+            let is_described = self.shared.is_described.load(Ordering::SeqCst);
+            self.update_dns_servers();
 
-            let report = Arc::new(self.pass(cause).await);
-            for reply in self.waiting.drain(..) {
-                let _ = reply.send(Arc::clone(&report)); // fails if the caller was cancelled
+            if self.stage == Stage::Running {
+                let report = Arc::new(self.pass(cause).await);
+                for reply in self.waiting.drain(..) {
+                    let _ = reply.send(Arc::clone(&report)); // fails if the caller was cancelled
+                }
+            } else if is_described {
+                let _ = self.run_in_background(Passes::forward).await;
             }
+
+            // The other sockets of the last data plane belong to workloads that have ended.
+            if is_described {
+                self.shared.keeper.close_unclaimed();
+            }
+            kept_sockets::log_failure(&self.shared.keeper);
         }
     }
 
     /// Waits for a reason to run a pass. `None` means that the data plane stops.
     async fn next_cause(&mut self) -> Option<Cause> {
-        let may_repair = self.passes.is_some();
-        let may_check = !self.is_paused && self.shared.is_described.load(Ordering::SeqCst);
+        let is_running = self.stage == Stage::Running;
+        let may_repair = is_running && self.passes.is_some();
+        let may_check = is_running && self.shared.is_described.load(Ordering::SeqCst);
         let mut clock_checks = interval(CLOCK_CHECK_INTERVAL);
         clock_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         clock_checks.reset();
@@ -208,7 +243,8 @@ impl Driver<'_> {
     fn handle_request(&mut self, request: Request) -> bool {
         match request {
             Request::Sync(reply) => self.waiting.push(reply),
-            Request::Resume => self.is_paused = false,
+            Request::Serve => self.stage = self.stage.max(Stage::Serving),
+            Request::Resume => self.stage = Stage::Running,
             Request::Stop => return false,
         }
         true
@@ -226,19 +262,24 @@ impl Driver<'_> {
         }
         self.dns_version = state.topology_version();
 
-        let config = &self.shared.config;
+        let Shared { config, keeper, .. } = &*self.shared;
         self.dns_servers
-            .update(state.dns_clients(), config, |server| {
+            .update(state.dns_clients(), config, keeper, |server| {
                 let shared = Arc::clone(&self.shared);
                 Arc::new(move |question| shared.read_state().resolve(server, question))
             });
     }
 
     /// Runs one pass, publishes its report, and plans the next check.
-    async fn pass(&mut self, cause: Cause) -> Report {
+    async fn pass(&mut self, mut cause: Cause) -> Report {
         if !self.shared.is_described.load(Ordering::SeqCst) {
             let reason = "nothing is described yet; call update first";
             return Report::aborted(DataPlaneFailure::of_host(reason));
+        }
+
+        if cause == Cause::Timer && self.can_skip_check().await {
+            self.next_check = Instant::now() + self.shared.config.check_interval;
+            cause = Cause::Update;
         }
 
         // This pass reads the kernel, so it covers all notifications up to now.
@@ -247,13 +288,23 @@ impl Driver<'_> {
         }
 
         let start = Instant::now();
-        let report = self.run_in_background(cause).await;
+        let pass = self.run_in_background(move |passes, shared| passes.run(shared, cause));
+        let report = pass.await.unwrap_or_else(|error| {
+            let reason = format!("the pass ended early: {error}");
+            Report::aborted(DataPlaneFailure::of_host(reason))
+        });
         let elapsed = start.elapsed();
 
         match cause {
             Cause::Update => {}
             Cause::Notification => self.kernel.spend(elapsed),
-            Cause::Timer => self.next_check = Instant::now() + self.shared.config.check_interval,
+            Cause::Timer => {
+                self.next_check = Instant::now() + self.shared.config.check_interval;
+                self.schedule.record_read(elapsed);
+            }
+        }
+        if report.changes > 0 || !report.failures.is_empty() {
+            self.schedule.record_change();
         }
         if report.changes > 0 {
             tracing::debug!(changes = report.changes, "data plane changed");
@@ -273,28 +324,33 @@ impl Driver<'_> {
         report
     }
 
-    /// Runs the pass on another thread, because this one answers DNS queries.
-    async fn run_in_background(&mut self, cause: Cause) -> Report {
+    async fn can_skip_check(&mut self) -> bool {
+        if self.schedule.take_is_due() {
+            return false;
+        }
+
+        let answer = self.run_in_background(|passes, _| passes.reconciler.can_skip_check());
+        answer.await.unwrap_or(false)
+    }
+
+    /// Runs a pass on another thread, because this one answers DNS queries.
+    async fn run_in_background<R: Send + 'static>(
+        &mut self,
+        pass: impl FnOnce(&mut Passes, &Shared) -> R + Send + 'static,
+    ) -> Result<R, JoinError> {
         let shared = Arc::clone(&self.shared);
         let passes = self.passes.take();
         let applied_states = self.applied_states.clone();
 
-        let pass = spawn_blocking(move || {
+        let running = spawn_blocking(move || {
             let mut passes = passes.unwrap_or_else(|| Passes::new(&shared, applied_states));
-            let report = passes.run(&shared, cause);
-            (passes, report)
+            let outcome = pass(&mut passes, &shared);
+            (passes, outcome)
         });
 
-        match pass.await {
-            Ok((passes, report)) => {
-                self.passes = Some(passes);
-                report
-            }
-            Err(error) => {
-                let reason = format!("the pass ended early: {error}");
-                Report::aborted(DataPlaneFailure::of_host(reason))
-            }
-        }
+        let (passes, outcome) = running.await?;
+        self.passes = Some(passes);
+        Ok(outcome)
     }
 
     /// Logs each failure once, and wakes those who watch the reports.
@@ -314,6 +370,13 @@ impl Driver<'_> {
         }
 
         self.reports.send_replace(Arc::new(report.clone()));
+    }
+}
+
+/// The sockets are handed over before the fields close them, however the driver ends.
+impl Drop for Driver<'_> {
+    fn drop(&mut self) {
+        self.shared.keeper.hand_over();
     }
 }
 
@@ -366,6 +429,13 @@ impl Passes {
         path_mtu::add_failures(&mut report, &topology);
         shared.topology.send_replace(Some(topology));
         report
+    }
+
+    /// Forwards packets without changing the kernel.
+    fn forward(&mut self, shared: &Shared) {
+        if let Ok(desired) = self.desired_state(shared) {
+            self.reconciler.forward(&desired);
+        }
     }
 
     /// Takes a snapshot of the description. The topology is built again only if it may differ.

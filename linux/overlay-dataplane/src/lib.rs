@@ -24,6 +24,7 @@
 extern crate test_harness;
 
 mod check;
+mod check_schedule;
 mod config;
 mod control_ports;
 mod data_plane;
@@ -37,6 +38,7 @@ pub mod host;
 mod host_rules;
 mod id;
 mod ip_fields;
+mod kept_sockets;
 mod kernel_changes;
 mod link_names;
 mod links;

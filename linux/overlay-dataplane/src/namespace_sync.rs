@@ -77,7 +77,24 @@ impl Namespaces {
         }
     }
 
-    /// Changes of sysctls and neighbours are not announced, so each check reads some namespaces
+    /// Whether there are so few that reading all of them costs little.
+    pub(crate) fn are_few(&self) -> bool {
+        self.applied.len() <= MIN_NAMESPACES_PER_CHECK
+    }
+
+    /// Whether the kernel has announced no change in any of them since the last check, and all have
+    /// their rules. It costs three system calls for each.
+    pub(crate) fn are_unchanged(&mut self, netlink: &Netlink) -> bool {
+        self.applied.values_mut().all(|applied| {
+            let version = netlink.version_of(&applied.inputs.namespace.netns);
+            let rules = applied.rules.as_mut();
+            version.is_some()
+                && version == applied.checked
+                && rules.is_some_and(WorkloadRules::are_unchanged)
+        })
+    }
+
+    /// Changes of neighbours and of most sysctls are not announced, so each check reads some namespaces
     /// without a reason.
     fn forget_next_in_turn(&mut self, netlink: &Netlink) {
         let count = self.applied.len().div_ceil(MAX_CHECKS_PER_ROUND);

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use crate::{
     DataPlaneFailure, Report,
     host_rules::HostRules,
+    kept_sockets,
     links::{self, HostLinks, LinkSync},
     namespace_sync::Namespaces,
     reserved_ports::ReservedPorts,
@@ -82,6 +83,18 @@ impl Reconciler {
         self.namespaces.start_check(self.links.netlink());
     }
 
+    /// Whether a check would be expensive, and there is no sign that it would find anything: neither
+    /// the host's rules nor a workload's namespace have changed.
+    pub(crate) fn can_skip_check(&mut self) -> bool {
+        let Some(netlink) = self.links.netlink() else {
+            return false;
+        };
+
+        !self.namespaces.are_few()
+            && self.rules.are_unchanged()
+            && self.namespaces.are_unchanged(netlink)
+    }
+
     /// Whether no other program has changed the host's rules since the last pass.
     pub(crate) fn rules_are_unchanged(&mut self) -> bool {
         self.rules.are_unchanged()
@@ -124,6 +137,12 @@ impl Reconciler {
             report: report.clone(),
         });
         report
+    }
+
+    /// Forwards the networks of the user-space data plane over the links that exist, and changes
+    /// nothing in the kernel. The next [`sync`](Self::sync) repeats and reports what fails.
+    pub(crate) fn forward(&mut self, desired: &DesiredState) {
+        self.user_networks.sync(desired, &mut Report::default());
     }
 
     /// Applies changed endpoints. This is the frequent case, and it does not build the host's
@@ -233,13 +252,14 @@ impl Reconciler {
 }
 
 /// Deletes all links, routes and rules of a data plane from the calling thread's network namespace,
-/// and releases the TAP devices that it has recorded in its [`state_dir`](crate::Config::state_dir).
+/// and releases the TAP devices and the kept sockets that it has recorded in its [`state_dir`](crate::Config::state_dir).
 /// Sysctls stay. [Stop](crate::DataPlane::stop) the data plane first. Returns what could not be
 /// deleted.
 #[must_use]
 pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
     let errors = Pins::new(state_dir).retain(|_| false);
     let mut failures: Vec<_> = errors.into_iter().map(DataPlaneFailure::of_host).collect();
+    failures.extend(kept_sockets::close(state_dir).err());
 
     // The rules go before the links, so that no new connection is sent to a link that is being deleted.
     let cleared = Nft::open().and_then(|mut nft| {

@@ -19,8 +19,9 @@ use std::{
 use ipnet::IpNet;
 use nix::net::if_::if_nametoindex;
 use overlay_core::{Network, PortId, Vni, offload::VerifiedChecksum, seal::Session};
-use overlay_linux::userspace::{
-    UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneNetworks, UserPlaneStats,
+use overlay_linux::{
+    keeper::SocketKeeper,
+    userspace::{UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneNetworks, UserPlaneStats},
 };
 
 use crate::{
@@ -32,7 +33,10 @@ use crate::{
 
 /// The user-space data plane, which starts when the first network needs it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct UserPlaneHandle(Arc<Mutex<Lifecycle>>);
+pub(crate) struct UserPlaneHandle {
+    lifecycle: Arc<Mutex<Lifecycle>>,
+    keeper: SocketKeeper,
+}
 
 /// It starts only once: a second one would use the nonces of encrypted networks again.
 #[derive(Debug, Default)]
@@ -44,6 +48,13 @@ enum Lifecycle {
 }
 
 impl UserPlaneHandle {
+    pub(crate) fn new(keeper: SocketKeeper) -> Self {
+        Self {
+            lifecycle: Arc::default(),
+            keeper,
+        }
+    }
+
     /// Its counters since the start, by name. Empty if it does not run.
     pub(crate) fn counters(&self) -> Vec<(String, u64)> {
         let Some(plane) = self.lifecycle().plane() else {
@@ -71,7 +82,9 @@ impl UserPlaneHandle {
     }
 
     fn lifecycle(&self) -> MutexGuard<'_, Lifecycle> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lifecycle
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -130,6 +143,9 @@ impl UserNetworks {
             };
             report.add_failure(object, error);
         }
+
+        // Packets have waited in the sockets of the last data plane. Now they can be forwarded.
+        plane.resume();
     }
 
     /// The running data plane in the desired session; `None` if none is needed or possible yet.
@@ -141,7 +157,7 @@ impl UserNetworks {
         let is_needed = topology.user_space_networks().next().is_some();
         let plane = self
             .handle
-            .get_or_start(is_needed, || start(topology, session))
+            .get_or_start(is_needed, || start(topology, session, &self.handle.keeper))
             .map_err(|error| failure("cannot start the user-space data plane", error))?;
 
         if let Some(plane) = &plane
@@ -210,7 +226,11 @@ fn failure(part: &str, error: UserPlaneError) -> DataPlaneFailure {
     DataPlaneFailure::of_host(error).in_part(part)
 }
 
-fn start(topology: &Topology, session: Session) -> Result<UserPlane, UserPlaneError> {
+fn start(
+    topology: &Topology,
+    session: Session,
+    keeper: &SocketKeeper,
+) -> Result<UserPlane, UserPlaneError> {
     let kernel_vxlan = topology.underlay.kernel_vxlan;
     let verify = if kernel_vxlan {
         VerifiedChecksum::Outer
@@ -218,14 +238,15 @@ fn start(topology: &Topology, session: Session) -> Result<UserPlane, UserPlaneEr
         VerifiedChecksum::Inner
     };
 
-    UserPlane::start(UserPlaneConfig {
+    let config = UserPlaneConfig {
         local: local_addr(topology),
         transparent: kernel_vxlan,
         remote_port: topology.vxlan_port,
         verify,
         session,
         ..UserPlaneConfig::default()
-    })
+    };
+    UserPlane::start_paused(config, keeper.clone())
 }
 
 /// Begins a session, unless it is the one in which the data plane started.

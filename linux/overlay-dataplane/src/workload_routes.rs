@@ -62,6 +62,7 @@ pub(crate) fn sync(
         let versions = topology.gateway.ip_versions().iter();
         default_sources.extend(versions.filter_map(|ip| default_source(&netlink, ip.version)));
     }
+    add_neighbour_probes(&mut desired, topology, namespace);
     let owned = reconcile(&netlink, &desired)?;
 
     Ok(SyncedRoutes {
@@ -88,6 +89,25 @@ fn address_record(workload: &LocalWorkload) -> Option<Route> {
     let dest = IpNet::from(IpAddr::from(workload.bridge_addr));
     let first = workload.interfaces.first()?;
     Some(Route::on_link(dest, first.name.clone()).in_table(ADDRESS_OWNERS))
+}
+
+/// The user-space data plane answers ARP and neighbour discovery itself, so not while it restarts.
+/// By default the kernel gives up after three seconds, and fails the waiting connections.
+fn add_neighbour_probes(desired: &mut Desired, topology: &Topology, namespace: &LocalNamespace) {
+    let links = namespace
+        .workloads
+        .iter()
+        .flat_map(|it| topology.interfaces(it));
+    for link in links.filter(|link| link.network.is_in_user_space()) {
+        for address in &link.interface.addresses {
+            let version = match address {
+                IpNet::V4(_) => "ipv4",
+                IpNet::V6(_) => "ipv6",
+            };
+            let name = format!("net/{version}/neigh/{}/mcast_solicit", link.interface.name);
+            links::set_sysctl(desired, &name, NEIGHBOUR_PROBES);
+        }
+    }
 }
 
 /// Applies the tables and rules that belong to us. Returns the number of changes.
@@ -217,6 +237,8 @@ fn has_same_path(one: &Route, other: &Route) -> bool {
     one.dev == other.dev && one.via == other.via && one.src == other.src
 }
 
+/// The kernel sends one each second.
+const NEIGHBOUR_PROBES: &str = "10";
 /// The table with the records. Like those after it, it belongs to us.
 const ADDRESS_OWNERS: u32 = *delivery::TABLES.start() - 1;
 /// The table with the copies.

@@ -47,9 +47,14 @@ impl WorkloadRules {
     /// If another program has changed rules, makes the next [`sync`](Self::sync) compare all of
     /// them with the kernel.
     pub(crate) fn forget_if_changed(&mut self) {
-        if !self.nft.is_unchanged().unwrap_or(false) {
+        if !self.are_unchanged() {
             self.applied = None;
         }
+    }
+
+    /// Whether no other program has changed rules since the last change.
+    pub(crate) fn are_unchanged(&mut self) -> bool {
+        self.nft.is_unchanged().unwrap_or(false)
     }
 
     /// Applies the VIPs of the namespace's networks with one transaction. Returns the number of

@@ -8,9 +8,11 @@
 //! It listens on another port than 53, so that a program of the workload can listen at
 //! `0.0.0.0:53`. DNAT rules change the port.
 
+mod pending;
 mod port_rules;
 mod resolv_conf;
 mod server;
+mod sockets;
 mod upstream;
 
 use std::{
@@ -19,7 +21,8 @@ use std::{
     sync::Arc,
 };
 
-use tokio::task::JoinHandle;
+use overlay_linux::keeper::SocketKeeper;
+use tokio::{sync::watch, task::JoinHandle};
 
 pub(crate) use self::port_rules::{add_port_rules, redirect_queries};
 pub use self::resolv_conf::{host_servers, resolv_conf};
@@ -53,7 +56,16 @@ pub(crate) struct DnsServers(BTreeMap<ServerId, RunningServer>);
 #[derive(Debug)]
 struct RunningServer {
     client: DnsClient,
+    upstreams: watch::Sender<Arc<[IpAddr]>>,
     task: JoinHandle<()>,
+}
+
+impl ServerId {
+    /// The name under which the keeper has one of its sockets. That keeps the namespace alive, so no
+    /// other one gets the inode.
+    fn socket_name(self, kind: &str) -> String {
+        format!("dns {kind} {} {}", self.namespace, self.addr)
+    }
 }
 
 impl DnsServers {
@@ -62,24 +74,34 @@ impl DnsServers {
         &mut self,
         clients: BTreeMap<ServerId, DnsClient>,
         config: &Config,
+        keeper: &SocketKeeper,
         resolver: impl Fn(ServerId) -> Arc<server::Resolver>,
     ) {
-        self.0
-            .retain(|id, server| clients.get(id) == Some(&server.client));
+        self.0.retain(|id, _| clients.contains_key(id));
 
         for (id, client) in clients {
-            if self.0.contains_key(&id) {
+            if let Some(server) = self.0.get_mut(&id) {
+                server.set_client(client, config);
                 continue;
             }
 
-            let resolver = resolver(id);
+            let (upstreams, receiver) = watch::channel(client.upstreams(config).into());
             let netns = Arc::clone(&client.netns);
-            let upstreams = client.upstreams(config).into();
-            let task =
-                tokio::spawn(
-                    async move { server::run(resolver, &netns, id.addr, upstreams).await },
-                );
-            self.0.insert(id, RunningServer { client, task });
+            let server = RunningServer {
+                client,
+                upstreams,
+                task: server::spawn(id, netns, keeper, resolver(id), receiver),
+            };
+            self.0.insert(id, server);
+        }
+    }
+}
+
+impl RunningServer {
+    fn set_client(&mut self, client: DnsClient, config: &Config) {
+        if client != self.client {
+            self.upstreams.send_replace(client.upstreams(config).into());
+            self.client = client;
         }
     }
 }

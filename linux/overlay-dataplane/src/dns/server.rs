@@ -1,29 +1,37 @@
-//! The UDP and TCP sockets of a workload's DNS server.
+//! A workload's DNS server: answers the queries that arrive over UDP and TCP.
 
 use std::{
     io::{self, IoSlice},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Shutdown, SocketAddr},
     os::fd::AsRawFd,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg};
+use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, recv, sendmmsg};
 use overlay_lb::swarm::dns::{Answer, Query, Question, ResponseCode};
-use overlay_linux::netns::NetNs;
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use overlay_linux::{
+    keeper::{Kept, SocketKeeper},
+    netns::NetNs,
+};
+use socket2::SockRef;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncWriteExt, Interest},
     net::{TcpListener, TcpStream, UdpSocket},
-    sync::Semaphore,
-    task::JoinSet,
+    sync::{Semaphore, watch},
+    task::{JoinHandle, JoinSet},
     time::{sleep, timeout},
 };
 
-use super::upstream;
+use super::{
+    ServerId,
+    pending::{PendingQueries, PendingQuery, Slot},
+    sockets::{Listeners, ServerSockets},
+    upstream,
+};
 
 /// The port at which the server listens. Reserved by IANA, so that programs do not listen there.
 pub(super) const PORT: u16 = 1011;
@@ -34,7 +42,6 @@ const MAX_TCP_CLIENTS: usize = 1024;
 /// Maximum number of queries that are read before the answers are sent.
 const MAX_BATCH: usize = 32;
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a failed call of the operating system.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
@@ -43,10 +50,20 @@ pub(crate) type Resolver = dyn Fn(Question<'_>) -> Answer + Send + Sync;
 
 struct Server {
     resolver: Arc<Resolver>,
-    upstreams: Arc<[IpAddr]>,
+    upstreams: watch::Receiver<Arc<[IpAddr]>>,
     /// Number of queries so far: selects the first address of an answer.
     rotation: AtomicU64,
     forwarding: Semaphore,
+    pending: Mutex<PendingQueries>,
+}
+
+/// A UDP query for the upstream servers.
+struct Forwarding {
+    query: Query,
+    packet: Vec<u8>,
+    client: SocketAddr,
+    /// Its place among the pending queries.
+    slot: Option<Slot>,
 }
 
 /// What to do with a received packet.
@@ -59,64 +76,53 @@ enum Verdict {
     Ignore,
 }
 
-/// Serves until dropped, and then closes all sockets: each would keep the namespace alive. Waits while the server of an earlier data plane still has the port.
-pub(super) async fn run(
+/// Starts a server, with the sockets that it had in the last data plane. When the task is aborted,
+/// it closes all sockets: each would keep the namespace alive.
+pub(super) fn spawn(
+    id: ServerId,
+    netns: Arc<NetNs>,
+    keeper: &SocketKeeper,
     resolver: Arc<Resolver>,
-    netns: &NetNs,
-    addr: Ipv4Addr,
-    upstreams: Arc<[IpAddr]>,
-) {
-    let mut has_warned = false;
-    let (udp, tcp) = loop {
-        match bind(netns, addr) {
-            Ok(sockets) => break sockets,
-            Err(error) if !has_warned => {
-                tracing::warn!(port = PORT, %error, "cannot start the DNS server of a workload; trying again");
-                has_warned = true;
-            }
-            Err(_) => sleep(BIND_RETRY_INTERVAL).await,
-        }
-    };
+    upstreams: watch::Receiver<Arc<[IpAddr]>>,
+) -> JoinHandle<()> {
+    // The caller closes what is not claimed when this returns.
+    let mut sockets = ServerSockets::claim(keeper, id);
+    let (pending, unanswered) = PendingQueries::claim(keeper, id);
 
-    let forwarding = Semaphore::new(MAX_FORWARDED_QUERIES);
     let server = Arc::new(Server {
         resolver,
         upstreams,
         rotation: AtomicU64::new(0),
-        forwarding,
+        forwarding: Semaphore::new(MAX_FORWARDED_QUERIES),
+        pending: Mutex::new(pending),
     });
 
-    tokio::join!(
-        serve_udp(Arc::clone(&server), Arc::new(udp)),
-        serve_tcp(server, tcp)
-    );
+    tokio::spawn(async move {
+        let Listeners { udp, tcp, kept } = sockets.listen(&netns).await;
+        tokio::join!(
+            serve_udp(Arc::clone(&server), Arc::new(udp), unanswered),
+            serve_tcp(server, tcp, sockets)
+        );
+        drop(kept);
+    })
 }
 
-fn bind(netns: &NetNs, addr: Ipv4Addr) -> io::Result<(UdpSocket, TcpListener)> {
-    let addr = SocketAddr::from((addr, PORT));
-    let (udp, tcp) = netns.run(|| -> io::Result<(Socket, Socket)> {
-        let udp = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
-        udp.set_nonblocking(true)?;
-        udp.bind(&addr.into())?;
+async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, unanswered: Vec<PendingQuery>) {
+    let mut forwarded = JoinSet::new();
+    for pending in unanswered {
+        if let Ok(query) = Query::parse(&pending.packet) {
+            let forwarding = Forwarding {
+                query,
+                packet: pending.packet,
+                client: pending.client,
+                slot: Some(pending.slot),
+            };
+            forwarded.spawn(forwarding.answer(Arc::clone(&server), Arc::clone(&socket)));
+        }
+    }
 
-        let tcp = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
-        tcp.set_reuse_address(true)?;
-        tcp.set_nonblocking(true)?;
-        tcp.bind(&addr.into())?;
-        tcp.listen(1024)?;
-        Ok((udp, tcp))
-    })??;
-
-    Ok((
-        UdpSocket::from_std(udp.into())?,
-        TcpListener::from_std(tcp.into())?,
-    ))
-}
-
-async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
     let mut buffer = vec![0; 4096];
     let mut replies = Vec::new();
-    let mut forwarded = JoinSet::new();
     loop {
         let mut received = socket.recv_from(&mut buffer).await;
         while forwarded.try_join_next().is_some() {}
@@ -132,13 +138,13 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
                 Verdict::Reply(bytes) => replies.push((bytes, client)),
                 Verdict::Ignore => {}
                 Verdict::Forward(query) => {
-                    let server = Arc::clone(&server);
-                    let socket = Arc::clone(&socket);
-                    let packet = packet.to_vec();
-                    forwarded.spawn(async move {
-                        let bytes = server.forward(&query, &packet, true).await;
-                        let _ = socket.send_to(&bytes, client).await;
-                    });
+                    let forwarding = Forwarding {
+                        query,
+                        packet: packet.to_vec(),
+                        client,
+                        slot: server.pending().insert(client, packet),
+                    };
+                    forwarded.spawn(forwarding.answer(Arc::clone(&server), Arc::clone(&socket)));
                 }
             }
 
@@ -152,6 +158,17 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
         // Clients repeat queries whose answers are lost.
         let _ = send_all(&socket, &replies);
         replies.clear();
+    }
+}
+
+impl Forwarding {
+    async fn answer(self, server: Arc<Server>, socket: Arc<UdpSocket>) {
+        let bytes = server.forward(&self.query, &self.packet, true).await;
+        let _ = socket.send_to(&bytes, self.client).await;
+
+        if let Some(slot) = self.slot {
+            server.pending().remove(slot);
+        }
     }
 }
 
@@ -178,10 +195,14 @@ fn send_all(socket: &UdpSocket, replies: &[(Vec<u8>, SocketAddr)]) -> nix::Resul
     .map(drop)
 }
 
-async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
+async fn serve_tcp(server: Arc<Server>, listener: TcpListener, mut sockets: ServerSockets) {
     let mut clients = JoinSet::new();
+    for (stream, kept) in sockets.take_connections() {
+        clients.spawn(serve_client(Arc::clone(&server), stream, kept));
+    }
+
     loop {
-        let Ok((mut stream, _)) = listener.accept().await else {
+        let Ok((stream, _)) = listener.accept().await else {
             sleep(ERROR_PAUSE).await;
             continue;
         };
@@ -190,35 +211,64 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
             continue;
         }
 
-        let server = Arc::clone(&server);
-        clients.spawn(async move {
-            // If the server stops, the connection is reset. After an orderly close, the kernel
-            // would keep the socket and its namespace until the client closes, too.
-            let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
-            let _ = serve_connection(&server, &mut stream).await;
-            let _ = SockRef::from(&stream).set_linger(None);
-        });
+        let kept = sockets.keep_connection(&stream);
+        clients.spawn(serve_client(Arc::clone(&server), stream, kept));
     }
 }
 
-async fn serve_connection(server: &Server, stream: &mut TcpStream) -> io::Result<()> {
-    while let Ok(len) = timeout(TCP_IDLE_TIMEOUT, stream.read_u16()).await? {
-        let mut packet = vec![0; usize::from(len)];
-        timeout(TCP_IDLE_TIMEOUT, stream.read_exact(&mut packet)).await??;
+async fn serve_client(server: Arc<Server>, mut stream: TcpStream, _kept: Kept) {
+    // If the server ends for good, the connection is reset. After an orderly close, the kernel would
+    // keep the socket and its namespace until the client closes, too.
+    let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
+    let _ = answer_queries(&server, &mut stream).await;
+    let _ = SockRef::from(&stream).set_linger(None);
 
-        let bytes = match server.handle_packet(&packet, false) {
+    // The keeper closes its copy a little later.
+    let _ = SockRef::from(&stream).shutdown(Shutdown::Write);
+}
+
+/// A query stays in the socket until it is answered, so the next data plane finds it there.
+async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<()> {
+    loop {
+        // Over TCP, each message follows its length (RFC 1035 §4.2.2).
+        let mut prefix = [0; 2];
+        timeout(TCP_IDLE_TIMEOUT, peek_exact(stream, &mut prefix)).await??;
+        let mut message = vec![0; prefix.len() + usize::from(u16::from_be_bytes(prefix))];
+        timeout(TCP_IDLE_TIMEOUT, peek_exact(stream, &mut message)).await??;
+
+        let packet = message.get(prefix.len()..).unwrap_or_default();
+        let bytes = match server.handle_packet(packet, false) {
             Verdict::Reply(bytes) => bytes,
-            Verdict::Forward(query) => server.forward(&query, &packet, false).await,
-            Verdict::Ignore => break,
+            Verdict::Forward(query) => server.forward(&query, packet, false).await,
+            Verdict::Ignore => return Ok(()),
         };
 
-        // Over TCP, each message follows its length (RFC 1035 §4.2.2).
-        stream
-            .write_u16(u16::try_from(bytes.len()).map_err(io::Error::other)?)
-            .await?;
-        stream.write_all(&bytes).await?;
+        let len = u16::try_from(bytes.len()).map_err(io::Error::other)?;
+        let answer = [&len.to_be_bytes(), bytes.as_slice()].concat();
+        stream.write_all(&answer).await?;
+        recv(stream.as_raw_fd(), &mut message, MsgFlags::empty())?;
     }
-    Ok(())
+}
+
+/// Fills the buffer with the next bytes of the stream, and leaves them there.
+async fn peek_exact(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<()> {
+    loop {
+        let ready = stream.ready(Interest::READABLE).await?;
+        let peeked = stream.try_io(Interest::READABLE, || {
+            if recv(stream.as_raw_fd(), buffer, MsgFlags::MSG_PEEK)? < buffer.len() {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            Ok(())
+        });
+
+        match peeked {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            done => return done,
+        }
+        if ready.is_read_closed() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
 }
 
 impl Server {
@@ -247,7 +297,12 @@ impl Server {
             return query.empty_reply(ResponseCode::Refused);
         };
 
-        let answer = upstream::forward(&self.upstreams, query, packet, udp).await;
+        let upstreams = Arc::clone(&self.upstreams.borrow());
+        let answer = upstream::forward(&upstreams, query, packet, udp).await;
         answer.unwrap_or_else(|| query.empty_reply(ResponseCode::ServFail))
+    }
+
+    fn pending(&self) -> MutexGuard<'_, PendingQueries> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

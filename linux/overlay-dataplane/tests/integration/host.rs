@@ -37,6 +37,54 @@ fn a_deleted_link_is_restored_before_the_next_periodic_check() {
     }
 }
 
+/// The checks of such a host read the kernel only if they have a reason.
+#[test(namespaces, programs("ip", "bridge", "nft"))]
+fn an_idle_host_with_many_workloads_is_repaired() {
+    let mut cluster = Cluster::new(2);
+    block_on(cluster.planes[0].stop());
+    let plane = cluster.start_plane_with(0, |config| config.check_interval = CHECK_INTERVAL);
+    cluster.planes[0].update(|old| plane.update(|new| std::mem::swap(old, new)));
+    cluster.planes[0] = plane;
+
+    cluster.add_network(1, |_| {});
+    cluster.add_workload(1, 99, &[1], None);
+    let workloads: Vec<_> = (11..28)
+        .map(|number| cluster.add_workload(0, number, &[1], None))
+        .collect();
+
+    let host = cluster.hosts[0].netns();
+    let interferences = [
+        (
+            host,
+            "cat /proc/sys/net/ipv4/ip_forward",
+            "echo 0 > /proc/sys/net/ipv4/ip_forward",
+        ),
+        (
+            host,
+            "ip -4 neigh show nud permanent",
+            "ip -4 neigh flush nud permanent",
+        ),
+        (
+            host,
+            "bridge fdb show dev ov001001",
+            "bridge fdb del 02:42:0a:00:01:63 dev ov001001",
+        ),
+        (&workloads[3], "nft list tables", "nft flush ruleset"),
+    ];
+    for (netns, list, interfere) in interferences {
+        // The checks after the last change have a reason.
+        std::thread::sleep(CHECK_INTERVAL * 8);
+        let lines = || BTreeSet::from_iter(shell(netns, list).lines().map(str::to_owned));
+        let before = lines();
+        assert!(!before.is_empty(), "{list}");
+
+        shell(netns, interfere);
+        wait_until(interfere, Duration::from_secs(10), || lines() == before);
+    }
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 #[test(namespaces)]
 fn everything_is_removed_at_the_end_except_for_the_links_of_other_programs() {
     let cluster = Cluster::new(1);

@@ -26,6 +26,7 @@ mod other_runtimes;
 mod path_mtu;
 mod programs;
 mod published_ports;
+mod restarts;
 mod shared_namespaces;
 mod shared_ports;
 mod subnets;

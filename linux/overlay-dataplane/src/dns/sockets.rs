@@ -1,0 +1,127 @@
+//! The sockets of a workload's DNS server. The keeper has a copy of each, so queries wait in them
+//! while no data plane runs.
+
+use std::{
+    io,
+    net::SocketAddr,
+    os::fd::{AsFd, OwnedFd},
+    time::Duration,
+};
+
+use overlay_linux::{
+    keeper::{Kept, SocketKeeper},
+    netns::NetNs,
+};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::{
+    net::{TcpListener, TcpStream, UdpSocket},
+    time::sleep,
+};
+
+use super::{ServerId, server::PORT};
+
+/// Opens and keeps the sockets of one server.
+#[derive(Debug)]
+pub(super) struct ServerSockets {
+    keeper: SocketKeeper,
+    id: ServerId,
+    inherited_udp: Option<(OwnedFd, Kept)>,
+    inherited_listener: Option<(OwnedFd, Kept)>,
+    inherited_connections: Vec<(OwnedFd, Kept)>,
+}
+
+/// The sockets at which a server receives new clients.
+#[derive(Debug)]
+pub(super) struct Listeners {
+    pub(super) udp: UdpSocket,
+    pub(super) tcp: TcpListener,
+    pub(super) kept: [Kept; 2],
+}
+
+impl ServerSockets {
+    /// Takes those that this server had in the last data plane.
+    pub(super) fn claim(keeper: &SocketKeeper, id: ServerId) -> Self {
+        let connection = id.socket_name(CONNECTION);
+        Self {
+            keeper: keeper.clone(),
+            id,
+            inherited_udp: keeper.claim(&id.socket_name(UDP)),
+            inherited_listener: keeper.claim(&id.socket_name(LISTENER)),
+            inherited_connections: std::iter::from_fn(|| keeper.claim(&connection)).collect(),
+        }
+    }
+
+    /// The inherited listeners, or new ones. Waits while another socket has the port.
+    pub(super) async fn listen(&mut self, netns: &NetNs) -> Listeners {
+        let mut has_warned = false;
+        loop {
+            match self.try_listen(netns) {
+                Ok(listeners) => return listeners,
+                Err(error) if !has_warned => {
+                    tracing::warn!(port = PORT, %error, "cannot start the DNS server of a workload; trying again");
+                    has_warned = true;
+                }
+                Err(_) => sleep(BIND_RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    /// The TCP connections that the last data plane had accepted.
+    pub(super) fn take_connections(&mut self) -> Vec<(TcpStream, Kept)> {
+        let mut connections = Vec::new();
+        for (fd, kept) in self.inherited_connections.drain(..) {
+            if let Ok(stream) = TcpStream::from_std(fd.into()) {
+                connections.push((stream, kept));
+            }
+        }
+        connections
+    }
+
+    pub(super) fn keep_connection(&self, stream: &TcpStream) -> Kept {
+        self.keep(CONNECTION, stream)
+    }
+
+    fn try_listen(&mut self, netns: &NetNs) -> io::Result<Listeners> {
+        let inherited = (self.inherited_udp.take(), self.inherited_listener.take());
+        let (udp, tcp, kept) = if let (Some((udp, kept_udp)), Some((tcp, kept_tcp))) = inherited {
+            (udp, tcp, [kept_udp, kept_tcp])
+        } else {
+            let addr = SocketAddr::from((self.id.addr, PORT));
+            let (udp, tcp) = netns.run(|| bind(addr))??;
+            let kept = [self.keep(UDP, &udp), self.keep(LISTENER, &tcp)];
+            (udp, tcp, kept)
+        };
+
+        Ok(Listeners {
+            udp: UdpSocket::from_std(udp.into())?,
+            tcp: TcpListener::from_std(tcp.into())?,
+            kept,
+        })
+    }
+
+    fn keep(&self, kind: &str, socket: &impl AsFd) -> Kept {
+        self.keeper.keep(&self.id.socket_name(kind), socket.as_fd())
+    }
+}
+
+fn bind(addr: SocketAddr) -> io::Result<(OwnedFd, OwnedFd)> {
+    let udp = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
+    udp.set_nonblocking(true)?;
+    udp.set_recv_buffer_size(UDP_BUFFER_LEN)?;
+    udp.bind(&addr.into())?;
+
+    let tcp = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
+    tcp.set_reuse_address(true)?;
+    tcp.set_nonblocking(true)?;
+    tcp.bind(&addr.into())?;
+    tcp.listen(1024)?;
+
+    Ok((udp.into(), tcp.into()))
+}
+
+const UDP: &str = "udp";
+const LISTENER: &str = "listener";
+const CONNECTION: &str = "connection";
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Room for about 5,000 waiting queries, unless `net.core.rmem_max` is smaller.
+const UDP_BUFFER_LEN: usize = 2 << 20;

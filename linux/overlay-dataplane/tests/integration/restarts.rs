@@ -1,0 +1,216 @@
+//! Queries and packets wait while no data plane runs.
+
+use std::{
+    io::{self, Read, Write},
+    net::{TcpStream, UdpSocket},
+    sync::Arc,
+    time::Duration,
+};
+
+use overlay_dataplane::{DataPlane, NetNs, dns::SERVER_ADDR};
+use test_harness::wait_until;
+
+use crate::{
+    cluster::{Cluster, Kind, block_on},
+    dns::{exchange, query},
+    programs::{ask, ask_udp, connect, expect, ip, serve, udp_socket},
+};
+
+#[test(ordinary_user)]
+fn queries_wait_until_the_next_data_plane_knows_the_names() {
+    let mut cluster = cluster_with_keeper(1);
+    cluster.add_network(1, |_| {});
+    let client = cluster.add_workload(0, 11, &[1], None);
+    cluster.add_workload(0, 12, &[1], None);
+
+    let udp = dns_socket(&client);
+    let mut established = connect(&client, SERVER_ADDR.into(), 53).unwrap();
+    established.write_all(&tcp_query()).unwrap();
+    assert!(tcp_answer(&mut established).ends_with(&[10, 0, 1, 12]));
+
+    // Half of a query has arrived when the data plane stops.
+    let query_in_parts = tcp_query();
+    let (first_part, second_part) = query_in_parts.split_at(9);
+    established.write_all(first_part).unwrap();
+    exchange(&udp, &query(1, &["w12"]));
+    block_on(cluster.planes[0].stop());
+
+    udp.send(&query(2, &["w12"])).unwrap();
+    established.write_all(second_part).unwrap();
+    let mut new = connect(&client, SERVER_ADDR.into(), 53).unwrap();
+    new.write_all(&tcp_query()).unwrap();
+
+    // This data plane ends before it knows anything. The next one learns the names last.
+    block_on(start_paused(&cluster).stop());
+    take_over(&mut cluster);
+    let plane = &cluster.planes[0];
+    let endpoint = plane.read(|state| state.endpoint("w12", "1").unwrap().clone());
+    plane.update(|state| state.remove_endpoint("w12", "1"));
+
+    let early = udp_socket(&client, SERVER_ADDR.into(), 53);
+    early.send(&query(3, &["w12"])).unwrap();
+    let outcome = early.recv(&mut [0; 512]).map_err(|error| error.kind());
+    assert_eq!(outcome, Err(io::ErrorKind::WouldBlock));
+
+    plane
+        .update(|state| state.set_endpoint("w12", endpoint))
+        .unwrap();
+    plane.serve();
+    assert!(receive(&udp).ends_with(&[10, 0, 1, 12]));
+    assert!(tcp_answer(&mut established).ends_with(&[10, 0, 1, 12]));
+    assert!(tcp_answer(&mut new).ends_with(&[10, 0, 1, 12]));
+    remove(&cluster);
+}
+
+#[test(namespaces)]
+fn the_next_data_plane_forwards_an_unanswered_query_again() {
+    let mut cluster = cluster_with_keeper(1);
+    let workload = cluster.add_workload(0, 11, &[], None);
+    serve(&cluster.client, "upstream");
+    expect("upstream 192.0.2.10", || {
+        ask(&workload, ip("192.0.2.99"), 80)
+    });
+    let upstream = cluster.client.run(|| UdpSocket::bind("0.0.0.0:53"));
+    let upstream = upstream.unwrap().unwrap();
+    upstream.set_read_timeout(Some(TIMEOUT)).unwrap();
+
+    let client = dns_socket(&workload);
+    client.send(&query(1, &["answered", "example"])).unwrap();
+    assert_eq!(answer_next(&upstream), receive(&client));
+    client.send(&query(2, &["pending", "example"])).unwrap();
+    receive(&upstream);
+
+    block_on(cluster.planes[0].stop());
+    take_over(&mut cluster);
+    cluster.planes[0].serve();
+
+    let answer = answer_next(&upstream);
+    assert_eq!(answer[..2], [0, 2], "only the pending query is repeated");
+    assert_eq!(receive(&client), answer);
+    remove(&cluster);
+}
+
+#[test(ordinary_user)]
+fn datagrams_of_an_encrypted_network_wait_in_both_directions() {
+    let mut cluster = cluster_with_keeper(2);
+    cluster.add_dual_stack_network(1, Kind::Encrypted);
+    let near = cluster.add_dual_stack_workload(0, 11, &[1]);
+    let far = cluster.add_dual_stack_workload(1, 12, &[1]);
+    serve(&near, "near");
+    serve(&far, "far");
+
+    let inbound = udp_socket(&far, ip("10.0.1.11"), 80);
+    expect("near 10.0.1.12", || ask_udp(&inbound));
+    block_on(cluster.planes[0].stop());
+
+    // The second one also needs neighbour discovery.
+    let outbound = [ip("10.0.1.12"), ip("fd00:1::12")].map(|to| udp_socket(&near, to, 80));
+    for socket in outbound.iter().chain([&inbound]) {
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        socket.send(b"?").unwrap();
+    }
+
+    take_over(&mut cluster);
+    cluster.planes[0].serve();
+    assert_eq!(receive(&inbound), b"near 10.0.1.12\n");
+    assert_eq!(receive(&outbound[0]), b"far 10.0.1.11\n");
+    assert_eq!(receive(&outbound[1]), b"far fd00:1::11\n");
+    remove(&cluster);
+}
+
+#[test(namespaces)]
+fn no_socket_stays_when_its_workload_or_the_whole_network_is_removed() {
+    let mut cluster = cluster_with_keeper(1);
+    let [removed, forgotten, last] = [11, 12, 13].map(|it| cluster.add_workload(0, it, &[], None));
+    for netns in [&removed, &forgotten, &last] {
+        exchange(&dns_socket(netns), &query(1, &["w1"]));
+    }
+
+    cluster.planes[0].update(|state| state.remove_workload("w11"));
+    wait_until("the socket is closed", TIMEOUT, || is_port_free(&removed));
+
+    block_on(cluster.planes[0].stop());
+    take_over(&mut cluster);
+    cluster.planes[0].update(|state| state.remove_workload("w12"));
+    cluster.planes[0].serve();
+    wait_until("the socket is closed", TIMEOUT, || is_port_free(&forgotten));
+
+    block_on(cluster.planes[0].stop());
+    assert!(!is_port_free(&last));
+    remove(&cluster);
+    assert!(is_port_free(&last));
+}
+
+/// The data plane of the first host keeps its sockets.
+fn cluster_with_keeper(hosts: u8) -> Cluster {
+    let mut cluster = Cluster::new(hosts);
+    block_on(cluster.planes[0].stop());
+    take_over(&mut cluster);
+    cluster.planes[0].resume();
+    cluster
+}
+
+fn start_paused(cluster: &Cluster) -> DataPlane {
+    cluster.start_plane_with(0, |config| {
+        config.is_paused = true;
+        config.socket_hold_time = Some(Duration::from_secs(30));
+    })
+}
+
+/// Replaces the stopped data plane of the first host by a paused one with its description.
+fn take_over(cluster: &mut Cluster) {
+    let plane = start_paused(cluster);
+    cluster.planes[0].update(|old| plane.update(|new| std::mem::swap(old, new)));
+    cluster.planes[0] = plane;
+}
+
+fn remove(cluster: &Cluster) {
+    block_on(cluster.planes[0].stop());
+    let state_dir = cluster.state_dir(0);
+    let failures = cluster.hosts[0].run(|| overlay_dataplane::remove_all(&state_dir));
+    assert_eq!(failures.unwrap(), []);
+}
+
+fn is_port_free(netns: &Arc<NetNs>) -> bool {
+    let socket = netns.run(|| UdpSocket::bind((SERVER_ADDR, 1011)));
+    socket.unwrap().is_ok()
+}
+
+fn dns_socket(netns: &NetNs) -> UdpSocket {
+    let socket = udp_socket(netns, SERVER_ADDR.into(), 53);
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket
+}
+
+fn receive(socket: &UdpSocket) -> Vec<u8> {
+    let mut buffer = [0; 512];
+    let len = socket.recv(&mut buffer).unwrap();
+    buffer[..len].to_vec()
+}
+
+/// Sends the next query back as its answer.
+fn answer_next(upstream: &UdpSocket) -> Vec<u8> {
+    let mut buffer = [0; 512];
+    let (len, from) = upstream.recv_from(&mut buffer).unwrap();
+    buffer[2] |= 0x80;
+    upstream.send_to(&buffer[..len], from).unwrap();
+    buffer[..len].to_vec()
+}
+
+fn tcp_query() -> Vec<u8> {
+    let packet = query(1, &["w12"]);
+    let len = u16::try_from(packet.len()).unwrap();
+    [&len.to_be_bytes(), packet.as_slice()].concat()
+}
+
+fn tcp_answer(stream: &mut TcpStream) -> Vec<u8> {
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut len = [0; 2];
+    stream.read_exact(&mut len).unwrap();
+
+    let mut packet = vec![0; u16::from_be_bytes(len).into()];
+    stream.read_exact(&mut packet).unwrap();
+    packet
+}
+
+const TIMEOUT: Duration = Duration::from_secs(10);
