@@ -32,7 +32,7 @@ use crate::{
     logs::{LogOptions, LogReader},
     memory_files, process_exec,
     shim::{self, Report},
-    task_dir::{Processes, TaskDir, is_running, start_time},
+    task_dir::{Processes, TaskDir, is_running, start_time, wait_for_end},
     task_runtime::{AdoptedTask, ExecOutput, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
 
@@ -43,7 +43,7 @@ pub struct ProcessRuntime {
     exits: Mutex<BTreeMap<String, watch::Receiver<Option<TaskExit>>>>,
 }
 
-/// Interval in which the runtime checks a task whose shim is not its child.
+/// Interval in which the runtime checks a task whose shim it cannot wait for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the shim to report that the program runs.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -167,7 +167,12 @@ async fn wait_for_exit(dir: &TaskDir, shim: Option<Child>) -> TaskExit {
         None => None,
     };
 
-    // An adopted shim is not a child of this process, so it has to be polled.
+    // An adopted shim is not a child of this process.
+    if let Some(processes) = processes
+        && dir.exit().is_none()
+    {
+        wait_for_end(processes.shim, processes.shim_started).await;
+    }
     loop {
         if let Some(exit) = dir.exit() {
             return exit;

@@ -2,13 +2,18 @@
 
 use std::{
     fs, io,
+    os::fd::OwnedFd,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use overlay_linux::process::ProcessId;
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::time::sleep;
+use tokio::{
+    io::{Interest, unix::AsyncFd},
+    time::sleep,
+};
 
 use crate::{launch::LaunchSpec, task_runtime::TaskExit, user::User};
 
@@ -190,6 +195,27 @@ pub(crate) fn start_time(pid: u32) -> io::Result<Option<u64>> {
 /// for example because this process has too many open files.
 pub(crate) fn is_running(pid: u32, started: u64) -> bool {
     start_time(pid).map_or(true, |time| time == Some(started))
+}
+
+/// Waits for the end of that process without polling. It returns at once if the kernel gives no
+/// descriptor of the process, so check [`is_running`] afterwards.
+pub(crate) async fn wait_for_end(pid: u32, started: u64) {
+    let id = ProcessId {
+        pid,
+        start_time: started,
+    };
+    let Ok(Some(process)) = id.open() else {
+        return;
+    };
+
+    #[expect(
+        deprecated,
+        reason = "`register` is unsafe; the `AsyncFd` owns the descriptor"
+    )]
+    let registered = AsyncFd::with_interest(OwnedFd::from(process), Interest::READABLE);
+    if let Ok(process) = registered {
+        let _ = process.readable().await;
+    }
 }
 
 const ESRCH: i32 = nix::errno::Errno::ESRCH as i32;

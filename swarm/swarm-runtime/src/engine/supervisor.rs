@@ -174,6 +174,9 @@ async fn watch_process(shared: &Shared, task: &Task) -> TaskExit {
     let Some(process) = task.process() else {
         return pending().await;
     };
+    if !process.has_ended() {
+        process.wait_for_end().await;
+    }
     while !process.has_ended() {
         sleep(POLL_INTERVAL).await;
     }

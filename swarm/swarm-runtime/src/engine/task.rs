@@ -156,6 +156,11 @@ impl Process {
         !is_running(self.pid, self.started) || boot_id().is_some_and(|id| id != self.boot_id)
     }
 
+    /// May return early: ask [`has_ended`](Self::has_ended) afterwards.
+    pub(super) async fn wait_for_end(&self) {
+        crate::task_dir::wait_for_end(self.pid, self.started).await;
+    }
+
     /// False if the answer is unknown.
     pub(super) fn runs(&self) -> bool {
         Self::find(self.pid)
