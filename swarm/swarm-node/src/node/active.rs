@@ -176,6 +176,9 @@ impl ActiveNode {
         if let Some(manager) = &self.manager {
             manager.stop().await;
         }
+
+        // DNS queries and packets wait from here on, so this is the last step.
+        self.worker.network.data_plane.stop().await;
     }
 
     /// Leaves the Raft group, and removes tasks and networking state.

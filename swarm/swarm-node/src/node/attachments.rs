@@ -68,7 +68,10 @@ impl Node {
         if self.active().is_none() {
             let _transition = self.begin_transition().await?;
             if self.active().is_none() {
+                // The standby network would keep the attachment's namespace alive.
+                self.stop_standby().await;
                 attachments::Records::new(&self.inner.config.data_dir).remove_of(owner, network);
+                self.start_standby();
                 return Ok(());
             }
         }

@@ -24,6 +24,7 @@ mod own_tasks;
 mod queries;
 mod role;
 mod runnable;
+mod standby;
 mod state_file;
 mod status;
 mod stored_log;
@@ -48,6 +49,7 @@ use crate::{
     findings::Finding,
     manager::Manager,
     security::{DataKey, NodeIdentity, store},
+    worker::Standby,
 };
 use active::ActiveNode;
 pub use attachments::Attachment;
@@ -76,6 +78,8 @@ struct Inner {
     config: NodeConfig,
     changes: broadcast::Sender<Change>,
     membership: Mutex<Membership>,
+    /// Runs while the membership is `Locked` or `Failed`.
+    standby: Mutex<Option<Standby>>,
     /// The key of the manager's files, as soon as it is known. A locked manager needs it to start
     /// again.
     data_key: Mutex<Option<DataKey>>,
@@ -142,6 +146,7 @@ impl Node {
             config,
             changes: broadcast::channel(1024).0,
             membership: Mutex::new(Membership::Inactive),
+            standby: Mutex::new(None),
             data_key: Mutex::new(None),
             disk_finding: Mutex::new(None),
             transition: sync::Mutex::new(Some(data_dir_lock)),
@@ -188,9 +193,11 @@ impl Node {
             Err(ResumeError::Locked) => {
                 tracing::warn!("this manager is locked; unlock it with \"docker swarm unlock\"");
                 self.set_membership(Membership::Locked);
+                self.start_standby();
             }
             Err(ResumeError::Rejected(error)) => {
                 self.fail_to_resume(error.message);
+                self.start_standby();
                 return false;
             }
         }
@@ -236,6 +243,8 @@ impl Node {
 
         let changes = self.inner.changes.clone();
         let manager = manager::resume(config, &credentials, &mut state, changes, data_key).await?;
+
+        self.stop_standby().await;
         let node = ActiveNode::start(config, credentials, &state, manager).await?;
         Ok(Some(node))
     }
@@ -358,6 +367,7 @@ impl Node {
             Membership::Pending(joining) => joining.abort(),
             Membership::Inactive | Membership::Locked | Membership::Failed(_) => {}
         }
+        self.stop_standby().await;
 
         // This releases the data directory, and makes all later transitions fail.
         *transition = None;
@@ -494,6 +504,8 @@ impl Node {
     /// Stops the tasks and removes the networking state of a membership that could not be
     /// continued.
     async fn remove_leftovers(&self) {
+        self.stop_standby().await;
+
         let config = &self.inner.config;
         let runtime = config.task_runtime();
         for found in runtime.adopt() {

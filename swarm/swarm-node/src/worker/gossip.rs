@@ -59,7 +59,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
         follow_assignment(&worker, &agent, assignments),
         handle_events(&worker, &first, events),
         liveness::run(&worker, &agent),
-        saved_endpoints::run(&worker, &agent),
+        saved_endpoints::expire(&worker, &agent),
         worker.drains.send_queries(&agent),
         worker.drains.answer_queries(&agent, &worker.network),
     );

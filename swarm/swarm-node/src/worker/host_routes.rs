@@ -5,33 +5,43 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, host};
-use overlay_linux::link::LinkError;
+use overlay_linux::{link::LinkError, notifications::Notifications};
 use swarm_state::{Assignment, object::HostNetworks};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::shared::{Worker, WorkerConfig};
 use crate::clock;
 
-/// The pause between two reads.
+/// The shortest pause between two reads.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Reads the routes periodically until the worker stops.
+/// Reads the routes again after changes, until the worker stops.
 pub(super) async fn run(worker: Arc<Worker>) {
+    let notifications = Notifications::open();
+    let mut read_with = None;
+
     loop {
         let start = clock::instant();
-        update(&worker).await;
+
+        // Reading lists the links of all workloads, too, so it needs a reason.
+        let changes = notifications.as_ref().ok().and_then(|it| it.drain().ok());
+        let has_changed = changes.is_none_or(|it| it.links || it.addresses || it.routes);
+        let servers = dns_servers(&worker.config);
+        if has_changed || read_with.as_ref() != Some(&servers) {
+            read_with = update(&worker).await.then_some(servers);
+        }
 
         // On a host with very many routes, reading uses at most 1 % of the time.
         sleep(POLL_INTERVAL.max(start.elapsed() * 100)).await;
     }
 }
 
-/// Reads the routes once. After an error the report stays as it is.
-pub(super) async fn update(worker: &Worker) {
+/// Reads the routes once. After an error it returns false, and the report stays as it is.
+pub(super) async fn update(worker: &Worker) -> bool {
     let config = worker.config.clone();
     let gateway = worker.network.data_plane.gateway_network();
     let Ok(Ok(routes)) = spawn_blocking(move || read(&config, gateway)).await else {
-        return;
+        return false;
     };
 
     worker.reports.host_routes.send_if_modified(|reported| {
@@ -39,6 +49,7 @@ pub(super) async fn update(worker: &Worker) {
         *reported = Some(routes);
         has_changed
     });
+    true
 }
 
 /// The addresses of the node, and the networks that its host uses.

@@ -33,6 +33,7 @@ mod saved;
 mod saved_endpoints;
 mod session;
 mod shared;
+mod standby;
 mod task_driver;
 mod task_files;
 mod task_start;
@@ -69,6 +70,7 @@ use reports::Reports;
 pub(crate) use saved::load_assignment;
 pub(crate) use session::manager_addresses;
 pub(crate) use shared::{Worker, WorkerConfig};
+pub(crate) use standby::Standby;
 
 /// Time for tasks to stop when the node leaves the swarm.
 const STOP_GRACE: Duration = Duration::from_secs(2);
@@ -99,7 +101,6 @@ pub(crate) fn start(
     let network = NodeNetwork::start(&config, node)?;
     if let Some(assignment) = &assignment {
         network.set_assignment(assignment);
-        network.set_saved_endpoints(saved_endpoints::load(&config.node.data_dir));
         managers.extend(manager_addresses(assignment));
     }
 
@@ -119,8 +120,9 @@ pub(crate) fn start(
         background_tasks: Mutex::new(Some(JoinSet::new())),
         config,
     });
-    let adopted = task_supervisor::adopt(&worker);
+    let adopted = task_supervisor::adopt(&*worker.runtime, &worker.network);
     attachments::adopt(&worker);
+    saved_endpoints::restore(&worker.config.node.data_dir, &worker.network);
 
     worker.spawn(gossip::run(Arc::clone(&worker)));
     worker.spawn(task_supervisor::run(Arc::clone(&worker), adopted));
@@ -130,6 +132,7 @@ pub(crate) fn start(
     worker.spawn(deleted_tasks::run(Arc::clone(&worker)));
     worker.spawn(images::run(Arc::clone(&worker)));
     worker.spawn(saved::run(Arc::clone(&worker)));
+    worker.spawn(saved_endpoints::save_changes(Arc::clone(&worker)));
     worker.spawn(attachments::run(Arc::clone(&worker)));
 
     Ok(worker)
@@ -137,14 +140,13 @@ pub(crate) fn start(
 
 impl Worker {
     /// Stops the worker. Tasks, their namespaces and the kernel's networking state stay for the
-    /// next start.
+    /// next start. The caller stops the data plane afterwards.
     pub(crate) async fn stop(&self) {
         self.reports.restart.send().await;
         self.abort_background_tasks();
 
         saved::save_assignment(self);
-        saved_endpoints::save(&self.config.node.data_dir, &self.network.remote_endpoints());
-        self.network.data_plane.stop().await;
+        saved_endpoints::save(&self.config.node.data_dir, &self.network);
         if let Some(agent) = self.cluster.gossip() {
             agent.shutdown().await;
         }

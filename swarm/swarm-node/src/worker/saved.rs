@@ -13,17 +13,21 @@ use swarm_state::{Assignment, NodeId, Timestamp};
 use tokio::{task::spawn_blocking, time::timeout};
 
 use super::shared::Worker;
-use crate::durable_file;
+use crate::{clock, durable_file};
 
-const SERVICES_DELAY: Duration = Duration::from_secs(1);
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The last assignment of this node, with which it continues while no manager is reachable. An
 /// assignment of another membership is ignored.
 pub(crate) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignment> {
+    load_any_assignment(data_dir).filter(|assignment| assignment.node == node)
+}
+
+/// The same for a locked node, which cannot read its own id.
+pub(super) fn load_any_assignment(data_dir: &Path) -> Option<Assignment> {
     let bytes = fs::read(assignment_file(data_dir)).ok()?;
-    serde_json::from_slice(&bytes)
-        .ok()
-        .filter(|assignment: &Assignment| assignment.node == node)
+    serde_json::from_slice(&bytes).ok()
 }
 
 /// Saves each new assignment, without delaying its use. Changes that affect only services and other nodes' attachments are
@@ -31,17 +35,26 @@ pub(crate) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignmen
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut assignments = worker.cluster.assignment.subscribe();
     let mut saved: Option<Arc<Assignment>> = None;
+    let mut pause = MIN_PAUSE;
     while assignments.changed().await.is_ok() {
         let urgent = assignments.wait_for(|present| match (&saved, present) {
             (Some(saved), Some(present)) => !saved.eq_ignore_endpoints(present),
             _ => true,
         });
-        let _ = timeout(SERVICES_DELAY, urgent).await;
+        let _ = timeout(pause, urgent).await;
 
         saved = assignments.borrow_and_update().clone();
         let worker = Arc::clone(&worker);
+        let start = clock::instant();
         let _ = spawn_blocking(move || save_assignment(&worker)).await;
+        pause = pause_after(start.elapsed());
     }
+}
+
+/// The time for which changes are collected after a write of this duration. After a crash the next
+/// daemon answers DNS queries from these files, so it is short; but writing takes little of the time.
+pub(super) fn pause_after(write: Duration) -> Duration {
+    (write * 50).clamp(MIN_PAUSE, MAX_PAUSE)
 }
 
 /// Saves the present assignment.

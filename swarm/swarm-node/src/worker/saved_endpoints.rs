@@ -1,13 +1,15 @@
-//! Keeps the endpoints of other nodes over a restart of this daemon.
+//! Keeps the endpoints over a restart of this daemon.
 //!
-//! The gossip brings them back only if a node that has them runs. While their own daemon is away
-//! too, there may be none. A saved endpoint counts until its node's daemon has had time to speak
-//! for itself.
+//! DNS queries and packets have waited for the new daemon, which needs the endpoints for them at
+//! once. And the gossip brings them back only if a node that has them runs. While their own daemon
+//! is away too, there may be none. A saved endpoint counts until its node's daemon has had time to
+//! speak for itself.
 
 use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -16,9 +18,10 @@ use serde::{Deserialize, Serialize};
 use swarm_state::{NetworkId, NodeId, TaskId};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{session::members, shared::Worker};
+use super::{network::NodeNetwork, saved::pause_after, session::members, shared::Worker};
+use crate::clock;
 
-/// An endpoint of another node.
+/// An endpoint of any node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct SavedEndpoint {
     pub(super) node: NodeId,
@@ -27,41 +30,63 @@ pub(super) struct SavedEndpoint {
     pub(super) is_ready: bool,
 }
 
-/// The endpoints that the earlier daemon knew; none if the file is missing or damaged.
-pub(super) fn load(data_dir: &Path) -> Vec<SavedEndpoint> {
+/// Lets the data plane answer DNS queries and forward packets with the endpoints of the earlier
+/// daemon. Call it when the assignment is set and the workloads are adopted.
+///
+/// If the file is missing or damaged, the data plane waits for the gossip.
+pub(super) fn restore(data_dir: &Path, network: &NodeNetwork) {
     let bytes = fs::read(file(data_dir)).unwrap_or_default();
-    serde_json::from_slice(&bytes).unwrap_or_default()
+    let Ok(mut endpoints) = serde_json::from_slice::<Vec<SavedEndpoint>>(&bytes) else {
+        return;
+    };
+
+    endpoints.retain(|endpoint| !network.has_lost(endpoint));
+    network.set_saved_endpoints(endpoints);
+    network.data_plane.serve();
 }
 
-/// Saves the endpoints after changes, and ends the use of those that were loaded.
-pub(super) async fn run(worker: &Worker, agent: &Agent) {
-    let mut changes = worker.network.changes();
-    let mut saved = None;
-
+/// Ends the use of the restored endpoints, node by node.
+pub(super) async fn expire(worker: &Worker, agent: &Agent) {
     loop {
         let were_up = running_daemons(agent);
-        sleep(INTERVAL).await;
+        sleep(RECORDS_TIMEOUT).await;
+
         let stayed_up = &were_up & &running_daemons(agent);
-        let has_saved_endpoints = worker.network.forget_saved_endpoints(&stayed_up);
-
-        changes.mark_unchanged();
-        let endpoints = worker.network.remote_endpoints();
-        if saved.as_ref() != Some(&endpoints) {
-            saved = Some(endpoints.clone());
-            let data_dir = worker.config.node.data_dir.clone();
-            let _ = spawn_blocking(move || save(&data_dir, &endpoints)).await;
-        }
-
-        if !has_saved_endpoints && changes.changed().await.is_err() {
+        if !worker.network.forget_saved_endpoints(&stayed_up) {
             return;
         }
     }
 }
 
-/// Replaces the file.
-pub(super) fn save(data_dir: &Path, endpoints: &[SavedEndpoint]) {
-    if let Err(error) = write(&file(data_dir), endpoints) {
-        tracing::debug!(%error, "cannot save the endpoints of other nodes for the next start");
+/// Saves the endpoints after changes, until the worker stops.
+pub(super) async fn save_changes(worker: Arc<Worker>) {
+    let mut changes = worker.network.changes();
+    worker.network.wait_until_enabled().await;
+
+    loop {
+        let start = clock::instant();
+        let saver = Arc::clone(&worker);
+        let _ = spawn_blocking(move || save(&saver.config.node.data_dir, &saver.network)).await;
+
+        sleep(pause_after(start.elapsed())).await;
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Replaces the file. The earlier one stays until the gossip has had time for its tables.
+pub(super) fn save(data_dir: &Path, network: &NodeNetwork) {
+    static SAVING: Mutex<()> = Mutex::new(());
+    let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
+    if !network.is_enabled() {
+        return;
+    }
+
+    // With an old file, the next daemon would answer that existing names do not exist.
+    if let Err(error) = write(&file(data_dir), &network.endpoints_to_save()) {
+        tracing::debug!(%error, "cannot save the endpoints for the next start");
+        delete(data_dir);
     }
 }
 
@@ -85,6 +110,5 @@ fn file(data_dir: &Path) -> PathBuf {
     data_dir.join("endpoints.json")
 }
 
-/// Time between two writes, and for the records of a daemon to arrive: two comparisons of the
-/// gossip's tables.
-const INTERVAL: Duration = Duration::from_secs(2);
+/// Time for the records of a daemon to arrive: two comparisons of the gossip's tables.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,21 +11,28 @@ use swarm_state::{
 };
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{network::LocalWorkload, shared::Worker, task_driver::drive};
-use crate::runtime::AdoptedTask;
+use super::{
+    network::{LocalWorkload, NodeNetwork},
+    shared::Worker,
+    task_driver::drive,
+};
+use crate::runtime::{AdoptedTask, TaskRuntime};
 
 /// Finds the tasks that an earlier daemon left running. Must be called before the first pass of the
 /// data plane, which would otherwise remove their interfaces.
-pub(super) fn adopt(worker: &Worker) -> BTreeMap<TaskId, AdoptedTask> {
+pub(super) fn adopt(
+    runtime: &dyn TaskRuntime,
+    network: &NodeNetwork,
+) -> BTreeMap<TaskId, AdoptedTask> {
     let mut adopted = BTreeMap::new();
-    for found in worker.runtime.adopt() {
+    for found in runtime.adopt() {
         let Ok(task) = found.launch.task.parse() else {
             continue;
         };
 
         let workload = LocalWorkload::task(Arc::clone(&found.netns), &found.launch.host_ports);
         if !found.launch.host_network
-            && let Err(error) = worker.network.attach(task, workload)
+            && let Err(error) = network.attach(task, workload)
         {
             tracing::warn!(%task, %error, "cannot connect an adopted task");
         }

@@ -32,6 +32,7 @@ mod liveness;
 mod orchestrator;
 mod own_runtime;
 mod recovery;
+mod restarts;
 mod security;
 mod services;
 mod specs;

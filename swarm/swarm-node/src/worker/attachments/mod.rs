@@ -32,12 +32,20 @@ pub(crate) use self::{
     status::statuses,
     table::Attachments,
 };
-use super::shared::Worker;
+use super::{network::NodeNetwork, shared::Worker};
 
 /// Takes over the attachments of an earlier daemon whose devices still exist. Must be called before
 /// the first pass of the data plane, which would otherwise remove their interfaces.
 pub(super) fn adopt(worker: &Arc<Worker>) {
-    let records = &worker.attachments.records;
+    for entry in connect_recorded(&worker.attachments.records, &worker.network) {
+        worker.attachments.insert(Arc::clone(&entry));
+        worker.spawn(supervisor::run(Arc::clone(worker), entry, true));
+    }
+}
+
+/// Describes those attachments to the data plane, and returns them.
+pub(super) fn connect_recorded(records: &Records, network: &NodeNetwork) -> Vec<Arc<Entry>> {
+    let mut entries = Vec::new();
     for record in records.load() {
         let id = record.status.id;
         let name = record.status.options.name.clone();
@@ -52,12 +60,12 @@ pub(super) fn adopt(worker: &Arc<Worker>) {
         };
 
         let entry = Arc::new(Entry::adopted(record.status, device));
-        if let Err(error) = worker.network.attach(id, entry.workload()) {
+        if let Err(error) = network.attach(id, entry.workload()) {
             tracing::warn!(attachment = name, %error, "cannot connect an adopted attachment");
         }
-        worker.attachments.insert(Arc::clone(&entry));
-        worker.spawn(supervisor::run(Arc::clone(worker), entry, true));
+        entries.push(entry);
     }
+    entries
 }
 
 /// Keeps the table, the devices and the managers consistent, until the worker stops.

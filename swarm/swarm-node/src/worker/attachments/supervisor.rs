@@ -30,7 +30,7 @@ pub(super) async fn run(worker: Arc<Worker>, entry: Arc<Entry>, is_adopted: bool
     let mut states = entry.state.subscribe();
 
     let mut present = endpoints(&worker, entry.id);
-    let mut driver = Driver::new(&worker, entry.id, present.clone(), is_adopted);
+    let mut driver = Driver::new(&worker, &entry, present.clone(), is_adopted);
 
     loop {
         let now = clock::instant();
@@ -72,14 +72,18 @@ pub(super) async fn run(worker: Arc<Worker>, entry: Arc<Entry>, is_adopted: bool
 }
 
 impl Driver {
-    fn new(worker: &Arc<Worker>, id: TaskId, endpoints: Endpoints, is_adopted: bool) -> Self {
-        let io = EndpointIo::new(Arc::clone(worker), id);
+    fn new(worker: &Arc<Worker>, entry: &Entry, endpoints: Endpoints, is_adopted: bool) -> Self {
+        let io = EndpointIo::new(Arc::clone(worker), entry.id);
         let mut supervisor = if is_adopted {
             EndpointSupervisor::adopted(endpoints, io.node_network())
         } else {
             EndpointSupervisor::new(endpoints, io.node_network())
         };
-        supervisor.start();
+
+        // One that is ready must not be published as starting, even for a moment.
+        if !(is_adopted && entry.state.borrow().is_ready()) {
+            supervisor.start();
+        }
 
         Self {
             io,

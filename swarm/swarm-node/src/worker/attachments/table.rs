@@ -34,7 +34,7 @@ pub(super) type Entries = BTreeMap<TaskId, Arc<Entry>>;
 
 /// One attachment.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(in crate::worker) struct Entry {
     pub(super) id: TaskId,
     pub(super) options: AttachOptions,
     pub(super) device: OpenDevice,

@@ -14,6 +14,7 @@ mod workloads;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use overlay_dataplane::{
@@ -64,6 +65,7 @@ impl NodeNetwork {
         settings.dns_servers.clone_from(&config.node.upstream_dns);
         settings.check_interval = config.node.resync_interval;
         settings.is_paused = true;
+        settings.socket_hold_time = Some(SOCKET_HOLD_TIME);
         settings.trusts_clock = false; // the leader sends its time with each session
 
         Ok(Self {
@@ -152,12 +154,16 @@ impl NodeNetwork {
         described.endpoints.has_saved()
     }
 
-    /// The endpoints of the other nodes, for the next daemon.
-    pub(super) fn remote_endpoints(&self) -> Vec<SavedEndpoint> {
+    /// The endpoints for the next daemon.
+    pub(super) fn endpoints_to_save(&self) -> Vec<SavedEndpoint> {
+        self.described().endpoints.to_save().collect()
+    }
+
+    /// Whether an endpoint is of this node, but its workload is not attached.
+    pub(super) fn has_lost(&self, endpoint: &SavedEndpoint) -> bool {
         let described = self.described();
         let this_node = described.assignment.as_ref().map(|it| it.node);
-        let endpoints = described.endpoints.to_save();
-        endpoints.filter(|it| Some(it.node) != this_node).collect()
+        Some(endpoint.node) == this_node && !described.workloads.contains_key(&endpoint.workload)
     }
 
     /// Tells the other nodes what the data plane has found out about this host.
@@ -327,6 +333,9 @@ fn among<'a>(
 ) -> impl Iterator<Item = &'a HostPort> {
     ports.iter().filter_map(|it| wanted.get(&it.key()).copied())
 }
+
+/// How long DNS queries and packets wait for the next daemon. Clients give up earlier.
+const SOCKET_HOLD_TIME: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,30 @@
+//! Runs the [`Standby`] network while the node belongs to a swarm, but has no worker.
+
+use super::{Membership, Node, lock, state_file::StateFile};
+use crate::worker::Standby;
+
+impl Node {
+    /// Starts it if the node is locked or cannot start, unless it runs.
+    pub(super) fn start_standby(&self) {
+        let is_needed = matches!(
+            self.membership(),
+            Membership::Locked | Membership::Failed(_)
+        );
+        let config = &self.inner.config;
+
+        let mut standby = lock(&self.inner.standby);
+        if is_needed
+            && standby.is_none()
+            && let Ok(Some(state)) = StateFile::load(&config.data_dir)
+        {
+            *standby = Standby::start(&state.worker_config(config));
+        }
+    }
+
+    pub(super) async fn stop_standby(&self) {
+        let standby = lock(&self.inner.standby).take();
+        if let Some(standby) = standby {
+            standby.stop().await;
+        }
+    }
+}
