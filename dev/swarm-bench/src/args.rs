@@ -19,6 +19,7 @@ use crate::managers::ManagersArgs;
 use crate::measure::Test;
 use crate::mesh::MeshArgs;
 use crate::process::IPERF3;
+use crate::restart::RestartArgs;
 use crate::supervisor::DataplaneRun;
 use crate::tuning::Tuning;
 use crate::user_plane::UserPlaneArgs;
@@ -45,6 +46,7 @@ enum Command {
     Mesh(MeshArgs),
     Managers(ManagersArgs),
     Faults(FaultsArgs),
+    Restart(RestartArgs),
     Attach(AttachArgs),
     Containers(ContainersArgs),
     #[command(hide = true)]
@@ -150,6 +152,7 @@ impl Cli {
             (Command::Mesh(args), Some(dir)) => args.run(dir, json)?,
             (Command::Managers(args), Some(dir)) => args.run(dir, json)?,
             (Command::Faults(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Restart(args), Some(dir)) => args.run(dir, json)?,
             (Command::Attach(args), Some(dir)) => args.run(dir, json)?,
             (Command::Containers(args), Some(dir)) => args.run(dir, json)?,
         }

@@ -15,8 +15,9 @@
 //!  report    median, minimum and maximum; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
-//! Five benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
-//! `faults` what faults of managers cost, `attach` the CNI plugin, and `containers` services with
+//! Six benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
+//! `faults` what faults of managers cost, `restart` what a replaced daemon costs,
+//! `attach` the CNI plugin, and `containers` services with
 //! images. This program contains their daemon (daemon).
 #![forbid(unsafe_code)]
 
@@ -35,6 +36,7 @@ mod measure;
 mod mesh;
 mod process;
 mod report;
+mod restart;
 mod rows;
 mod supervisor;
 mod swarms;

@@ -64,6 +64,24 @@ fn no_acknowledged_write_is_lost_in_any_fault() {
     assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
 }
 
+/// After SIGKILL a single datagram can be lost: the one that the daemon was forwarding.
+#[test(root)]
+fn no_request_fails_while_a_daemon_is_replaced() {
+    let report = report("restart --rounds 1");
+
+    assert_eq!(row(&report, "restart/term/failed")["max"], 0.0, "{report}");
+    assert!(
+        row(&report, "restart/kill/failed")["max"].as_f64().unwrap() <= 2.0,
+        "{report}"
+    );
+    assert!(
+        row(&report, "restart/kill/requests")["min"]
+            .as_f64()
+            .unwrap()
+            >= 10.0
+    );
+}
+
 #[test(root, programs("iptables"))]
 fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
     let reference = runtime_layer("base").join("usr/lib/cni");

@@ -87,6 +87,21 @@ impl ManagerHost {
         Ok(())
     }
 
+    /// Ends the daemon with SIGTERM, and waits for that.
+    ///
+    /// # Errors
+    ///
+    /// The signal was not sent.
+    pub(crate) fn terminate(&mut self) -> Result<(), BenchError> {
+        if let Some(mut daemon) = self.daemon.take() {
+            let process = overlay_linux::process::PidFd::open(daemon.id());
+            let sent = process.and_then(|it| it.kill(Signal::SIGTERM));
+            sent.context("send a signal")?;
+            daemon.wait().context("wait for a daemon")?;
+        }
+        Ok(())
+    }
+
     /// Kills the daemon with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.daemon = None;
