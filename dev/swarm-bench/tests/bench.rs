@@ -54,13 +54,13 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
     }
 }
 
-#[test(root)]
+#[test(root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
 fn no_acknowledged_write_is_lost_in_any_fault() {
-    let report = report("faults --count 6");
+    let report = report("faults --count 13");
 
     let rows = report["rows"].as_array().unwrap().iter();
     let recoveries = rows.filter(|row| row["what"].as_str().unwrap().ends_with("/recovery"));
-    assert_eq!(recoveries.count(), 6);
+    assert_eq!(recoveries.count(), 13);
     assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
 }
 

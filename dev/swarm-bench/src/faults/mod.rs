@@ -1,76 +1,60 @@
-//! `swarm-bench faults`: three managers under load, and one fault after another.
+//! `swarm-bench faults`: a swarm under load, and one fault after another.
 //!
 //! ```text
-//!   writers ─ one for each manager ─▶ managers ◀─ fault, end of the fault
-//!      └─ acknowledged writes ──────▶ compared with what each manager answers afterwards
+//!   writers ─ one for each manager ─▶ managers ◀─┬─ fault, end of the fault
+//!      └─ acknowledged writes ──────▶ compared   │
+//!   client ─ published port ────────▶ tasks ◀────┘
 //! ```
 
 mod fault;
+mod machine;
+mod outcome;
+mod swarm;
 mod writers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use clap::ValueEnum as _;
-use overlay_lab::Lab;
-use overlay_linux::mount;
-use swarm_client::system_error::Context as _;
-use swarm_client::{clock, out};
-use swarm_demo::{DemoError, wait_until};
-use tokio::time::{sleep, timeout};
+use swarm_client::out;
 
-use self::fault::Fault;
-use self::writers::{Writers, read};
+use self::fault::{Fault, Trial};
+use self::outcome::Outcome;
+use self::swarm::Swarm;
 use crate::error::BenchError;
-use crate::managers::host::ManagerHost;
 use crate::rows::Row;
 use crate::swarms::{SwarmReport, run_with_swarms};
 
-/// Causes faults of managers under load, and looks for lost writes; needs root
+/// Causes faults in a swarm under load, and looks for lost writes; needs root
 ///
-/// Starts three managers in network namespaces of this computer. Fails if a write was acknowledged,
+/// Starts three managers and a worker in namespaces of this computer. Each has an ext4 file system
+/// in a file below TMPDIR, and a task of a published service. Fails if a write was acknowledged,
 /// but is missing afterwards on any manager.
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-Faults, each for 0.5 to 2.5 s, of one manager after another:
-  kill             kill -9 of the daemon
-  pause            SIGSTOP of the daemon, SIGCONT
-  disconnect       no link
-  receive_nothing  its own packets arrive, but it receives none
-  full_disk        no space left for its data
-  power_off        kill -9 of all three daemons at once
+Faults of one machine affect the leader, a follower and the worker in turn.
+
 Rows:
-  FAULT/no_writes  longest time between two acknowledged writes
-  FAULT/recovery   from the end of the fault until all three managers answer with all writes
-  FAULT/failed     requests of the three writers without a positive answer, including those to the faulty manager
-  lost_writes      acknowledged writes that are missing
+  FAULT/no_writes        longest time between two acknowledged writes
+  FAULT/recovery         from the end of the fault until all three managers answer with all writes
+  FAULT/failed_writes    writes without a positive answer within 5 s, including those to a faulty manager
+  FAULT/failed_requests  of 100 per second to the published port, at the nodes that are connected
+  FAULT/replaced_tasks   of the 4 tasks
+  power_cut/traffic      until the last request that failed
+  power_cut/tasks        until the task of the machine runs elsewhere
+  lost_writes            acknowledged writes that are missing
 
 Examples:
   swarm-bench faults
-  swarm-bench faults --count 1000 --json")]
+  swarm-bench faults --only pause,power_cut --count 30
+  swarm-bench faults --count 312 --json")]
 pub(crate) struct FaultsArgs {
-    /// Number of faults
-    #[arg(long, default_value_t = 60)]
+    /// Number of faults; each takes about 7 s
+    #[arg(long, default_value_t = 39)]
     count: u32,
-}
-
-/// What one fault has caused.
-#[derive(Debug)]
-struct Outcome {
-    no_writes: Duration,
-    recovery: Duration,
-    failed: u32,
-    /// Acknowledged writes that are missing.
-    lost: BTreeSet<String>,
-}
-
-/// Three managers in one swarm.
-struct Swarm {
-    lab: Lab,
-    managers: Vec<ManagerHost>,
-    /// Numbers the writes.
-    rounds: u32,
+    /// Causes only these faults
+    #[arg(long, value_delimiter = ',', value_name = "FAULTS")]
+    only: Vec<Fault>,
 }
 
 impl FaultsArgs {
@@ -78,170 +62,71 @@ impl FaultsArgs {
     ///
     /// # Errors
     ///
-    /// A write is lost, or the managers did not recover.
+    /// A write is lost, or the swarm did not recover.
     pub(crate) fn run(self, dir: &Path, json: bool) -> Result<(), BenchError> {
-        let (rows, lost) = run_with_swarms(dir, self.cause_faults(dir))?;
+        machine::check_programs()?;
+        let outcomes = run_with_swarms(dir, self.cause_faults(dir))?;
 
-        let parameters = vec![("faults", self.count.into())];
+        let all = outcomes.values().flatten();
+        let lost: Vec<&str> = all.flat_map(|it| &it.lost).map(String::as_str).collect();
+        let mut rows = Vec::new();
+        for (fault, outcomes) in &outcomes {
+            rows.extend(outcome::rows(*fault, outcomes));
+        }
+        rows.extend(Row::new("lost_writes", vec![lost.len() as f64], "writes"));
+
         let report = SwarmReport {
             benchmark: "faults",
-            parameters,
+            parameters: vec![("faults", self.count.into())],
             rows,
         };
         out::line(report.render(json));
 
-        let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
-        match lost.as_slice() {
-            [] => Ok(()),
-            lost => Err(BenchError::program(
-                "managers",
-                format!("lost writes: {}", lost.join(", ")),
-            )),
+        if !lost.is_empty() {
+            let message = format!("lost writes: {}", lost.join(", "));
+            return Err(BenchError::program("managers", message));
         }
+        Ok(())
     }
 
-    async fn cause_faults(self, dir: &Path) -> Result<(Vec<Row>, BTreeSet<String>), BenchError> {
+    async fn cause_faults(&self, dir: &Path) -> Result<BTreeMap<Fault, Vec<Outcome>>, BenchError> {
         let mut swarm = Swarm::start(dir).await?;
         let mut outcomes = BTreeMap::<Fault, Vec<Outcome>>::new();
-        let mut lost = BTreeSet::new();
 
-        let all = Fault::value_variants().iter().copied().cycle();
-        for (number, fault) in (1..=self.count).zip(all) {
-            let mut outcome = swarm.cause(fault).await?;
-            let Outcome {
-                no_writes,
-                recovery,
-                failed,
-                ..
-            } = outcome;
-            out::stderr_line(format_args!(
-                "{number} of {}   {fault}: {no_writes:.1?} without writes, all managers answer after {recovery:.1?}, {failed} \
-                 requests failed",
-                self.count
-            ));
-            if !outcome.lost.is_empty() {
-                out::stderr_line(format_args!("lost writes: {:?}", outcome.lost));
-                lost.append(&mut outcome.lost);
+        for (number, trial) in (1..=self.count).zip(self.trials()) {
+            let Trial { fault, .. } = trial;
+            let title = format!("{number} of {}   {fault}, {:?}", self.count, trial.victim());
+            match Outcome::measure(&mut swarm, trial).await {
+                Ok(outcome) => {
+                    out::stderr_line(format_args!("{title}: {outcome}"));
+                    outcomes.entry(fault).or_default().push(outcome);
+                }
+                Err(error) => {
+                    print_logs(&swarm);
+                    return Err(BenchError::program(title, error));
+                }
             }
-            outcomes.entry(fault).or_default().push(outcome);
         }
+        Ok(outcomes)
+    }
 
-        let mut rows = Vec::new();
-        for (fault, outcomes) in &outcomes {
-            let no_writes = outcomes
-                .iter()
-                .map(|outcome| outcome.no_writes.as_secs_f64());
-            let recovery = outcomes
-                .iter()
-                .map(|outcome| outcome.recovery.as_secs_f64());
-            let failed = outcomes.iter().map(|outcome| outcome.failed.into());
-            rows.extend(Row::new(
-                format!("{fault}/no_writes"),
-                no_writes.collect(),
-                "s",
-            ));
-            rows.extend(Row::new(
-                format!("{fault}/recovery"),
-                recovery.collect(),
-                "s",
-            ));
-            rows.extend(Row::new(
-                format!("{fault}/failed"),
-                failed.collect(),
-                "requests",
-            ));
-        }
-
-        let lost_count = f64::from(u32::try_from(lost.len()).unwrap_or(u32::MAX));
-        rows.extend(Row::new("lost_writes", vec![lost_count], "writes"));
-        Ok((rows, lost))
+    /// Each selected fault in turn, without an end.
+    fn trials(&self) -> impl Iterator<Item = Trial> {
+        let faults = if self.only.is_empty() {
+            Fault::value_variants()
+        } else {
+            &self.only
+        };
+        (0..).flat_map(move |round| faults.iter().map(move |&fault| Trial { fault, round }))
     }
 }
 
-impl Swarm {
-    /// Starts three managers, each with its own small disk.
-    async fn start(dir: &Path) -> Result<Self, BenchError> {
-        let mut lab = Lab::new().map_err(DemoError::from)?;
-        let mut managers = Vec::new();
-        for number in 1..=3 {
-            let disk = dir.join(ManagerHost::name_of(number));
-            std::fs::create_dir_all(&disk).context("create a directory")?;
-            mount::tmpfs(&disk, DISK_BYTES).context("mount a file system")?;
-            managers.push(ManagerHost::start(&mut lab, dir, number).await?);
-        }
-        if let [first, others @ ..] = managers.as_slice() {
-            first.init_swarm().await?;
-            for other in others {
-                other.join_swarm(first).await?;
-            }
-        }
-        Ok(Self {
-            lab,
-            managers,
-            rounds: 0,
-        })
-    }
-
-    /// Causes a fault of the first manager, and ends it.
-    async fn cause(&mut self, fault: Fault) -> Result<Outcome, BenchError> {
-        self.rounds += 1;
-        let mut lost = BTreeSet::new();
-        let writers = Writers::start(&self.managers, self.rounds);
-        sleep(BEFORE_FAULT).await;
-        fault.begin(&mut self.lab, &mut self.managers)?;
-        sleep(SHORTEST_FAULT * (1 + self.rounds % 5)).await;
-        fault.end(&mut self.lab, &mut self.managers)?;
-        let ended = clock::now();
-        for manager in &self.managers {
-            let (missing, _) = wait_until("all managers answer", RECOVERY_TIMEOUT, async || {
-                let expected = writers.acknowledged();
-                let stored = timeout(READ_TIMEOUT, read(&manager.client()))
-                    .await
-                    .map_err(|_| "no answer".to_owned())?
-                    .map_err(|error| error.to_string())?;
-                Ok(expected
-                    .into_iter()
-                    .filter(|write| !stored.contains_key(write))
-                    .collect::<Vec<_>>())
-            })
-            .await?;
-            lost.extend(missing);
-        }
-        let recovery = ended.elapsed();
-        let written = writers.stop().await;
-        for manager in &self.managers {
-            let stored = read(&manager.client())
-                .await
-                .map_err(|source| DemoError::Api {
-                    step: "config ls",
-                    source,
-                })?;
-            lost.extend(
-                written
-                    .acknowledged
-                    .iter()
-                    .filter(|write| !stored.contains_key(*write))
-                    .cloned(),
-            );
-        }
-        writers::remove_all(&self.managers).await?;
-        // The next fault of this kind is that of another manager.
-        self.managers
-            .rotate_left(if fault == Fault::PowerOff { 2 } else { 1 });
-        Ok(Outcome {
-            no_writes: written.longest_pause,
-            recovery,
-            failed: written.failed,
-            lost,
-        })
+/// The logs are deleted with the machines.
+fn print_logs(swarm: &Swarm) {
+    for machine in swarm.machines() {
+        let lines = machine.last_log_lines(LOG_LINES);
+        out::stderr_line(format_args!("\nlog of {}:\n{lines}", machine.name));
     }
 }
 
-/// Space for the data of a manager.
-const DISK_BYTES: u64 = 128 << 20;
-const BEFORE_FAULT: Duration = Duration::from_millis(300);
-/// Every fifth fault is this short, others are up to five times as long. Elections need up to two
-/// seconds.
-const SHORTEST_FAULT: Duration = Duration::from_millis(500);
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const LOG_LINES: usize = 40;

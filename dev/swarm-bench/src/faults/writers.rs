@@ -5,13 +5,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use swarm_client::api::{ApiError, Client, items, text};
+use swarm_client::api::{Client, items, text};
 use swarm_client::clock;
+use swarm_demo::wait_until;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::fault::Trial;
+use super::machine::Machine;
+use super::swarm::{RECOVERY_TIMEOUT, get};
 use crate::error::BenchError;
-use crate::managers::host::{ManagerHost, api_error};
 
 /// One writer for each manager.
 pub(super) struct Writers {
@@ -32,20 +35,19 @@ pub(super) struct Written {
 }
 
 impl Writers {
-    pub(super) fn start(managers: &[ManagerHost], round: u32) -> Self {
-        let (acknowledged, failed, longest_pause) = Default::default();
-        let written = Written {
-            acknowledged,
-            failed,
-            longest_pause,
+    pub(super) fn start(managers: &[Machine], trial: Trial) -> Self {
+        let written = Arc::new(Mutex::new(Written {
+            acknowledged: Vec::new(),
+            failed: 0,
+            longest_pause: Duration::ZERO,
             last: clock::now(),
-        };
-        let written = Arc::new(Mutex::new(written));
+        }));
+
         let mut tasks = JoinSet::new();
         for manager in managers {
             tasks.spawn(write(
                 manager.client(),
-                format!("{}.{round}", manager.name),
+                format!("{}.{}.{}", manager.name, trial.fault, trial.round),
                 Arc::clone(&written),
             ));
         }
@@ -63,10 +65,11 @@ impl Writers {
 
     pub(super) async fn stop(mut self) -> Written {
         self.tasks.shutdown().await;
-        self.written
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+
+        // The time since the last write is a pause, too.
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        written.longest_pause = written.longest_pause.max(written.last.elapsed());
+        written.clone()
     }
 }
 
@@ -95,10 +98,10 @@ async fn write(client: Client, prefix: String, written: Arc<Mutex<Written>>) {
 /// # Errors
 ///
 /// The manager does not answer, or has no quorum.
-pub(super) async fn read(manager: &Client) -> Result<BTreeMap<String, String>, ApiError> {
-    let configs = manager.get("/configs").await?;
-    let configs = items(&configs, "").iter();
-    Ok(configs
+pub(super) async fn read(manager: &Client) -> Result<BTreeMap<String, String>, String> {
+    let configs = get(manager, "/configs").await?;
+    Ok(items(&configs, "")
+        .iter()
         .map(|config| {
             (
                 text(config, "/Spec/Name").to_owned(),
@@ -113,25 +116,19 @@ pub(super) async fn read(manager: &Client) -> Result<BTreeMap<String, String>, A
 /// # Errors
 ///
 /// A request failed.
-pub(super) async fn remove_all(managers: &[ManagerHost]) -> Result<(), BenchError> {
-    let Some(manager) = managers.first().map(ManagerHost::client) else {
-        return Ok(());
-    };
-
-    for id in read(&manager)
-        .await
-        .map_err(api_error("config ls"))?
-        .values()
-    {
-        let path = format!("/configs/{id}");
-        manager
-            .delete(&path)
-            .await
-            .map_err(api_error("config rm"))?;
-    }
+pub(super) async fn remove_all(manager: &Client) -> Result<(), BenchError> {
+    // A manager that returns from a fault may still cause an election.
+    wait_until("all configs are removed", RECOVERY_TIMEOUT, async || {
+        for id in read(manager).await?.values() {
+            let removed = manager.delete(&format!("/configs/{id}")).await;
+            removed.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    })
+    .await?;
     Ok(())
 }
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two writes of a writer.
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(20);

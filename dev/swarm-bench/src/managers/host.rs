@@ -1,14 +1,11 @@
 //! Hosts with a manager or with etcd.
 
 use std::fs::{self, File};
-use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use overlay_lab::{Host, Lab, Process};
 use serde_json::json;
 use swarm_client::api::{ApiError, Client, text};
@@ -107,38 +104,13 @@ impl ManagerHost {
         self.daemon = None;
     }
 
-    /// Sends a signal to the daemon.
-    ///
-    /// # Errors
-    ///
-    /// The daemon does not run.
-    pub(crate) fn signal(&self, signal: Signal) -> Result<(), BenchError> {
-        let pid = self
-            .daemon
-            .as_ref()
-            .and_then(|daemon| i32::try_from(daemon.id()).ok());
-        let sent = pid
-            .ok_or(Errno::ESRCH)
-            .and_then(|pid| kill(Pid::from_raw(pid), signal));
-        Ok(sent.map_err(io::Error::from).context("send a signal")?)
-    }
-
     /// Creates a swarm.
     ///
     /// # Errors
     ///
     /// The request failed.
     pub(crate) async fn init_swarm(&self) -> Result<(), BenchError> {
-        let body = json!({
-            "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1", "DataPathAddr": "", "DataPathPort": 0,
-            "ForceNewCluster": false, "AutoLockManagers": false, "Availability": "", "DefaultAddrPool": [],
-            "SubnetSize": 0, "Spec": default_spec(),
-        });
-        self.client()
-            .post("/swarm/init", &body)
-            .await
-            .map_err(api_error("swarm init"))?;
-        Ok(())
+        init_swarm(&self.client(), false).await
     }
 
     /// Joins the swarm of another host as a manager.
@@ -156,21 +128,7 @@ impl ManagerHost {
     ///
     /// A request failed.
     pub(crate) async fn join_swarm_as(&self, first: &Self, role: &str) -> Result<(), BenchError> {
-        let swarm = first
-            .client()
-            .get("/swarm")
-            .await
-            .map_err(api_error("swarm join-token"))?;
-        let token = text(&swarm, &format!("/JoinTokens/{role}"));
-        let body = json!({
-            "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "", "DataPathAddr": "", "Availability": "",
-            "RemoteAddrs": [format!("{}:2377", first.host.addr())], "JoinToken": token,
-        });
-        self.client()
-            .post("/swarm/join", &body)
-            .await
-            .map_err(api_error("swarm join"))?;
-        Ok(())
+        join_swarm(&self.client(), &first.client(), first.host.addr(), role).await
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
@@ -193,20 +151,74 @@ impl ManagerHost {
     }
 }
 
+/// Creates a swarm, or forces a new cluster from the state of a manager.
+///
+/// # Errors
+///
+/// The request failed.
+pub(crate) async fn init_swarm(node: &Client, force_new_cluster: bool) -> Result<(), BenchError> {
+    let body = json!({
+        "ListenAddr": "0.0.0.0:2377",
+        "AdvertiseAddr": "eth1",
+        "ForceNewCluster": force_new_cluster,
+        "Spec": default_spec(),
+    });
+    node.post("/swarm/init", &body)
+        .await
+        .map_err(api_error("swarm init"))?;
+    Ok(())
+}
+
+/// Lets a node join the swarm of the manager at `addr` with this role: `Manager` or `Worker`.
+///
+/// # Errors
+///
+/// A request failed.
+pub(crate) async fn join_swarm(
+    node: &Client,
+    manager: &Client,
+    addr: IpAddr,
+    role: &str,
+) -> Result<(), BenchError> {
+    let swarm = manager
+        .get("/swarm")
+        .await
+        .map_err(api_error("swarm join-token"))?;
+
+    let body = json!({
+        "ListenAddr": "0.0.0.0:2377",
+        "RemoteAddrs": [format!("{addr}:2377")],
+        "JoinToken": text(&swarm, &format!("/JoinTokens/{role}")),
+    });
+    node.post("/swarm/join", &body)
+        .await
+        .map_err(api_error("swarm join"))?;
+    Ok(())
+}
+
 /// Starts a program on a host. Its output is appended to the file `log` in `dir`.
 ///
 /// # Errors
 ///
 /// The process did not start.
 pub(crate) fn spawn(host: &Host, mut command: Command, dir: &Path) -> Result<Process, BenchError> {
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join("log"))
-        .context("open a log file")?;
+    let log = log_file(dir)?;
     let stdout = log.try_clone().context("open a log file")?;
     command.stdin(Stdio::null()).stdout(stdout).stderr(log);
     Ok(host.spawn(command).context("start a process")?)
+}
+
+/// Opens the file `log` in `dir` for appending.
+///
+/// # Errors
+///
+/// The file cannot be created.
+pub(crate) fn log_file(dir: &Path) -> Result<File, BenchError> {
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join("log"));
+    Ok(log.context("open a log file")?)
 }
 
 /// Adds the step to the error of a request.
