@@ -100,6 +100,12 @@ pub enum Mutation {
     StatesNotRepeated,
     /// A daemon that starts does not know the tasks that have continued without it.
     TasksNotAdopted,
+    /// Managers send to the addresses in the Raft log, whoever has them now.
+    PeersFoundByAddress,
+    /// Nodes obey the managers of any epoch.
+    FormerManagersObeyed,
+    /// The leader gives the session of a node to the host that has asked last.
+    ClonesAdmitted,
 }
 
 impl Config {

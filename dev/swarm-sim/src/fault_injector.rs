@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use swarm_state::spec::{Availability, UpdateOrder};
 
-use crate::{Failure, Link, NodeIndex, World, partial_partition};
+use crate::{Failure, Link, NodeIndex, World, identity_faults, partial_partition};
 
 /// Injects random faults and requests.
 ///
@@ -57,6 +57,10 @@ impl FaultInjector {
                 _ => self.request(world),
             }
 
+            if self.rng.random_bool(0.04) {
+                identity_faults::swap_addresses(world, &mut self.rng);
+            }
+
             world.write();
             world.read(self.any(&nodes));
             world.run_for(Duration::from_millis(self.rng.random_range(20..900)))?;
@@ -69,6 +73,12 @@ impl FaultInjector {
 
         if self.rng.random_bool(0.2) {
             partial_partition::inject(world, &mut self.rng)?;
+        }
+        if self.rng.random_bool(0.15) {
+            identity_faults::clone_node(world, &mut self.rng)?;
+        }
+        if self.rng.random_bool(0.15) {
+            identity_faults::force_new_cluster(world, &mut self.rng)?;
         }
         Ok(())
     }

@@ -30,6 +30,7 @@
 mod check;
 mod config;
 mod fault_injector;
+mod identity_faults;
 mod manager;
 mod message;
 mod node;

@@ -1,10 +1,10 @@
 //! Messages between nodes.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use overlay_gossip::{DialError, DialId};
-use swarm_state::leader::AssignmentUpdate;
+use swarm_state::leader::{AssignmentUpdate, Claim};
 use swarm_state::{NodeId, TaskStatusUpdate};
 
 use crate::NodeIndex;
@@ -20,8 +20,7 @@ pub(crate) struct Frame<T> {
 /// From a worker to the leader.
 #[derive(Clone, Debug)]
 pub(crate) enum WorkerMessage {
-    /// With the node's address.
-    Register(IpAddr),
+    Register(Claim),
     Heartbeat,
     Statuses(Vec<TaskStatusUpdate>),
     /// The node no longer uses any address that was released up to this release sequence.
@@ -38,11 +37,15 @@ pub(crate) enum LeaderMessage {
     Assignment(AssignmentUpdate),
     Heartbeat,
     /// This manager does not lead. Without a sequence number.
-    Redirect(Option<NodeIndex>),
+    Redirect(Option<SocketAddr>),
     /// The session has ended. Without a sequence number.
     Closed,
     /// The node was removed from the swarm. Without a sequence number.
     Removed,
+    /// Another host may be this node. Without a sequence number.
+    Undecided,
+    /// Another host is this node. Without a sequence number.
+    Duplicate,
 }
 
 /// A message of a session that a follower relays.

@@ -8,12 +8,13 @@ use overlay_gossip::{MemberState, Membership, NetworkId, Profile};
 use overlay_raft::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
-use swarm_state::QuarantinedAddress;
-use swarm_state::leader::{AbsentMembers, Liveness, Member};
+use swarm_state::leader::{AbsentMembers, Liveness, Member, Move};
+use swarm_state::object::Epoch;
+use swarm_state::{QuarantinedAddress, Timestamp};
 
 use crate::manager::{Manager, ManagerDisk, Time};
 use crate::message::{Incarnation, Message};
-use crate::node_index::GOSSIP_PORT;
+use crate::node_index::{GOSSIP_PORT, MANAGER_PORT};
 use crate::worker::{Worker, WorkerDisk};
 use crate::{Config, NodeIndex};
 
@@ -40,7 +41,19 @@ pub(crate) struct Node {
     suspended: Option<Vec<(NodeIndex, Message)>>,
     /// The address at which its kernel returns echoes. It needs power, but no daemon.
     pub(crate) tunnel: Option<IpAddr>,
+    pub(crate) epochs: Epochs,
     pub(crate) running: Option<RunningNode>,
+}
+
+/// The epochs on the disk of a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Epochs {
+    /// The newest one that it has heard of.
+    pub(crate) known: Epoch,
+    /// That of its last Raft group.
+    pub(crate) manager: Epoch,
+    /// That of its last assignment.
+    pub(crate) obeyed: Epoch,
 }
 
 /// The parts of a node that is powered on.
@@ -72,19 +85,20 @@ impl Node {
             promotions: 0,
             suspended: None,
             tunnel: None,
+            epochs: Epochs::default(),
             running: None,
         }
     }
 
     /// Writes the disks for the first start.
-    pub(crate) fn set_up(&mut self, managers: Vec<NodeIndex>, manager: Option<ManagerDisk>) {
+    pub(crate) fn set_up(&mut self, managers: Vec<SocketAddr>, manager: Option<ManagerDisk>) {
         self.joined = true;
         self.worker_disk.managers = managers;
         self.manager_disk = manager;
     }
 
     /// Sets the managers through which the node joins. It is powered off.
-    pub(crate) fn set_managers(&mut self, managers: Vec<NodeIndex>) {
+    pub(crate) fn set_managers(&mut self, managers: Vec<SocketAddr>) {
         self.worker_disk.managers = managers;
     }
 
@@ -131,6 +145,7 @@ impl Node {
         seed: u64,
     ) {
         if let Some(running) = &mut self.running {
+            self.epochs.manager = self.epochs.known;
             running.manager = Some(Manager::new(self.index, disk, config, time.now, seed));
             self.set_disk_full(self.is_disk_full);
         }
@@ -198,6 +213,33 @@ impl Node {
     /// Gives the host another address, while the daemon does not run.
     pub(crate) fn change_address(&mut self) {
         self.worker_disk.address_changes = self.worker_disk.address_changes.saturating_add(1);
+        self.set_address(self.index.ip_after(self.worker_disk.address_changes), true);
+    }
+
+    /// Gives the host this address, while the daemon does not run.
+    pub(crate) fn set_address(&mut self, ip: IpAddr, while_running: bool) {
+        let from = self.ip();
+        self.worker_disk.ip = Some(ip);
+        self.worker_disk.moved = Some(Move {
+            from,
+            while_running,
+        });
+    }
+
+    /// The address of the host, also while it is powered off.
+    pub(crate) fn ip(&self) -> IpAddr {
+        let running = self.worker().map(|worker| worker.ip);
+        running.or(self.worker_disk.ip).unwrap_or(self.index.ip())
+    }
+
+    /// Makes the stopped manager the only one of a new epoch.
+    pub(crate) fn begin_epoch(&mut self, epoch: Epoch, at: Timestamp) {
+        let addr = SocketAddr::new(self.ip(), MANAGER_PORT);
+        if let Some(disk) = &mut self.manager_disk {
+            disk.continue_alone(self.index, addr, epoch, at);
+        }
+        self.epochs.known = epoch;
+        self.epochs.manager = epoch;
     }
 
     /// The address from which the gossip sends, if the node is powered on.
@@ -278,6 +320,8 @@ impl RunningNode {
             return Vec::new();
         }
 
+        // Nodes that are down are contacted only at the start.
+        let is_starting = self.gossip.is_none();
         let gossip = self.gossip.get_or_insert_with(|| {
             let mut config = overlay_gossip::Config::new(me.name(), Profile::Fast);
             config.advertise = SocketAddr::new(self.worker.ip, GOSSIP_PORT);
@@ -293,7 +337,7 @@ impl RunningNode {
         let others = assignment
             .nodes
             .iter()
-            .filter(|peer| !peer.down && peer.id != me.node_id());
+            .filter(|peer| (is_starting || !peer.down) && peer.id != me.node_id());
         let missing = others.filter(|peer| !up.contains(peer.id.as_str()));
         let addrs: Vec<SocketAddr> = missing
             .filter_map(|peer| Some(SocketAddr::new(peer.addr?, GOSSIP_PORT)))

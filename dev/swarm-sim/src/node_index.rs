@@ -1,7 +1,7 @@
 //! The identity of a simulated node in each protocol.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use overlay_gossip::NodeName;
 use overlay_raft::MemberId;
@@ -33,7 +33,11 @@ impl NodeIndex {
     }
 
     pub(crate) fn manager_addr(self) -> String {
-        format!("{}:2377", self.ip())
+        self.first_manager_addr().to_string()
+    }
+
+    pub(crate) const fn first_manager_addr(self) -> SocketAddr {
+        SocketAddr::new(self.ip(), MANAGER_PORT)
     }
 
     pub(crate) fn name(self) -> NodeName {
@@ -78,3 +82,5 @@ impl fmt::Display for NodeIndex {
 
 /// The port of the gossip.
 pub(crate) const GOSSIP_PORT: u16 = 7946;
+/// The port of the managers.
+pub(crate) const MANAGER_PORT: u16 = 2377;

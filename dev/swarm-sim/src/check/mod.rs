@@ -115,6 +115,12 @@ pub enum Violation {
     LivingHostAvoided { node: NodeIndex, peer: NodeIndex },
     #[error("{node} is marked as down, although it reaches a manager")]
     ConnectedNodeDown { node: NodeIndex },
+    #[error("{node} obeys a former manager")]
+    FormerManagerObeyed { node: NodeIndex },
+    #[error("a clone of {node} gets an assignment, although {node} has a session")]
+    CloneAdmitted { node: NodeIndex },
+    #[error("{node} is refused as a clone, although it is the original")]
+    OriginalRefused { node: NodeIndex },
     /// The gossip refused a record of a worker.
     #[error("{node} cannot publish the endpoint {task}: {reason}")]
     PublishFailed {

@@ -1,12 +1,17 @@
 //! The disk of a manager. Writes take time; a power failure loses unfinished ones, and a full disk
 //! finishes none.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use overlay_raft::{Input, LogStore, MemberId, MemoryLog, Persist, PersistentState};
+use overlay_raft::{
+    ApplyError, Input, LogStore, MemberId, MemoryLog, Persist, PersistentState, RestoreError,
+    SoleMember, StateMachine,
+};
 use rand::Rng;
-use swarm_state::State;
+use swarm_state::object::Epoch;
+use swarm_state::{Command, Operation, State, Timestamp};
 
 use super::Manager;
 use crate::{Mutation, NodeIndex};
@@ -33,6 +38,31 @@ impl ManagerDisk {
         Self::new(member, PersistentState::default())
     }
 
+    /// Rewrites the log, so that this manager is the only member of its group.
+    pub(crate) fn continue_alone(
+        &mut self,
+        me: NodeIndex,
+        addr: SocketAddr,
+        epoch: Epoch,
+        at: Timestamp,
+    ) {
+        let operation = Operation::ForceNewCluster {
+            node: me.node_id(),
+            raft_id: self.member.get(),
+            addr,
+            epoch,
+        };
+        let member = SoleMember {
+            id: self.member,
+            context: addr.to_string().into_bytes(),
+            command: operation.at(at).to_entry().unwrap_or_default().into(),
+        };
+
+        member
+            .rewrite_log(&mut self.log, Replay(State::new()))
+            .expect("the log of a manager contains a state");
+    }
+
     fn new(member: MemberId, state: PersistentState) -> Self {
         let log = MemoryLog::from(state);
         Self {
@@ -40,6 +70,28 @@ impl ManagerDisk {
             first: log.clone(),
             log,
         }
+    }
+}
+
+/// Applies a log outside of a manager.
+struct Replay(State);
+
+impl StateMachine for Replay {
+    fn apply(&mut self, index: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError> {
+        let command = Command::from_json(command)
+            .map_err(|error| ApplyError::new(index, error.to_string()))?;
+        let _ = self.0.apply(index, &command);
+        Ok(Vec::new())
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        self.0.to_json()
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.0 =
+            State::from_json(snapshot).map_err(|error| RestoreError::new(error.to_string()))?;
+        Ok(())
     }
 }
 

@@ -16,7 +16,9 @@ use overlay_raft::{
 };
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use swarm_state::leader::{CHANGE_DEBOUNCE, Input as LeaderInput, Leader, ManagerState};
+use swarm_state::leader::{
+    AddressBook, CHANGE_DEBOUNCE, Input as LeaderInput, Leader, ManagerState,
+};
 use swarm_state::{
     Assignment, Command, NodeId, ObjectKind, Operation, Reply, RequestError, RequestErrorKind,
     State, Timestamp,
@@ -47,6 +49,7 @@ pub(crate) struct Manager {
     /// When a new member gives up unless it has a vote.
     join_deadline: Option<Instant>,
     state: State,
+    pub(crate) address_book: AddressBook,
     leader: Leader,
     leadership: Option<Leadership>,
     /// The connection of each node that has a session.
@@ -140,6 +143,7 @@ impl Manager {
             is_disk_full: false,
             is_excluded: false,
             state: State::new(),
+            address_book: AddressBook::default(),
             leader: Leader::new(me.node_id(), now),
             leadership: None,
             connections: BTreeMap::new(),

@@ -1,9 +1,11 @@
 //! Transports the leader's sessions with workers.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::time::Instant;
 
-use swarm_state::leader::{Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput};
+use swarm_state::leader::{
+    AddressHints, Admission, Claim, Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput,
+};
 use swarm_state::spec::NodeDescription;
 use swarm_state::{NodeId, Operation};
 
@@ -34,20 +36,15 @@ impl Manager {
         let number = frame.session;
 
         if !self.is_ready() {
-            let leader = self
-                .raft
-                .status()
-                .leader
-                .and_then(NodeIndex::of_member)
-                .filter(|leader| *leader != self.me);
+            let leader = self.other_leader();
             return self.send_control(from, number, LeaderMessage::Redirect(leader));
         }
-        if let WorkerMessage::Register(addr) = frame.body {
+        if let WorkerMessage::Register(claim) = frame.body {
             if self.state.was_removed(node) && self.mutation != Some(Mutation::RemovalsNotReported)
             {
                 return self.send_control(from, number, LeaderMessage::Removed);
             }
-            return self.open(time, from, number, addr);
+            return self.admit(time, from, number, claim);
         }
 
         let connection = self
@@ -129,7 +126,7 @@ impl Manager {
     }
 
     pub(super) fn redirect_sessions(&mut self, now: Instant) {
-        let leader = self.raft.status().leader.and_then(NodeIndex::of_member);
+        let leader = self.other_leader();
         for connection in std::mem::take(&mut self.connections).into_values() {
             self.leader
                 .handle_input(now, Input::Closed(connection.session));
@@ -220,8 +217,33 @@ impl Manager {
         }
     }
 
-    fn open(&mut self, time: Time, from: NodeIndex, number: u64, addr: IpAddr) {
-        let node = from.node_id();
+    /// The address of the leader, unless that is this manager.
+    fn other_leader(&self) -> Option<SocketAddr> {
+        let leader = NodeIndex::of_member(self.raft.status().leader?)?;
+        let hints = AddressHints {
+            recorded: leader.first_manager_addr(),
+            gossip: None,
+            managers: &[],
+        };
+        (leader != self.me).then(|| self.address_book.lookup(leader.node_id(), hints))
+    }
+
+    fn admit(&mut self, time: Time, from: NodeIndex, number: u64, claim: Claim) {
+        if self.mutation == Some(Mutation::ClonesAdmitted) {
+            return self.open(time, from, number, claim);
+        }
+
+        match self.leader.admit(time.now, claim, &self.state) {
+            Admission::Admitted => self.open(time, from, number, claim),
+            Admission::Undecided => self.send_control(from, number, LeaderMessage::Undecided),
+            Admission::Duplicate { .. } => {
+                self.send_control(from, number, LeaderMessage::Duplicate)
+            }
+        }
+    }
+
+    fn open(&mut self, time: Time, from: NodeIndex, number: u64, claim: Claim) {
+        let Claim { node, addr, .. } = claim;
         let connection = Connection {
             session: self.leader.open_session(time.now, node),
             worker: from,

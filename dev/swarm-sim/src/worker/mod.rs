@@ -5,14 +5,14 @@ mod session;
 mod tasks;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use bytes::Bytes;
 use overlay_gossip::Phase;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use swarm_state::leader::{EarlierTasks, LocalTasks, WorkerSession};
+use swarm_state::leader::{EarlierTasks, LocalTasks, Move, WorkerSession};
 use swarm_state::object::{NetworkAttachment, TaskStatus};
 use swarm_state::{Assignment, NetworkId, TaskId};
 
@@ -33,8 +33,11 @@ pub(crate) struct WorkerDisk {
     processes: BTreeMap<TaskId, Process>,
     /// How often the host got another address.
     pub(crate) address_changes: u8,
+    /// `None`: the host has its first address.
+    pub(crate) ip: Option<IpAddr>,
+    pub(crate) moved: Option<Move>,
     /// Managers known before the first assignment.
-    pub(crate) managers: Vec<NodeIndex>,
+    pub(crate) managers: Vec<SocketAddr>,
 }
 
 #[derive(Debug)]
@@ -66,9 +69,9 @@ pub(crate) struct Worker {
 
 #[derive(Debug)]
 pub(crate) enum WorkerOutput {
-    Send(NodeIndex, Frame<WorkerMessage>),
+    Send(IpAddr, Frame<WorkerMessage>),
     /// The same to a manager that has to relay it.
-    SendThrough(NodeIndex, Frame<WorkerMessage>),
+    SendThrough(IpAddr, Frame<WorkerMessage>),
     /// There is a new assignment, which determines the peers and networks of the gossip.
     Assigned,
     Publish {
@@ -86,6 +89,8 @@ pub(crate) enum WorkerOutput {
     },
     /// The node was removed from the swarm.
     Removed,
+    /// The leader takes this host for a clone.
+    Refused,
     Note(String),
 }
 
@@ -109,14 +114,10 @@ impl Worker {
             disk.processes.clear();
         }
 
-        let managers = disk
-            .managers
-            .iter()
-            .filter_map(|manager| manager.manager_addr().parse().ok());
-        let session = WorkerSession::new(time.now, managers.collect(), disk.assignment.as_ref());
+        let session = WorkerSession::new(time.now, disk.managers.clone(), disk.assignment.as_ref());
         let mut worker = Self {
             me,
-            ip: me.ip_after(disk.address_changes),
+            ip: disk.ip.unwrap_or(me.ip()),
             processes: config.processes,
             mutation: config.mutation,
             rng: StdRng::seed_from_u64(seed),
@@ -145,8 +146,24 @@ impl Worker {
     }
 
     /// The content of the disk, and the processes that continue, after the end of the daemon.
-    pub(crate) fn into_disk(self) -> WorkerDisk {
+    pub(crate) fn into_disk(mut self) -> WorkerDisk {
+        if let Some(moved) = &mut self.disk.moved {
+            moved.while_running = false;
+        }
         self.disk
+    }
+
+    /// The disk of a clone with this address.
+    pub(crate) fn copy_disk(&self, ip: IpAddr) -> WorkerDisk {
+        WorkerDisk {
+            processes: BTreeMap::new(),
+            ip: Some(ip),
+            moved: Some(Move {
+                from: self.ip,
+                while_running: false,
+            }),
+            ..self.disk.clone()
+        }
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<WorkerOutput> {

@@ -1,20 +1,21 @@
 //! Transports the worker's side of its session with the leader,
 //! [`swarm_state::leader::WorkerSession`].
 
+use std::net::IpAddr;
 use std::time::Instant;
 
 use swarm_state::Timestamp;
-use swarm_state::leader::{Member, Report, Reports, WorkerInput};
+use swarm_state::leader::{Claim, Member, Report, Reports, WorkerInput};
 
 use super::{Worker, WorkerOutput};
+use crate::Mutation;
 use crate::manager::Time;
 use crate::message::{Frame, LeaderMessage, WorkerMessage};
-use crate::{Mutation, NodeIndex};
 
 /// The connection of the session.
 #[derive(Debug)]
 pub(super) struct Connection {
-    manager: NodeIndex,
+    manager: IpAddr,
     number: u64,
     next_sent: u64,
     next_received: u64,
@@ -27,11 +28,7 @@ impl Worker {
             return;
         }
 
-        if let Some(manager) = self
-            .session
-            .poll_dial(now)
-            .and_then(|addr| NodeIndex::of_ip(addr.ip()))
-        {
+        if let Some(manager) = self.session.poll_dial(now).map(|addr| addr.ip()) {
             self.sessions += 1;
             self.connection = Some(Connection {
                 manager,
@@ -51,9 +48,9 @@ impl Worker {
         while let Some(report) = self.session.poll_report(now, &reports) {
             messages.push(match report {
                 Report::Register(_) if self.mutation == Some(Mutation::OldAddressReported) => {
-                    WorkerMessage::Register(self.me.ip())
+                    WorkerMessage::Register(self.claim(self.me.ip()))
                 }
-                Report::Register(_) => WorkerMessage::Register(self.ip),
+                Report::Register(_) => WorkerMessage::Register(self.claim(self.ip)),
                 Report::Statuses(updates) => WorkerMessage::Statuses(updates),
                 Report::Released(release_seq) => WorkerMessage::Released(release_seq),
                 Report::Routes(_) | Report::Heartbeat => WorkerMessage::Heartbeat,
@@ -84,10 +81,9 @@ impl Worker {
         }
 
         let input = match &frame.body {
-            LeaderMessage::Redirect(leader) => WorkerInput::Redirected(
-                leader.and_then(|leader| leader.manager_addr().parse().ok()),
-            ),
-            LeaderMessage::Closed => WorkerInput::Closed,
+            LeaderMessage::Redirect(leader) => WorkerInput::Redirected(*leader),
+            LeaderMessage::Closed | LeaderMessage::Duplicate => WorkerInput::Closed,
+            LeaderMessage::Undecided => WorkerInput::Undecided,
             LeaderMessage::Removed => WorkerInput::Removed,
             LeaderMessage::Assignment(_) | LeaderMessage::Heartbeat
                 if frame.sequence != connection.next_received =>
@@ -101,6 +97,9 @@ impl Worker {
         self.session.handle_input(now, input);
         if input == WorkerInput::Removed {
             self.out.push_back(WorkerOutput::Removed);
+        }
+        if matches!(frame.body, LeaderMessage::Duplicate) {
+            self.out.push_back(WorkerOutput::Refused);
         }
 
         if let LeaderMessage::Assignment(update) = frame.body
@@ -133,6 +132,21 @@ impl Worker {
     pub(crate) fn pending_release_seq(&self) -> Option<u64> {
         let release_seq = self.assignment()?.release_seq;
         (release_seq > self.release_seq).then_some(release_seq)
+    }
+
+    /// Whether this is the number of the present session.
+    pub(crate) fn has_session(&self, number: u64) -> bool {
+        self.connection
+            .as_ref()
+            .is_some_and(|it| it.number == number)
+    }
+
+    fn claim(&self, addr: IpAddr) -> Claim {
+        Claim {
+            node: self.me.node_id(),
+            addr,
+            moved: self.disk.moved,
+        }
     }
 
     fn send(&mut self, mut body: WorkerMessage) {

@@ -69,6 +69,10 @@ impl World {
     }
 
     pub(super) fn deliver(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
+        let Some(message) = self.deliver_to_clone(to, message) else {
+            return;
+        };
+
         let is_local = matches!(message, Message::DialFailed { .. });
         let is_lost = self.net.is_cut(from, to) || !self.node(to).is_up();
         self.trace_delivery(from, to, &message, is_lost);
@@ -150,6 +154,13 @@ impl World {
     }
 
     pub(super) fn deliver_to_swarm(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
+        if !self.greet(from, to, &message) {
+            return;
+        }
+        if matches!(message, Message::Raft { .. }) {
+            self.record_address(to, from);
+        }
+
         let time = self.time_of(to);
         let Some(running) = &mut self.node_mut(to).running else {
             return;

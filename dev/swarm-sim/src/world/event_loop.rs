@@ -28,6 +28,7 @@ impl World {
         let next = timeouts
             .chain(message)
             .chain(request)
+            .chain(self.poll_clone_timeout())
             .min()
             .filter(|next| *next < end);
         self.now = self.now.max(next.unwrap_or(end));
@@ -39,6 +40,7 @@ impl World {
             self.deliver(delivery.from, delivery.to, delivery.message);
         }
         self.send_next_request();
+        self.handle_clone_timeout();
 
         let now = self.now;
         for node in self.nodes() {
@@ -140,13 +142,25 @@ impl World {
         self.update_liveness(node);
     }
 
-    fn handle_worker_output(&mut self, node: NodeIndex, output: WorkerOutput) {
+    pub(super) fn handle_worker_output(&mut self, node: NodeIndex, output: WorkerOutput) {
         match output {
-            WorkerOutput::Send(to, frame) => self.send(node, to, Message::FromWorker(frame)),
-            WorkerOutput::SendThrough(to, frame) => {
-                self.send(node, to, Message::Relayed(node, Relayed::FromWorker(frame)));
+            WorkerOutput::Send(ip, frame) => {
+                if let Some(to) = self.host_at(ip) {
+                    self.send(node, to, Message::FromWorker(frame));
+                }
             }
-            WorkerOutput::Assigned => self.apply_assignment(node),
+            WorkerOutput::SendThrough(ip, frame) => {
+                if let Some(to) = self.host_at(ip) {
+                    self.send(node, to, Message::Relayed(node, Relayed::FromWorker(frame)));
+                }
+            }
+            WorkerOutput::Assigned => {
+                self.check_epoch(node);
+                self.apply_assignment(node);
+            }
+            WorkerOutput::Refused => self.check(Err(Violation::OriginalRefused { node })),
+            // Two groups of managers assign addresses independently.
+            WorkerOutput::TaskStarted { .. } if !self.is_up_to_date(node) => {}
             WorkerOutput::Publish {
                 network,
                 task,
@@ -200,12 +214,12 @@ impl World {
 
     fn handle_manager_output(&mut self, node: NodeIndex, output: ManagerOutput) {
         match output {
-            ManagerOutput::Raft(transmit) => {
-                if let Some(to) = NodeIndex::of_member(transmit.to) {
-                    let message = transmit.message;
-                    self.send_datagram(node, to, &Message::Raft { message });
-                }
-            }
+            ManagerOutput::Applied { .. }
+            | ManagerOutput::Leads { .. }
+            | ManagerOutput::Restored { .. }
+            | ManagerOutput::GivesUp(_)
+                if !self.has_authority(node) => {}
+            ManagerOutput::Raft(transmit) => self.send_raft(node, transmit),
             ManagerOutput::Send(to, frame) => self.send_to_worker(node, to, frame),
             ManagerOutput::GivesUp(id) => self.check_down(node, id),
             ManagerOutput::Reply(id, result) => self.handle_result(node, id, result),
@@ -265,7 +279,7 @@ impl World {
 
     /// The node that has this address now.
     fn node_at(&self, addr: SocketAddr) -> Option<NodeIndex> {
-        let node = NodeIndex::of_ip(addr.ip())?;
+        let node = self.host_at(addr.ip())?;
         let known = self.nodes.get(node.index())?;
         (known.gossip_addr() == Some(addr)).then_some(node)
     }
@@ -287,7 +301,7 @@ impl World {
                 reply,
                 timeout,
             }) => {
-                if let Some(to) = NodeIndex::of_ip(addr.ip()) {
+                if let Some(to) = self.host_at(addr.ip()) {
                     let request = DialRequest {
                         id,
                         addr,

@@ -50,7 +50,7 @@ impl World {
     }
 
     /// Gives the host of a node another address. The daemon restarts with it, and its processes
-    /// continue. Managers of this simulation reach each other independently of the address.
+    /// continue.
     pub fn change_address(&mut self, node: NodeIndex) {
         if self.node(node).is_up() {
             self.note(format!("{node} gets another address"));

@@ -1,7 +1,10 @@
 //! The simulated nodes, their network and the virtual clock.
 
+mod addresses;
 mod clients;
+mod clones;
 mod deliver;
+mod epochs;
 mod event_loop;
 mod faults;
 mod liveness;
@@ -10,12 +13,14 @@ mod requests;
 mod roles;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use overlay_gossip::{DialId, Membership};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use sim_network::{EventQueue, Network};
+use swarm_state::object::Epoch;
 use swarm_state::{Reply, RequestError, State, Timestamp};
 
 use crate::check::{StateCheck, TableCheck, Unsettled, Violation, find_unsettled};
@@ -26,6 +31,7 @@ use crate::request_id::{ReadId, RequestId};
 use crate::trace::Trace;
 use crate::{Config, NodeIndex};
 use clients::Clients;
+use clones::ClonedNode;
 use deliver::Delivery;
 use liveness::Contacts;
 
@@ -54,6 +60,11 @@ pub struct World {
     rng: StdRng,
     net: Network<NodeIndex>,
     nodes: Vec<Node>,
+    clone: Option<ClonedNode>,
+    /// The hosts that have got an address of another one.
+    swapped: BTreeMap<IpAddr, NodeIndex>,
+    /// The newest epoch.
+    epoch: Epoch,
     /// Messages on their way.
     queue: EventQueue<Delivery>,
     last_stream: u64,
@@ -115,6 +126,9 @@ impl World {
             rng,
             net,
             nodes: nodes.map(|number| Node::new(NodeIndex(number))).collect(),
+            clone: None,
+            swapped: BTreeMap::new(),
+            epoch: Epoch::default(),
             queue: EventQueue::default(),
             last_stream: 0,
             streams: BTreeMap::new(),
@@ -228,7 +242,7 @@ impl World {
     pub fn leader(&self) -> Option<NodeIndex> {
         self.nodes
             .iter()
-            .filter(|node| !node.is_suspended())
+            .filter(|node| !node.is_suspended() && self.has_authority(node.index))
             .filter_map(|node| Some((node.index, node.manager()?)))
             .filter(|(_, manager)| manager.leads())
             .max_by_key(|(_, manager)| manager.raft().status().term)
@@ -240,6 +254,7 @@ impl World {
         let states = self
             .nodes
             .iter()
+            .filter(|node| self.has_authority(node.index))
             .filter_map(|node| node.manager().map(Manager::state));
         states.max_by_key(|state| state.index())
     }

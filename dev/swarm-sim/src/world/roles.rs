@@ -15,8 +15,10 @@ impl World {
     /// Starts all nodes except the late ones. The first one creates a swarm, the others join it.
     pub fn start(&mut self) {
         let first = NodeIndex(0);
-        self.node_mut(first)
-            .set_up(vec![first], Some(ManagerDisk::first_manager(first)));
+        self.node_mut(first).set_up(
+            vec![first.first_manager_addr()],
+            Some(ManagerDisk::first_manager(first)),
+        );
         self.power_on(first);
         self.request_cluster(first);
 
@@ -36,7 +38,7 @@ impl World {
         }
 
         let is_manager = node.0 < self.config.managers;
-        let managers = self.managers();
+        let managers = self.manager_addresses();
         let disk = is_manager.then(|| ManagerDisk::new_manager(node.member_id(0)));
         self.node_mut(node).set_up(managers, disk);
         self.power_on(node);
@@ -115,7 +117,7 @@ impl World {
     /// The `swarm join` of a node that has never got an assignment has failed. The user repeats it
     /// with the present managers.
     pub(super) fn repeat_joins(&mut self) {
-        let managers = self.managers();
+        let managers = self.manager_addresses();
         for node in self.nodes() {
             let is_waiting = self
                 .node(node)
@@ -129,7 +131,7 @@ impl World {
         }
     }
 
-    pub(super) fn managers(&self) -> Vec<NodeIndex> {
+    pub(crate) fn managers(&self) -> Vec<NodeIndex> {
         self.nodes
             .iter()
             .filter(|node| node.has_manager())
@@ -155,6 +157,10 @@ impl World {
         let Some(assignment) = running.worker.assignment() else {
             return false;
         };
+
+        if assignment.epoch < self.node(node).epochs.known {
+            return false;
+        }
 
         let manager = running.manager.as_ref();
         match RoleChange::next(

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
 mod daemons;
+mod identity;
 mod liveness;
 mod mutations;
 mod random_faults;

@@ -1,0 +1,59 @@
+//! The random faults find the bugs about addresses and identities when they are put back.
+
+use std::time::Duration;
+
+use swarm_sim::{Config, Failure, FaultInjector, Mutation, Violation, World};
+
+#[test]
+fn managers_that_take_addresses_for_identities_are_detected() {
+    expect_failure(Mutation::PeersFoundByAddress, |failure| {
+        matches!(failure, Failure::Unsettled { .. })
+    });
+}
+
+#[test]
+fn obeying_a_former_manager_is_detected() {
+    expect_failure(Mutation::FormerManagersObeyed, |failure| {
+        matches!(
+            violation(failure),
+            Some(Violation::FormerManagerObeyed { .. })
+        )
+    });
+}
+
+#[test]
+fn an_admitted_clone_is_detected() {
+    expect_failure(Mutation::ClonesAdmitted, |failure| {
+        matches!(violation(failure), Some(Violation::CloneAdmitted { .. }))
+    });
+}
+
+/// Finds a seed that fails in the expected way with the mutation, and passes without it.
+fn expect_failure(mutation: Mutation, is_expected: impl Fn(&Failure) -> bool) {
+    let fails = |seed: &u64| run(*seed, Some(mutation)).is_err_and(|failure| is_expected(&failure));
+    let Some(seed) = (0..300).find(fails) else {
+        panic!("{mutation:?} is not detected");
+    };
+    println!("seed {seed} detects {mutation:?}");
+    run(seed, None).unwrap();
+}
+
+fn run(seed: u64, mutation: Option<Mutation>) -> Result<(), Failure> {
+    let mut world = World::new(Config {
+        managers: 3,
+        mutation,
+        ..Config::new(seed, 4)
+    });
+    world.start();
+    world.settle(Duration::from_secs(30))?;
+
+    FaultInjector::new(seed).run(&mut world, Duration::from_secs(2))?;
+    world.settle(Duration::from_secs(120)).map(drop)
+}
+
+fn violation(failure: &Failure) -> Option<&Violation> {
+    let Failure::Violated { violation, .. } = failure else {
+        return None;
+    };
+    Some(violation)
+}
