@@ -73,7 +73,10 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
                 .await;
             return;
         }
-        Err(Admission::Undecided | Admission::Admitted) => return, // the worker tries again
+        Err(Admission::Undecided | Admission::Admitted) => {
+            let _ = connection.send(&LeaderMessage::Undecided).await;
+            return;
+        }
     };
     let messages = manager.log_requests.open(session);
     let register = Operation::RegisterNode {

@@ -88,6 +88,8 @@ pub(crate) enum LeaderMessage {
     },
     /// The node was removed from the swarm.
     Removed,
+    /// The node may still run at another address. The worker has to ask again.
+    Undecided,
     /// The node runs at another address, too, and that host keeps the identity.
     Duplicate {
         original: IpAddr,

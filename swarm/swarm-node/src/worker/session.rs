@@ -314,6 +314,7 @@ impl Session<'_> {
                     return WorkerInput::Redirected(leader.and_then(|addr| addr.parse().ok()));
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
+                LeaderMessage::Undecided => return WorkerInput::Undecided,
                 LeaderMessage::Duplicate { original } => {
                     worker.original.send_replace(Some(original));
                     return WorkerInput::Closed;

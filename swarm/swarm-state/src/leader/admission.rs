@@ -36,8 +36,8 @@ pub struct Move {
 pub enum Admission {
     /// Call [`Leader::open_session`] now.
     Admitted,
-    /// Close the connection. The worker tries again, and by then it may be known whether the node
-    /// still runs at its former address.
+    /// Tell the host to ask again, and close the connection. By then it may be known whether the
+    /// node still runs at its former address.
     Undecided,
     /// Tell the host that it is a copy, and close the connection.
     Duplicate {

@@ -101,6 +101,8 @@ pub enum WorkerInput {
     /// The node's certificate or container engine has changed. It registers again at the same
     /// manager.
     DescriptionChanged,
+    /// The leader cannot tell yet whether this host is the node. It is asked again after a pause.
+    Undecided,
     /// The node was removed from the swarm. It contacts no manager any more.
     Removed,
 }
@@ -235,6 +237,10 @@ impl WorkerSession {
             }
             WorkerInput::Closed => self.handle_end(now),
             WorkerInput::DescriptionChanged => self.disconnect(now, Some(route)),
+            WorkerInput::Undecided => {
+                self.disconnect(now, Some(route));
+                self.next_attempt = now + RETRY_INTERVAL;
+            }
             WorkerInput::Removed => {
                 self.connection = None;
                 self.is_removed = true;
