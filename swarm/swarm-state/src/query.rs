@@ -235,11 +235,7 @@ impl State {
             if task.should_run() {
                 counts.desired += 1;
             }
-
-            // The last report of a node that nobody has seen in this epoch may be days old.
-            let node = task.node_id.and_then(|node| self.node(node));
-            let is_confirmed = node.is_none_or(|node| !node.is_unconfirmed());
-            if task.should_run() && task.status.state == TaskState::Running && is_confirmed {
+            if task.should_run() && self.known_state(task) == TaskState::Running {
                 counts.running += 1;
             }
             if service.spec.mode.is_job() && task.status.state == TaskState::Complete {
@@ -255,6 +251,17 @@ impl State {
         }
 
         counts
+    }
+
+    /// The state of a task as far as it is known. A task of an
+    /// [unconfirmed](Node::is_unconfirmed) node is only known to be assigned.
+    pub fn known_state(&self, task: &Task) -> TaskState {
+        let node = task.node_id.and_then(|node| self.node(node));
+        let state = task.status.state;
+        if state <= TaskState::Running && node.is_some_and(Node::is_unconfirmed) {
+            return state.min(TaskState::Assigned);
+        }
+        state
     }
 
     /// Whether the task has the current specification of its service (the filter `_up-to-date`).

@@ -105,7 +105,7 @@ impl TaskView {
             node_id: task.node_id.map(|node| node.to_string()),
             status: TaskStatusView {
                 timestamp: task.status.timestamp,
-                state: task.status.state.as_str(),
+                state: state.known_state(task).as_str(),
                 message: task.status.message.clone(),
                 err: task.status.err.clone(),
                 container_status: container_status(task),

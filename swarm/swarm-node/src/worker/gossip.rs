@@ -51,7 +51,9 @@ pub(super) async fn run(worker: Arc<Worker>) {
             }
         }
     };
-    withdraw_lost_workloads(&worker, &agent, &first);
+    if worker.owns(&first) {
+        withdraw_lost_workloads(&worker, &agent, &first);
+    }
     worker.cluster.gossip.send_replace(Some(agent.clone()));
     join_down_peers(&agent, &first);
 

@@ -140,7 +140,13 @@ impl State {
                 continue;
             }
 
-            changes.push(set_state(node, update.state, &update.message, self.now));
+            // Only a registration confirms a node.
+            let message = if node.is_unconfirmed() && update.state == NodeState::Down {
+                NodeStatus::UNCONFIRMED
+            } else {
+                &update.message
+            };
+            changes.push(set_state(node, update.state, message, self.now));
             node.meta.update(self.index, self.now);
         }
 
@@ -313,7 +319,12 @@ impl State {
 
         for node in self.nodes.values_mut() {
             if node.status.state == NodeState::Ready {
-                changes.push(set_state(node, NodeState::Unknown, UNCONFIRMED, self.now));
+                changes.push(set_state(
+                    node,
+                    NodeState::Unknown,
+                    NodeStatus::UNCONFIRMED,
+                    self.now,
+                ));
                 node.meta.update(self.index, self.now);
             }
         }
@@ -396,5 +407,3 @@ fn set_state(node: &mut Node, state: NodeState, message: &str, now: Timestamp) -
 
     change
 }
-
-const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";

@@ -42,15 +42,17 @@ impl Node {
         self.status.state == NodeState::Ready && self.spec.availability == Availability::Active
     }
 
-    /// Whether it was ready before the cluster's epoch began, and has not registered since. It keeps
-    /// its tasks until it registers or is declared down.
+    /// Whether it was ready before the cluster's epoch began, and has not registered since. Its last
+    /// reports may be days old.
     pub fn is_unconfirmed(&self) -> bool {
-        self.status.state == NodeState::Unknown && !self.status.message.is_empty()
+        self.status.message == NodeStatus::UNCONFIRMED && self.status.state != NodeState::Ready
     }
 
-    /// Whether it is ready or [unconfirmed](Self::is_unconfirmed).
+    /// Whether it is ready, or [unconfirmed](Self::is_unconfirmed) and not declared down yet. It
+    /// keeps its tasks.
     pub fn may_be_running(&self) -> bool {
-        self.status.state == NodeState::Ready || self.is_unconfirmed()
+        let is_awaited = self.is_unconfirmed() && self.status.state != NodeState::Down;
+        self.status.state == NodeState::Ready || is_awaited
     }
 
     /// Whether its tasks must be replaced on other nodes.
@@ -114,6 +116,11 @@ pub struct NodeStatus {
     pub addr: Option<IpAddr>,
     /// Time of the last change of the state.
     pub since: Timestamp,
+}
+
+impl NodeStatus {
+    /// The message of an [unconfirmed](Node::is_unconfirmed) node.
+    pub const UNCONFIRMED: &str = "not seen since the swarm was restored or forced to continue";
 }
 
 /// A manager's membership in the Raft group. The leader is not stored, since Raft determines it.

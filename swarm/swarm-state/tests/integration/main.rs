@@ -18,6 +18,7 @@ mod audit;
 mod cluster_keys;
 mod dual;
 mod engines;
+mod epochs;
 mod failed_updates;
 mod golden;
 mod jobs;
