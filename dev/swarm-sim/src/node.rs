@@ -10,7 +10,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use swarm_state::leader::{AbsentMembers, Liveness, Member, Move};
 use swarm_state::object::Epoch;
-use swarm_state::{QuarantinedAddress, Timestamp};
+use swarm_state::{QuarantinedAddress, TaskId, Timestamp};
 
 use crate::manager::{Manager, ManagerDisk, Time};
 use crate::message::{Incarnation, Message};
@@ -270,6 +270,14 @@ impl Node {
 
     pub(crate) fn worker(&self) -> Option<&Worker> {
         self.running.as_ref().map(|running| &running.worker)
+    }
+
+    /// The tasks with a process, also while the daemon does not run.
+    pub(crate) fn processes(&self) -> Vec<TaskId> {
+        match self.worker() {
+            Some(worker) => worker.processes().collect(),
+            None => self.worker_disk.processes().collect(),
+        }
     }
 
     pub(crate) fn manager(&self) -> Option<&Manager> {

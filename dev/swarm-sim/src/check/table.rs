@@ -1,8 +1,9 @@
 //! Invariants of the endpoint tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_gossip::{NetworkId, Phase, Record};
+use swarm_state::TaskId;
 
 use super::Violation;
 use crate::NodeIndex;
@@ -11,6 +12,9 @@ use crate::NodeIndex;
 #[derive(Debug, Default)]
 pub(crate) struct TableCheck {
     seen: BTreeMap<(NodeIndex, NetworkId), BTreeMap<String, Seen>>,
+    /// Tasks that a power failure has ended. Such a task starts again if the node's saved assignment
+    /// does not say that it has started.
+    interrupted: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +47,11 @@ impl TableCheck {
             let Some(last) = seen.insert(record.key.clone(), next) else {
                 continue;
             };
+
+            let may_start_again = self.interrupted.contains(&record.key);
+            if may_start_again && record.version > last.version {
+                continue;
+            }
 
             let network = network.to_string();
             let task = record.key.clone();
@@ -84,6 +93,11 @@ impl TableCheck {
     /// The node has left the network and deleted its table.
     pub(crate) fn left(&mut self, node: NodeIndex, network: &NetworkId) {
         self.seen.remove(&(node, network.clone()));
+    }
+
+    /// A power failure ends this task.
+    pub(crate) fn interrupt(&mut self, task: TaskId) {
+        self.interrupted.insert(task.to_string());
     }
 
     /// The node was powered off.

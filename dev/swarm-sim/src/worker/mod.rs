@@ -95,6 +95,10 @@ pub(crate) enum WorkerOutput {
 }
 
 impl WorkerDisk {
+    pub(crate) fn processes(&self) -> impl Iterator<Item = TaskId> {
+        self.processes.keys().copied()
+    }
+
     /// Ends all processes.
     pub(crate) fn power_off(&mut self) {
         self.processes.clear();

@@ -3,7 +3,7 @@
 use swarm_state::object::Epoch;
 
 use super::World;
-use crate::check::{StateCheck, TableCheck, Violation};
+use crate::check::{StateCheck, Violation};
 use crate::message::Message;
 use crate::{Mutation, NodeIndex};
 
@@ -25,7 +25,6 @@ impl World {
 
         // What only the other managers had is lost.
         self.states = StateCheck::default();
-        self.tables = TableCheck::default();
         self.power_on(node);
     }
 

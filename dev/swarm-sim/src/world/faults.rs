@@ -12,6 +12,10 @@ impl World {
         if self.node(node).is_up() {
             self.note(format!("{node} is powered off"));
         }
+        for task in self.node(node).processes() {
+            self.tables.interrupt(task);
+        }
+
         self.node_mut(node).power_off();
         self.states.stopped(node);
         self.tables.stopped(node);
