@@ -34,7 +34,6 @@ fn expect_failure(mutation: Mutation, is_expected: impl Fn(&Failure) -> bool) {
     let Some(seed) = (0..300).find(fails) else {
         panic!("{mutation:?} is not detected");
     };
-    println!("seed {seed} detects {mutation:?}");
     run(seed, None).unwrap();
 }
 

@@ -1,10 +1,11 @@
 //! Runs the [`Standby`] network while the node belongs to a swarm, but has no worker.
 
-use super::{Membership, Node, lock, state_file::StateFile};
+use super::{Membership, Node, duplicate, lock, state_file::StateFile};
 use crate::worker::Standby;
 
 impl Node {
-    /// Starts it if the node is locked or cannot start, unless it runs.
+    /// Starts it if the node is locked or cannot start, unless it runs. A clone gets none: it would
+    /// use the addresses of the original.
     pub(super) fn start_standby(&self) {
         let is_needed = matches!(
             self.membership(),
@@ -15,6 +16,7 @@ impl Node {
         let mut standby = lock(&self.inner.standby);
         if is_needed
             && standby.is_none()
+            && duplicate::finding(&config.data_dir).is_none()
             && let Ok(Some(state)) = StateFile::load(&config.data_dir)
         {
             *standby = Standby::start(&state.worker_config(config));

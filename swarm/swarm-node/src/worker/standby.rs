@@ -14,10 +14,13 @@ use super::{
 pub(crate) struct Standby(NodeNetwork);
 
 impl Standby {
-    /// `None` if no worker has saved an assignment, or if the data plane does not start.
+    /// `None` if no worker has saved an assignment at this address, or if the data plane does not start.
     pub(crate) fn start(config: &WorkerConfig) -> Option<Self> {
         let data_dir = &config.node.data_dir;
         let assignment = Arc::new(saved::load_any_assignment(data_dir)?);
+        if !assignment.is_for(config.addresses.control.advertised) {
+            return None;
+        }
 
         let network = NodeNetwork::start(config, assignment.node)
             .inspect_err(|error| tracing::warn!(%error, "DNS and encrypted networks do not work"))

@@ -180,6 +180,7 @@ fn clones_of_a_worker_and_of_a_manager_are_refused_and_reported() {
             cluster.nodes[2].handle.local_status().state,
             LocalState::Error
         );
+        assert_eq!(cluster.links(2), ["eth1", "lo"]);
         assert!(force(&cluster, 2).is_err());
         wait_until("all sides report the clone", TIMEOUT, || {
             [0, original, 2]
