@@ -171,9 +171,9 @@ async fn follow(
 fn started_tasks(node: &Node, service: ServiceId) -> Option<Vec<TaskId>> {
     let tasks = node.read(|state| {
         state.service(service)?;
-        let started = state
-            .tasks_of(service)
-            .filter(|task| task.status.state >= TaskState::Running);
+        let started = state.tasks_of(service).filter(|task| {
+            task.status.container.is_some() || task.status.state >= TaskState::Running
+        });
         Some(started.map(|task| task.id).collect())
     });
     tasks.ok().flatten()

@@ -50,7 +50,7 @@ mod usage;
 
 pub use assignment::{
     AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment, AssignmentChanges,
-    ListChanges, ServiceTask, assignment,
+    ListChanges, Rollout, ServiceTask, assignment,
 };
 pub use attach_request::AttachRequest;
 pub use command::{

@@ -102,6 +102,7 @@ impl Node {
 fn with_service(state: &State, task: &Task) -> AssignedTask {
     let spec = state.service(task.service_id).map(|it| &it.spec);
     AssignedTask {
+        rollout: swarm_state::Rollout::default(),
         task: task.clone(),
         service_name: spec.map(|it| it.name.clone()).unwrap_or_default(),
         service_labels: spec.map(|it| it.labels.clone()).unwrap_or_default(),

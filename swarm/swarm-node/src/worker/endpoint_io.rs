@@ -12,6 +12,7 @@ use swarm_state::{
 use tokio::{sync::watch, time::sleep_until};
 
 use super::{
+    confirmations::PhaseChange,
     listening::wait_until_listening,
     network::{LocalWorkload, publish_endpoints},
     shared::Worker,
@@ -67,7 +68,7 @@ impl EndpointIo {
             match condition {
                 Condition::Listening(ports) => {
                     if let Some(netns) = worker.network.netns(id) {
-                        wait_until_listening(&netns, &ports).await;
+                        wait_until_listening(netns, &ports).await;
                     }
                 }
                 Condition::TablesChanged => {
@@ -82,7 +83,14 @@ impl EndpointIo {
                 }
                 Condition::PeersConfirmed => {
                     if let Some(agent) = worker.cluster.gossip() {
-                        return worker.drains.wait_for_peers(&agent, id, &networks).await;
+                        let change = (id, PhaseChange::Draining);
+                        return worker.confirmations.wait(&agent, change, &networks).await;
+                    }
+                }
+                Condition::PeersServe => {
+                    if let Some(agent) = worker.cluster.gossip() {
+                        let change = (id, PhaseChange::Ready);
+                        return worker.confirmations.wait(&agent, change, &networks).await;
                     }
                 }
             }

@@ -62,8 +62,8 @@ pub(super) async fn run(worker: Arc<Worker>) {
         handle_events(&worker, &first, events),
         liveness::run(&worker, &agent),
         saved_endpoints::expire(&worker, &agent),
-        worker.drains.send_queries(&agent),
-        worker.drains.answer_queries(&agent, &worker.network),
+        worker.confirmations.send_queries(&agent),
+        worker.confirmations.answer_queries(&agent, &worker.network),
     );
 }
 
@@ -232,7 +232,7 @@ async fn handle_events(
 
     while let Some(event) = events.recv().await {
         if let Event::Message { payload } = event {
-            worker.drains.handle_message(&payload);
+            worker.confirmations.handle_message(&payload);
         } else if let Event::NameProbed { from } = event {
             worker.duplicates.record(assignment.node, from.ip());
         }

@@ -10,8 +10,8 @@
 
 pub(crate) mod attachments;
 mod cluster;
+mod confirmations;
 mod deleted_tasks;
-mod drain;
 mod endpoint_io;
 mod gossip;
 pub(crate) mod health;
@@ -58,7 +58,7 @@ use tokio::{
 use crate::{credentials::Credentials, findings::duplicates::Duplicates};
 use attachments::Attachments;
 use cluster::ClusterView;
-use drain::Drains;
+use confirmations::Confirmations;
 pub(crate) use gossip::keys as gossip_keys;
 use health::HealthTable;
 pub(crate) use launch_spec::container_labels;
@@ -110,7 +110,7 @@ pub(crate) fn start(
         managers: ManagerAccess::new(managers, credentials),
         reports: Reports::default(),
         network,
-        drains: Drains::new(),
+        confirmations: Confirmations::new(),
         health: HealthTable::default(),
         removed: watch::Sender::new(false),
         original: watch::Sender::new(None),

@@ -11,9 +11,9 @@ use swarm_state::{Assignment, leader::Move};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    attachments::Attachments, cluster::ClusterView, drain::Drains, health::HealthTable,
-    leader_requests::LeaderRequests, managers::ManagerAccess, network::NodeNetwork,
-    reports::Reports,
+    attachments::Attachments, cluster::ClusterView, confirmations::Confirmations,
+    health::HealthTable, leader_requests::LeaderRequests, managers::ManagerAccess,
+    network::NodeNetwork, reports::Reports,
 };
 use crate::{
     addresses::NodeAddresses, config::NodeConfig, findings::duplicates::Duplicates,
@@ -39,7 +39,7 @@ pub(crate) struct Worker {
     pub(crate) managers: ManagerAccess,
     pub(super) reports: Reports,
     pub(crate) network: NodeNetwork,
-    pub(super) drains: Drains,
+    pub(super) confirmations: Confirmations,
     pub(crate) health: HealthTable,
     pub(crate) leader: LeaderRequests,
     pub(crate) attachments: Attachments,

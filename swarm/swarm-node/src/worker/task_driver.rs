@@ -1,11 +1,11 @@
 //! Connects the [`TaskSupervisor`] of one task with the runtime, the data plane and the gossip.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc};
 
 use swarm_state::{
     AssignedTask, TaskId,
     leader::{TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor},
-    object::{ContainerStatus, TaskExit, TaskState, TaskStatus},
+    object::{ContainerStatus, TaskExit, TaskPort, TaskState, TaskStatus},
     spec::PortConfig,
 };
 use tokio::sync::watch;
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::{
     endpoint_io::{EndpointIo, Pending, complete, until},
     health::{HealthMonitor, HealthStatus},
+    listening::PortWatcher,
     network_failures::report_network_failures,
     shared::Worker,
     task_start::{self, Prepared},
@@ -50,7 +51,11 @@ pub(super) async fn drive(
             }
         }
 
+        let is_running = driver.supervisor.is_running();
         let event = tokio::select! {
+            ports = changed_ports(&mut driver.ports, !is_running) => {
+                Event::Input(TaskInput::Listening(ports))
+            }
             event = complete(&mut driver.action) => event,
             exit = complete(&mut driver.exit) => Event::Input(TaskInput::Exited(exit)),
             event = complete(&mut driver.health) => event,
@@ -59,7 +64,7 @@ pub(super) async fn drive(
                 Event::Assigned(assigned.borrow_and_update().clone().map(Box::new))
             }
             Ok(()) = gossip.changed(), if !driver.has_gossip => Event::NodeNetwork,
-            never = complete(&mut driver.network_failures), if driver.supervisor.is_running() => {
+            never = complete(&mut driver.network_failures), if is_running => {
                 match never {}
             }
         };
@@ -84,7 +89,10 @@ struct Driver {
     exit: Option<Pending<TaskExit>>,
     /// The next change of the task's health.
     health: Option<Pending<Event>>,
+    ports: Option<PortWatcher>,
     network_failures: Option<Pending<Infallible>>,
+    /// The last report.
+    status: TaskStatus,
 }
 
 enum Event {
@@ -131,7 +139,9 @@ impl Driver {
             action: None,
             exit: None,
             health: None,
+            ports: None,
             network_failures: None,
+            status: TaskStatus::default(),
             worker,
         };
         if let Some(adopted) = adopted {
@@ -207,6 +217,7 @@ impl Driver {
             }
             TaskAction::Stop { signal, grace } => {
                 self.health = None;
+                self.ports = None;
                 Box::pin(async move {
                     let exit = worker.runtime.stop(id.as_str(), &signal, grace).await;
                     Event::Input(TaskInput::Stopped(exit))
@@ -216,11 +227,18 @@ impl Driver {
     }
 
     fn report(&mut self, mut status: TaskStatus) {
-        status.timestamp = clock::now();
+        // Clients show the timestamp as the time since which the task has its state.
+        let is_new = (status.state, &status.err) != (self.status.state, &self.status.err);
+        status.timestamp = if is_new {
+            clock::now()
+        } else {
+            self.status.timestamp
+        };
+
         if status.state == TaskState::Running {
             status.port_status.clone_from(&self.host_ports);
-            if let Some(note) = self.note.take() {
-                status.message = note;
+            if let Some(note) = &self.note {
+                status.message.clone_from(note);
             }
 
             let worker = Arc::clone(&self.worker);
@@ -229,20 +247,23 @@ impl Driver {
         }
 
         let TaskStatus { state, err, .. } = &status;
-        if err.is_empty() {
+        if is_new && err.is_empty() {
             tracing::info!(task = %self.id, ?state, "task state changed");
-        } else {
+        } else if is_new {
             tracing::warn!(task = %self.id, ?state, error = err, "task state changed");
         }
+
+        self.status.clone_from(&status);
         self.worker.reports.set_task_status(self.id, status);
     }
 
-    /// Waits for the end of a program that was started or adopted, and checks its health.
+    /// Waits for the end of a program that was started or adopted, and follows its health and ports.
     fn watch_program(&mut self, launch: LaunchSpec, was_healthy: bool) {
         let id = self.id;
         let runtime = Arc::clone(&self.worker.runtime);
         self.exit = Some(Box::pin(async move { runtime.wait(id.as_str()).await }));
         self.host_ports = launch.host_ports;
+        self.ports = self.port_watcher();
 
         if let Some(check) = launch.health_check {
             let status = if was_healthy {
@@ -255,6 +276,21 @@ impl Driver {
         }
     }
 
+    /// `None` if nobody can connect to the task, or an earlier daemon has found its ports.
+    fn port_watcher(&self) -> Option<PortWatcher> {
+        let task = &self.supervisor.assigned()?.task;
+        let is_reachable = !task.networks.is_empty() || !task.endpoint_spec.ports.is_empty();
+        if !is_reachable || !task.status.listening.is_empty() {
+            return None;
+        }
+
+        let watcher = PortWatcher::new(self.worker.network.netns(self.id)?);
+        if let Err(error) = &watcher {
+            tracing::warn!(task = %self.id, %error, "cannot see on which ports a task listens");
+        }
+        watcher.ok()
+    }
+
     fn watch_health(&mut self, mut monitor: Box<HealthMonitor>) {
         self.health = Some(Box::pin(async move {
             match monitor.next_change().await {
@@ -262,6 +298,13 @@ impl Driver {
                 Err(reason) => Event::Input(TaskInput::Unhealthy(reason)),
             }
         }));
+    }
+}
+
+async fn changed_ports(watcher: &mut Option<PortWatcher>, is_awaited: bool) -> BTreeSet<TaskPort> {
+    match watcher {
+        Some(watcher) => watcher.changed(is_awaited).await,
+        None => pending().await,
     }
 }
 

@@ -4,6 +4,7 @@ mod acks;
 mod address;
 mod attachment;
 mod cluster;
+mod expected_ports;
 mod grow;
 mod keys;
 mod members;

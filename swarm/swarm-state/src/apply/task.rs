@@ -1,5 +1,6 @@
 //! Tasks. Plans create and assign them, nodes report their states.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::address::{attachments, task_networks, task_owner};
@@ -60,8 +61,9 @@ impl State {
         // Restarts and updates count with the time of the state, not with the node's clock.
         let has_ended = self.tasks.update(&update.task, |task| {
             task.status = reported;
-            if state == TaskState::Running && task.running_since.is_none() {
-                task.running_since = Some(self.now);
+            if state == TaskState::Running {
+                task.running_since.get_or_insert(self.now);
+                task.expected_ports.clone_from(&task.status.listening);
             }
             if task.has_ended() {
                 task.ended_at = Some(self.now);
@@ -88,6 +90,7 @@ impl State {
         }
 
         let mut task = self.new_task(&service, create);
+        task.expected_ports = self.expected_ports(&service, &task);
         changes.push(Change::created(ObjectKind::Task, create.task, &task.name));
         self.allocate_addresses(&service, &mut task);
         self.tasks.insert(task.id, task);
@@ -395,6 +398,7 @@ impl State {
             status: TaskStatus::default(),
             desired_state: create.desired.clamp(TaskState::Ready, TaskState::Running),
             not_before: create.not_before,
+            expected_ports: BTreeSet::new(),
             running_since: None,
             ended_at: None,
             networks: Vec::new(),
@@ -412,6 +416,7 @@ impl State {
 /// bound.
 fn truncated(status: &TaskStatus) -> TaskStatus {
     let container = status.container.as_ref();
+    let listening = status.listening.iter().copied();
     TaskStatus {
         message: truncated_text(&status.message),
         err: truncated_text(&status.err),
@@ -420,6 +425,7 @@ fn truncated(status: &TaskStatus) -> TaskStatus {
             ..container.clone()
         }),
         port_status: status.port_status.iter().take(MAX_PORTS).cloned().collect(),
+        listening: listening.take(MAX_LISTENING_PORTS).collect(),
         ..status.clone()
     }
 }
@@ -441,3 +447,5 @@ fn status(timestamp: Timestamp, state: TaskState, message: &str) -> TaskStatus {
 const MAX_TEXT: usize = 1024;
 /// Maximum number of ports that a node reports for one task.
 const MAX_PORTS: usize = 1024;
+/// Maximum number of listening ports that are stored for one task.
+const MAX_LISTENING_PORTS: usize = 64;

@@ -6,6 +6,7 @@ mod sent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_core::Vni;
@@ -19,7 +20,7 @@ use crate::object::{
 use crate::quarantine::PendingReleases;
 use crate::spec::{
     Availability, EndpointMode, Labels, LbPolicy, NodeRole, NodeState, PortConfig, PublishOn,
-    RegistryAuth, is_default,
+    RegistryAuth, UpdateOrder, is_default,
 };
 use crate::table::Key;
 use crate::{
@@ -224,6 +225,20 @@ pub struct AssignedTask {
     pub is_service_removed: bool,
     /// Its service's credentials for the registry.
     pub registry_auth: Option<RegistryAuth>,
+    /// The situation in which it starts. Empty as soon as it runs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rollout: Rollout,
+}
+
+/// What the start of a task means for its service.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// Other tasks of the service run, and can take the connections until this one listens.
+    pub others_serve: bool,
+    /// One of them may be stopped as soon as this one runs.
+    pub replaces_others: bool,
+    /// The monitor time of the service's updates.
+    pub monitor: Duration,
 }
 
 impl AssignedTask {
@@ -385,11 +400,37 @@ fn set_releases(assignment: &mut Assignment, state: &State) {
 }
 
 fn tasks(state: &State, node: NodeId) -> Vec<AssignedTask> {
-    state
-        .tasks_on(node)
-        .filter(|task| task.status.state >= TaskState::Assigned && !task.has_ended())
-        .map(|task| assigned_task(state, task))
-        .collect()
+    let mut rollouts = BTreeMap::new();
+    let mut tasks = Vec::new();
+    for task in state.tasks_on(node) {
+        if task.status.state < TaskState::Assigned || task.has_ended() {
+            continue;
+        }
+
+        let mut assigned = assigned_task(state, task);
+        if task.status.state < TaskState::Running {
+            assigned.rollout = *rollouts
+                .entry(task.service_id)
+                .or_insert_with(|| rollout(state, task.service_id));
+        }
+        tasks.push(assigned);
+    }
+    tasks
+}
+
+fn rollout(state: &State, id: ServiceId) -> Rollout {
+    let Some(service) = state.service(id) else {
+        return Rollout::default();
+    };
+
+    let config = service.update_config();
+    let others_serve = state.tasks_of(id).any(Task::is_serving);
+    let is_replacing = service.is_updating() || service.move_order() == UpdateOrder::StartFirst;
+    Rollout {
+        others_serve,
+        replaces_others: others_serve && is_replacing,
+        monitor: config.monitor().duration(),
+    }
 }
 
 /// The networks of the node: the ingress network, and those of its tasks and attachments.
@@ -453,6 +494,7 @@ fn assigned_task(state: &State, task: &Task) -> AssignedTask {
         task: task.clone(),
         service_name: name.to_owned(),
         is_service_removed: service.is_none(),
+        rollout: Rollout::default(),
         registry_auth: service.and_then(|service| service.spec.registry_auth.clone()),
         service_labels: service
             .map(|service| service.spec.labels.clone())

@@ -78,6 +78,9 @@ pub enum Condition {
     /// The other nodes of the workload's networks have confirmed that they send it no new
     /// connections, or their time is over.
     PeersConfirmed,
+    /// The other nodes of the workload's networks have confirmed that they send it connections, or
+    /// their time is over.
+    PeersServe,
 }
 
 /// The phase of a workload's endpoints in the gossip.
@@ -261,7 +264,13 @@ impl EndpointSupervisor {
         self.stage == Stage::Drained
     }
 
-    fn is_serving(&self) -> bool {
+    /// Whether it is published as ready in all its networks.
+    pub(super) fn is_ready(&self) -> bool {
+        self.stage == Stage::Serving
+    }
+
+    /// Whether it is published as ready, except perhaps in the ingress network.
+    pub(super) fn is_serving(&self) -> bool {
         (Stage::AwaitingListener..=Stage::Serving).contains(&self.stage)
     }
 

@@ -28,6 +28,7 @@ mod endpoint_supervisor;
 mod failed_nodes;
 mod liveness;
 mod local_tasks;
+mod readiness;
 mod role_change;
 mod session;
 mod skipped_steps;
@@ -48,6 +49,7 @@ pub use endpoint_supervisor::{
 };
 pub use liveness::{AbsentMembers, HostAnswer, Liveness};
 pub use local_tasks::{EarlierTasks, LocalTasks};
+pub(crate) use readiness::UNPUBLISHED_PORT_TIMEOUT;
 pub use role_change::{ManagerState, RoleChange};
 use session::Session;
 pub use session::{

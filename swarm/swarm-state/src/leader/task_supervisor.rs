@@ -2,8 +2,8 @@
 //! wait, and what to report and publish.
 //!
 //! ```text
-//!   prepare ─▶ wait for the desired state ─▶ start ─▶ become healthy ─▶ run ─▶ drain ─▶ stop
-//!                                            adopted tasks ───▲────────────▲
+//!   prepare ─▶ wait for the desired state ─▶ start ─▶ become healthy ─▶ listen ─▶ run ─▶ drain ─▶ stop
+//!                                            adopted tasks ───▲────────────▲───────▲
 //! ```
 //!
 //! It uses an [`EndpointSupervisor`] in the same way as the owner of an attachment does.
@@ -11,16 +11,17 @@
 //! The driver calls [`TaskSupervisor::poll_output`] after each input and at
 //! [`TaskSupervisor::poll_timeout`], and handles the outputs in their order. From
 //! [`TaskInput::Started`] or the adoption on, it also watches the program, and passes its end as
-//! [`TaskInput::Exited`]. If the task has a health check, it runs that and passes each change of the
-//! result.
+//! [`TaskInput::Exited`] and its ports as [`TaskInput::Listening`]. If the task has a health check, it
+//! runs that and passes each change of the result.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
 };
-use crate::object::{ContainerStatus, ExitCause, Task, TaskExit, TaskState, TaskStatus};
+use super::readiness::{Listeners, describe};
+use crate::object::{ContainerStatus, ExitCause, Task, TaskExit, TaskPort, TaskState, TaskStatus};
 use crate::{AssignedTask, NetworkId};
 
 /// Brings one task to its desired state.
@@ -33,9 +34,19 @@ pub struct TaskSupervisor {
     stage: Stage,
     endpoints: EndpointSupervisor,
     container: Option<ContainerStatus>,
+    listeners: Listeners,
+    /// While it waits for its ports.
+    port_wait: Option<PortWait>,
+    last_report: Option<TaskStatus>,
     /// Why the task is stopped although it should run.
     unhealthy: Option<String>,
     outputs: VecDeque<TaskOutput>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PortWait {
+    since: Instant,
+    deadline: Option<Instant>,
 }
 
 /// What the runtime knows about a task when its supervisor begins.
@@ -65,6 +76,8 @@ pub enum TaskInput {
     Healthy,
     /// The health check has failed too often, for this reason.
     Unhealthy(String),
+    /// The program now listens on these ports, at addresses that other hosts can reach.
+    Listening(BTreeSet<TaskPort>),
     /// Answers [`TaskAction::Await`].
     Reached(Condition),
     /// Answers [`TaskAction::Stop`].
@@ -116,6 +129,10 @@ enum Stage {
     Prepared,
     Starting,
     AwaitingHealth,
+    /// Until the program listens, and its endpoints are published as ready.
+    AwaitingPorts,
+    /// Another task must not stop before all nodes use this one.
+    AwaitingPeers,
     Running,
     /// No node may send it new connections when it gets its stop signal.
     Draining,
@@ -133,11 +150,17 @@ impl TaskSupervisor {
     ) -> Self {
         let reported_state = assigned.as_ref().map(|assigned| assigned.task.status.state);
         let endpoints = endpoints(assigned.as_ref());
-        let endpoints = if matches!(history, TaskHistory::Adopted(_)) {
+        let was_running = reported_state.is_none_or(|state| state >= TaskState::Running);
+        let endpoints = if was_running && matches!(history, TaskHistory::Adopted(_)) {
             EndpointSupervisor::adopted(endpoints, node)
         } else {
             EndpointSupervisor::new(endpoints, node)
         };
+
+        let mut listeners = Listeners::default();
+        if let Some(assigned) = &assigned {
+            listeners.ports.clone_from(&assigned.task.status.listening);
+        }
 
         let mut supervisor = Self {
             desired_state: desired_state(assigned.as_ref()),
@@ -145,12 +168,22 @@ impl TaskSupervisor {
             stage: Stage::Preparing,
             endpoints,
             container: None,
+            listeners,
+            port_wait: None,
+            last_report: None,
             unhealthy: None,
             outputs: VecDeque::new(),
         };
 
         match (history, reported_state) {
-            (TaskHistory::Adopted(container), _) => supervisor.run(now, container),
+            (TaskHistory::Adopted(container), _) => {
+                supervisor.container = Some(container);
+                if was_running {
+                    supervisor.run(now);
+                } else {
+                    supervisor.await_ports(now);
+                }
+            }
             (TaskHistory::AdoptedUnchecked(container), _) => {
                 supervisor.await_health(now, container)
             }
@@ -198,24 +231,35 @@ impl TaskSupervisor {
             (Stage::Preparing, TaskInput::Prepared(Err(error))) => {
                 self.finish(error_status(TaskState::Rejected, "preparing", error));
             }
-            (Stage::Starting, TaskInput::Started(Ok(container))) => self.run(now, container),
+            (Stage::Starting, TaskInput::Started(Ok(container))) => {
+                self.container = Some(container);
+                self.await_ports(now);
+            }
             (Stage::Starting, TaskInput::Started(Err(error))) => {
                 self.finish(error_status(TaskState::Failed, "starting", error));
             }
             (Stage::Starting, TaskInput::StartedUnchecked(container)) => {
                 self.await_health(now, container);
             }
-            (Stage::AwaitingHealth, TaskInput::Healthy) => {
-                let container = self.container.take().unwrap_or_default();
-                self.run(now, container);
+            (Stage::AwaitingHealth, TaskInput::Healthy) => self.await_ports(now),
+            (stage, TaskInput::Listening(ports)) if stage.has_program() => {
+                self.listeners.ports = ports;
+                if stage == Stage::Running {
+                    self.report_running();
+                }
+                self.follow_desired_state(now);
             }
-            (Stage::AwaitingHealth | Stage::Running, TaskInput::Unhealthy(reason)) => {
+            (stage, TaskInput::Unhealthy(reason)) if stage.has_program() => {
                 self.unhealthy = Some(reason);
                 self.follow_desired_state(now);
             }
-            (Stage::Running | Stage::Draining, TaskInput::Reached(condition)) => {
+            (Stage::AwaitingPeers, TaskInput::Reached(Condition::PeersServe)) => self.run(now),
+            (
+                Stage::AwaitingPorts | Stage::Running | Stage::Draining,
+                TaskInput::Reached(condition),
+            ) => {
                 self.endpoints.handle_reached(now, &condition);
-                self.follow_endpoints();
+                self.follow_desired_state(now);
             }
             (Stage::Stopping, TaskInput::Stopped(exit)) => {
                 self.finish_with_exit_code(self.stop_status(exit), exit.code);
@@ -231,6 +275,13 @@ impl TaskSupervisor {
             self.endpoints.handle_timeout(now);
             self.follow_endpoints();
         }
+
+        let deadline = self.port_wait.and_then(|wait| wait.deadline);
+        if self.stage == Stage::AwaitingPorts
+            && (self.endpoints.is_ready() || deadline.is_some_and(|deadline| deadline <= now))
+        {
+            self.follow_ports(now);
+        }
     }
 
     /// The next thing to do. Call it until it returns `None`.
@@ -243,7 +294,15 @@ impl TaskSupervisor {
         if self.stage >= Stage::Stopping {
             return None;
         }
-        self.endpoints.poll_timeout()
+
+        let port_wait = self
+            .port_wait
+            .filter(|_| self.stage == Stage::AwaitingPorts);
+        let deadlines = [
+            self.endpoints.poll_timeout(),
+            port_wait.and_then(|wait| wait.deadline),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// The task to which the outputs refer. `None` only for a task that never was in an assignment.
@@ -256,7 +315,7 @@ impl TaskSupervisor {
         self.endpoints.networks()
     }
 
-    /// Whether the program runs, and is not being drained or stopped.
+    /// Whether the task is reported as running, and is not being drained or stopped.
     pub fn is_running(&self) -> bool {
         self.stage == Stage::Running
     }
@@ -276,11 +335,16 @@ impl TaskSupervisor {
                 self.begin(Stage::Starting, TaskAction::Start);
             }
             (Stage::AwaitingHealth, true) => self.stop(),
-            (Stage::Running, true) => {
+            (Stage::AwaitingPorts, false) => self.follow_ports(now),
+            (Stage::AwaitingPorts, true) if !self.endpoints.is_serving() => self.stop(),
+            (Stage::AwaitingPorts | Stage::AwaitingPeers | Stage::Running, true) => {
                 self.stage = Stage::Draining;
                 self.endpoints.drain(now);
             }
-            (Stage::Running, false) => self.endpoints.serve(now),
+            (Stage::Running, false) => {
+                self.endpoints.serve(now);
+                self.open_published_ports(now);
+            }
             _ => {}
         }
 
@@ -295,20 +359,85 @@ impl TaskSupervisor {
         });
 
         self.stage = Stage::AwaitingHealth;
+        self.listeners.has_health_check = true;
         self.endpoints.start();
         self.follow_desired_state(now);
     }
 
-    /// Continues with a program that was started or adopted.
-    fn run(&mut self, now: Instant, container: ContainerStatus) {
-        self.container = Some(container);
-        self.report(TaskStatus {
-            container: self.container.clone(),
-            ..status(TaskState::Running, "started")
+    /// Continues with a program that was started or adopted, and is healthy.
+    fn await_ports(&mut self, now: Instant) {
+        self.stage = Stage::AwaitingPorts;
+        self.port_wait = Some(PortWait {
+            since: now,
+            deadline: None,
         });
 
-        self.stage = Stage::Running;
         self.follow_desired_state(now);
+        if self.stage == Stage::AwaitingPorts {
+            // An adopted task is not published yet.
+            self.endpoints.start();
+            self.follow_endpoints();
+        }
+    }
+
+    /// Gives the task the connections that it can take, and lets it run when it gets all.
+    fn follow_ports(&mut self, now: Instant) {
+        let (Some(assigned), Some(wait)) = (&self.assigned, &mut self.port_wait) else {
+            return;
+        };
+        let verdict = self.listeners.judge(assigned, wait.since, now);
+        let replaces_others = assigned.rollout.replaces_others;
+        wait.deadline = verdict.next_change;
+
+        if verdict.may_serve {
+            self.endpoints.serve(now);
+        }
+        if verdict.may_serve_ports {
+            self.open_published_ports(now);
+        }
+        self.follow_endpoints();
+
+        if let Some(missing) = describe(&verdict.missing) {
+            let message = format!("waiting for the program to listen on {missing}");
+            let error = describe(&verdict.overdue).map(|ports| {
+                format!(
+                    "nothing listens on {ports}, which is published and was open in earlier tasks; if the program needs more time, raise --update-monitor"
+                )
+            });
+            self.report(TaskStatus {
+                container: self.container.clone(),
+                ..error_status(TaskState::Starting, &message, error.unwrap_or_default())
+            });
+        } else if self.endpoints.is_ready() && replaces_others {
+            let action = TaskAction::Await(Condition::PeersServe);
+            self.begin(Stage::AwaitingPeers, action);
+        } else if self.endpoints.is_ready() {
+            self.run(now);
+        }
+    }
+
+    fn open_published_ports(&mut self, now: Instant) {
+        let listening = Condition::Listening(BTreeSet::new());
+        self.endpoints.handle_reached(now, &listening);
+    }
+
+    fn run(&mut self, now: Instant) {
+        self.stage = Stage::Running;
+        self.report_running();
+        self.follow_desired_state(now);
+    }
+
+    fn report_running(&mut self) {
+        let mut running = status(TaskState::Running, "started");
+        running.container.clone_from(&self.container);
+
+        if let Some(assigned) = &self.assigned {
+            running.listening = self.listeners.to_report(assigned);
+            if let Some(closed) = describe(&self.listeners.closed(assigned)) {
+                running.message = format!("started, but nothing listens on {closed}");
+            }
+        }
+        self.report(running);
     }
 
     /// Passes the outputs of the endpoints on, and stops the task when they are drained.
@@ -318,6 +447,8 @@ impl TaskSupervisor {
                 EndpointOutput::Publish { phase, networks } => {
                     TaskOutput::Publish { phase, networks }
                 }
+                // `follow_ports` answers this.
+                EndpointOutput::Await(Condition::Listening(_)) => continue,
                 EndpointOutput::Await(condition) => {
                     TaskOutput::Action(TaskAction::Await(condition))
                 }
@@ -334,7 +465,7 @@ impl TaskSupervisor {
         // stopped, not as failed.
         if self.stage == Stage::Draining {
             self.stop();
-        } else if matches!(self.stage, Stage::AwaitingHealth | Stage::Running) {
+        } else if self.stage.has_program() {
             self.finish_with_exit_code(exit_status(exit), exit.code);
         }
     }
@@ -385,11 +516,21 @@ impl TaskSupervisor {
     }
 
     fn report(&mut self, status: TaskStatus) {
-        self.outputs.push_back(TaskOutput::Report(status));
+        if self.last_report.as_ref() != Some(&status) {
+            self.last_report = Some(status.clone());
+            self.outputs.push_back(TaskOutput::Report(status));
+        }
     }
 
     fn task(&self) -> Option<&Task> {
         self.assigned.as_ref().map(|assigned| &assigned.task)
+    }
+}
+
+impl Stage {
+    /// Whether the program was started and should continue.
+    fn has_program(self) -> bool {
+        (Self::AwaitingHealth..=Self::Running).contains(&self)
     }
 }
 

@@ -20,7 +20,7 @@ pub use secret::{Config, Secret};
 pub use service::{JobStatus, Service, ServiceEndpoint, UpdateState, UpdateStatus, VirtualIp};
 pub(crate) use task::TaskSlot;
 pub use task::{
-    ContainerStatus, ExitCause, NetworkAttachment, Task, TaskExit, TaskState, TaskStatus,
+    ContainerStatus, ExitCause, NetworkAttachment, Task, TaskExit, TaskPort, TaskState, TaskStatus,
 };
 
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::spec::{EndpointSpec, PortConfig, ServiceSpec, UpdateConfig, keywords};
+use crate::spec::{EndpointSpec, PortConfig, ServiceSpec, UpdateConfig, UpdateOrder, keywords};
 use crate::{NetworkId, ServiceId, Timestamp};
 
 /// A service.
@@ -84,6 +84,12 @@ impl Service {
             &self.spec.update_config
         };
         config.clone().unwrap_or_else(UpdateConfig::docker_default)
+    }
+
+    /// The order in which a task is replaced that has to leave its node.
+    pub(crate) fn move_order(&self) -> UpdateOrder {
+        let config = self.spec.update_config.as_ref();
+        config.map(UpdateConfig::order).unwrap_or_default()
     }
 
     /// The start of the last update or rollback.

@@ -1,5 +1,7 @@
 //! A task: one run of a service's program.
 
+use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -7,7 +9,7 @@ use overlay_core::MacAddr;
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::spec::{EndpointSpec, PortConfig, ServiceMode, TaskSpec, keywords};
+use crate::spec::{EndpointSpec, PortConfig, Protocol, ServiceMode, TaskSpec, keywords};
 use crate::{NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
 /// One run of a service's program. A task is never restarted: a new task replaces it in its slot.
@@ -39,7 +41,11 @@ pub struct Task {
     pub desired_state: TaskState,
     /// It does not run before this time (the delay of a restart).
     pub not_before: Timestamp,
-    /// Time at which the managers noticed the start of its program.
+    /// The ports on which its program is expected to listen: at first those of the tasks before it,
+    /// and its own as soon as it runs.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub expected_ports: BTreeSet<TaskPort>,
+    /// Time at which the managers noticed that it runs.
     pub running_since: Option<Timestamp>,
     /// Time at which the managers noticed its end.
     pub ended_at: Option<Timestamp>,
@@ -72,6 +78,24 @@ impl Task {
     /// Whether it should run and has no node yet. A preset node does not count.
     pub(crate) fn is_unassigned(&self) -> bool {
         self.should_run() && self.status.state <= TaskState::Pending
+    }
+
+    /// Whether it runs and should continue to.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.should_run() && self.status.state == TaskState::Running
+    }
+
+    /// Whether its program has not opened a published port in time. Its node keeps waiting.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.status.state == TaskState::Starting && !self.status.err.is_empty()
+    }
+
+    /// Whether its program has failed or completed, or could not be started.
+    pub(crate) fn has_ended_by_itself(&self) -> bool {
+        matches!(
+            self.status.state,
+            TaskState::Failed | TaskState::Rejected | TaskState::Complete
+        )
     }
 
     /// Whether it has ended.
@@ -117,6 +141,42 @@ pub struct TaskStatus {
     pub container: Option<ContainerStatus>,
     /// Its ports with the mode `host`, with their numbers on its node.
     pub port_status: Vec<PortConfig>,
+    /// The ports on which its program listens, while it runs.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub listening: BTreeSet<TaskPort>,
+}
+
+/// A port inside a task.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub struct TaskPort {
+    /// Its number.
+    pub number: u16,
+    /// Its protocol.
+    pub protocol: Protocol,
+}
+
+impl TaskPort {
+    /// A TCP port.
+    pub const fn tcp(number: u16) -> Self {
+        Self {
+            number,
+            protocol: Protocol::Tcp,
+        }
+    }
+
+    /// The port to which a published port forwards.
+    pub(crate) fn target_of(published: &PortConfig) -> Self {
+        Self {
+            number: published.target_port,
+            protocol: published.protocol(),
+        }
+    }
+}
+
+impl fmt::Display for TaskPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.protocol)
+    }
 }
 
 /// How a program ended.
@@ -191,9 +251,9 @@ keywords! {
         Preparing = "preparing",
         /// Prepared; starts when its desired state is `Running`.
         Ready = "ready",
-        /// Its program starts.
+        /// Its program starts, is not healthy yet, or does not listen yet.
         Starting = "starting",
-        /// Its program runs.
+        /// Its program runs and gets connections.
         Running = "running",
         /// Its program has ended with exit code 0.
         Complete = "complete",

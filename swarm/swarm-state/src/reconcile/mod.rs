@@ -1,7 +1,7 @@
 //! Compares the desired with the observed state and plans the next steps.
 //!
 //! ```text
-//!   for each service that may need steps (plan_cache): restart ▶ replicated | global ▶ update ▶ start ▶ reap
+//!   for each service that may need steps (plan_cache): restart ▶ relocate ▶ replicated | global ▶ update ▶ start ▶ reap
 //!   for their unassigned tasks:                      schedule (nodes; addresses, if none were free)
 //!   for all keys:                                    rotate
 //! ```
@@ -14,6 +14,7 @@ mod dirty;
 mod global;
 mod pull_first;
 mod reap;
+mod relocate;
 mod replicated;
 mod restart;
 mod rotate;
@@ -117,6 +118,7 @@ struct IdleService {
 
 fn plan_service(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     restart::plan(plan, service_tasks);
+    relocate::plan(plan, service_tasks);
     replicated::plan(plan, service_tasks);
     global::plan(plan, service_tasks);
     update::plan(plan, service_tasks);
@@ -132,6 +134,7 @@ fn service_deadline(
 ) -> Option<Timestamp> {
     let mut deadlines = Vec::new();
     restart::deadlines(service_tasks, &mut deadlines);
+    relocate::deadlines(service_tasks, &mut deadlines);
     start::deadlines(service_tasks, &mut deadlines);
     update::deadlines(state, service_tasks, time, &mut deadlines);
     schedule::deadlines(state, service_tasks, time, &mut deadlines);

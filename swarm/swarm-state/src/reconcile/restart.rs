@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use super::builder::PlanBuilder;
+use super::dirty::is_dirty;
+use super::relocate::leaving_task;
 use super::service_tasks::ServiceWithTasks;
 use crate::constraint::meets_constraints;
 use crate::object::{Node, Service, Task, TaskSlot, TaskState};
@@ -12,7 +14,12 @@ use crate::{State, Timestamp};
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     let service = service_tasks.service;
     for (task_slot, tasks) in &service_tasks.task_slots {
+        let leaving = leaving_task(plan.state, service, tasks).map(|task| task.id);
         for task in tasks.iter().filter(|task| task.should_run()) {
+            if Some(task.id) == leaving {
+                continue;
+            }
+
             let must_move = must_move(plan.state, service, task);
             if !must_move && !is_due_for_restart(task, plan.now) {
                 continue;
@@ -26,6 +33,10 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
                 if must_move || !is_schedulable {
                     continue;
                 }
+            }
+
+            if has_substitute(plan.state, service, tasks, task) {
+                continue;
             }
 
             // During an update with `start-first`, the old task of the slot is still running.
@@ -55,6 +66,17 @@ pub(super) fn deadlines(service_tasks: &ServiceWithTasks<'_>, deadlines: &mut Ve
         .tasks()
         .filter(|task| task.should_run() && task.has_ended());
     deadlines.extend(ended.map(|task| task.not_before));
+}
+
+/// Whether another task fills the slot: the successor of `task`, or its predecessor after a
+/// rollback.
+fn has_substitute(state: &State, service: &Service, tasks: &[&Task], task: &Task) -> bool {
+    tasks.iter().any(|other| {
+        other.id != task.id
+            && other.is_live()
+            && !must_move(state, service, other)
+            && !is_dirty(state, service, other)
+    })
 }
 
 /// Whether the task has ended and its own start delay is over. Otherwise a task that fails during
@@ -124,7 +146,7 @@ pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -
 /// Whether the task's node is removed, down or drained, or does not meet the constraints any more.
 /// An update moves tasks of replicated services to nodes that meet new constraints; those of global
 /// services cannot move.
-fn must_move(state: &State, service: &Service, task: &Task) -> bool {
+pub(super) fn must_move(state: &State, service: &Service, task: &Task) -> bool {
     let Some(id) = task.node_id else { return false };
     let Some(node) = state.node(id) else {
         return true;

@@ -1,12 +1,16 @@
 //! Rolling updates: replaces tasks with an outdated specification, a limited number at the same
 //! time, and monitors the new ones.
+//!
+//! A task is reported as running only when it gets connections. With `start-first`, old tasks also
+//! wait until the new specification is proven: one of its tasks has run for the monitor time. So a
+//! program that crashes soon after its start replaces no healthy task.
 
 use std::time::Duration;
 
 use super::builder::PlanBuilder;
 use super::dirty::is_dirty;
 use super::pull_first::{is_predecessor_due, predecessor, pulls_first};
-use super::restart::has_given_up;
+use super::restart::{has_given_up, must_move};
 use super::schedule::is_blocked_by_service;
 use super::service_tasks::ServiceWithTasks;
 use super::start::is_stopping;
@@ -74,11 +78,19 @@ pub(super) fn deadlines(
     deadlines: &mut Vec<Timestamp>,
 ) {
     let service = service_tasks.service;
+    let config = service.update_config();
+
+    // Also after the end of an update, old tasks wait for a restarted one to prove itself.
+    let mut task_slots = service_tasks.task_slots.values();
+    if task_slots.any(|tasks| tasks.iter().filter(|task| task.should_run()).count() > 1) {
+        let serving = service_tasks.tasks().filter(|task| task.is_serving());
+        let starts = serving.filter_map(|task| task.running_since);
+        deadlines.extend(starts.map(|since| since.plus(config.monitor().duration())));
+    }
+
     if !service.is_updating() {
         return;
     }
-
-    let config = service.update_config();
     for slot in slot_states(state, service_tasks, now) {
         for since in slot.updated.iter().filter_map(|task| started_at(task)) {
             deadlines.extend([
@@ -101,22 +113,14 @@ struct SlotState<'a> {
     updated: Vec<&'a Task>,
     /// The last task has ended, and the restart policy allows no other one.
     has_given_up: bool,
-    /// A new task waits for the end of the old one.
-    is_old_due: bool,
+    /// The number of old tasks, from the oldest, that a later task makes unnecessary.
+    superseded: usize,
 }
 
 impl SlotState<'_> {
-    /// The old tasks whose successor runs (`start-first`) or has its image. The successor is
-    /// outdated, too, if another update has followed.
+    /// The old tasks whose successor runs (`start-first`) or has its image.
     fn superseded(&self) -> &[&Task] {
-        if self.is_old_due || self.new.iter().any(|task| is_running(task)) {
-            return &self.old;
-        }
-
-        let Some(last_running) = self.old.iter().rposition(|task| is_running(task)) else {
-            return &[];
-        };
-        self.old.get(..last_running).unwrap_or_default()
+        self.old.get(..self.superseded).unwrap_or_default()
     }
 
     /// Whether the update has to create a new task.
@@ -134,10 +138,10 @@ impl SlotState<'_> {
         !self.old.is_empty() && !self.new.is_empty() && !self.has_failed()
     }
 
-    /// Whether a new task has ended by itself. The update continues with other slots, and the
+    /// Whether a new task has failed. The update continues with other slots, and the
     /// restart policy applies to this one. As SwarmKit.
     fn has_failed(&self) -> bool {
-        self.updated.iter().any(|task| has_ended_by_itself(task))
+        self.updated.iter().any(|task| has_failed(task))
     }
 
     /// Whether the slot counts towards the parallelism: its update has begun, and the delay has not
@@ -184,6 +188,7 @@ fn slot_states<'a>(
     now: Timestamp,
 ) -> Vec<SlotState<'a>> {
     let service = service_tasks.service;
+    let config = service.update_config();
     let mut slots = Vec::new();
     for (task_slot, tasks) in &service_tasks.task_slots {
         let updated = tasks.iter().copied().filter(|task| {
@@ -209,7 +214,7 @@ fn slot_states<'a>(
         if can_change || new.iter().any(|task| is_running(task)) {
             slots.push(SlotState {
                 task_slot: *task_slot,
-                is_old_due: new.iter().any(|task| is_predecessor_due(state, task)),
+                superseded: 0,
                 old,
                 new,
                 updated: updated.collect(),
@@ -217,6 +222,29 @@ fn slot_states<'a>(
             });
         }
     }
+
+    let monitor = config.monitor().duration();
+    let can_take_over = |task: &Task| is_running(task) && !must_move(state, service, task);
+    let has_lasted = |task: &Task| can_take_over(task) && has_started(task, monitor, now);
+    let mut new_tasks = slots.iter().flat_map(|slot| &slot.new);
+    let is_proven =
+        config.order() == UpdateOrder::StopFirst || new_tasks.any(|task| has_lasted(task));
+
+    for slot in slots.iter_mut().filter(|slot| !slot.old.is_empty()) {
+        let has_successor = slot
+            .new
+            .iter()
+            .any(|task| is_predecessor_due(state, task) || (is_proven && can_take_over(task)));
+
+        // The successor is outdated, too, if another update has followed.
+        slot.superseded = if has_successor {
+            slot.old.len()
+        } else {
+            let last = slot.old.iter().rposition(|task| has_lasted(task));
+            last.unwrap_or(0)
+        };
+    }
+
     slots
 }
 
@@ -260,7 +288,9 @@ fn replace(
     slot: &SlotState<'_>,
     order: UpdateOrder,
 ) {
-    let running = slot.old.iter().rev().find(|task| is_running(task));
+    // The plan stops the superseded tasks already. Later ones than the first that runs are not proven.
+    let remaining = slot.old.iter().skip(slot.superseded);
+    let running = remaining.clone().find(|task| is_running(task));
     let (kept, desired) = match order {
         UpdateOrder::StartFirst => {
             let kept = running.or(slot.old.last());
@@ -273,8 +303,6 @@ fn replace(
         UpdateOrder::StopFirst => (None, TaskState::Ready),
     };
 
-    // The plan stops the superseded tasks already.
-    let remaining = slot.old.iter().skip(slot.superseded().len());
     for task in remaining.filter(|task| task.should_run() && Some(task.id) != kept) {
         plan.set_desired(task, TaskState::Shutdown);
     }
@@ -308,8 +336,8 @@ fn blocked_task<'a>(
         .copied()
 }
 
-/// Why the update has failed: in too many slots, a task has ended within the monitor time, or is
-/// not restarted.
+/// Why the update has failed: in too many slots, a task has ended within the monitor time, does not
+/// listen, or is not restarted.
 fn failure(
     service_tasks: &ServiceWithTasks<'_>,
     config: &UpdateConfig,
@@ -326,6 +354,9 @@ fn failure(
         return None;
     }
 
+    if last.is_overdue() {
+        return Some(format!("because in task {} {}", last.id, last.status.err));
+    }
     Some(format!(
         "due to failure or early termination of task {}",
         last.id
@@ -354,8 +385,8 @@ fn failed_task<'a>(
 
     // A later failure counts only if it leaves the slot without a task.
     let last = updated.next_back()?;
-    let has_failed = matches!(last.status.state, TaskState::Failed | TaskState::Rejected);
-    if has_failed && has_given_up(service, tasks, now) {
+    let has_crashed = matches!(last.status.state, TaskState::Failed | TaskState::Rejected);
+    if has_crashed && has_given_up(service, tasks, now) {
         Some(last)
     } else {
         None
@@ -408,9 +439,9 @@ fn pause(service: &Service, reason: &str) -> PlanStep {
     set_status(service, status)
 }
 
-/// Whether the task has ended by itself before it ran for the monitor time.
+/// Whether the task has failed before it ran for the monitor time.
 fn has_failed_early(task: &Task, monitor: Duration) -> bool {
-    if !has_ended_by_itself(task) {
+    if !has_failed(task) {
         return false;
     }
 
@@ -421,11 +452,8 @@ fn has_failed_early(task: &Task, monitor: Duration) -> bool {
     }
 }
 
-fn has_ended_by_itself(task: &Task) -> bool {
-    matches!(
-        task.status.state,
-        TaskState::Failed | TaskState::Rejected | TaskState::Complete
-    )
+fn has_failed(task: &Task) -> bool {
+    task.has_ended_by_itself() || task.is_overdue()
 }
 
 fn ratio(part: usize, total: usize) -> f64 {
@@ -535,7 +563,8 @@ fn has_started(task: &Task, duration: Duration, now: Timestamp) -> bool {
 }
 
 fn started_at(task: &Task) -> Option<Timestamp> {
-    task.running_since.or(task.ended_at)
+    let overdue_since = task.is_overdue().then_some(task.meta.updated_at);
+    task.running_since.or(task.ended_at).or(overdue_since)
 }
 
 fn is_running(task: &Task) -> bool {

@@ -236,7 +236,7 @@ fn start_first_updates_a_replica_whose_first_attempt_has_failed() {
         world.settle();
         assert_eq!(
             images(&world, service),
-            ["new", "sleep"],
+            ["new", "sleep", "sleep"],
             "history limit {history}"
         );
         world.run_for(Duration::from_secs(60));

@@ -21,6 +21,7 @@ mod engines;
 mod epochs;
 mod failed_updates;
 mod golden;
+mod handovers;
 mod jobs;
 mod keys;
 mod lb_policy;

@@ -180,6 +180,13 @@ impl Endpoints {
         all.filter(|it| self.workloads.get(&it.workload).and_then(Assigned::node) == Some(it.node))
     }
 
+    /// The networks of this node in which the managers have assigned the workload.
+    pub(super) fn networks_of(&self, id: TaskId) -> Vec<NetworkId> {
+        let assigned = self.workloads.get(&id).into_iter();
+        let networks = assigned.flat_map(Assigned::networks);
+        networks.map(|it| it.network_id).collect()
+    }
+
     /// Reads the records that have changed since the last call.
     pub(super) fn read(&mut self, agent: &Agent) -> Vec<RecordChange> {
         let mut changes = Vec::new();

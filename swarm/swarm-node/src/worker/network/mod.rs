@@ -278,6 +278,20 @@ impl NodeNetwork {
         })
     }
 
+    /// Whether a workload of any node gets new connections in all its networks that this node has.
+    pub(super) fn is_ready_everywhere(&self, task: TaskId) -> bool {
+        let networks = self.described().endpoints.networks_of(task);
+        let is_known = !networks.is_empty();
+
+        is_known
+            && self.data_plane.read(|state| {
+                networks.iter().all(|network| {
+                    let endpoint = state.endpoint(task.as_str(), network.as_str());
+                    endpoint.is_some_and(|endpoint| endpoint.phase == Phase::Ready)
+                })
+            })
+    }
+
     fn described(&self) -> MutexGuard<'_, Described> {
         self.described
             .lock()

@@ -6,7 +6,7 @@ use super::*;
 use crate::leader::endpoint_supervisor::{DRAIN_TIME, OWN_RECORD_TIMEOUT};
 use crate::object::{Meta, NetworkAttachment};
 use crate::spec::{EndpointSpec, Labels, PortConfig};
-use crate::{ServiceId, TaskId, Timestamp};
+use crate::{Rollout, ServiceId, TaskId, Timestamp};
 
 #[test]
 fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
@@ -18,10 +18,9 @@ fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
     assert_eq!(run.outputs(), starts);
 
     run.input(TaskInput::Started(Ok(ContainerStatus::default())));
-    let runs = ["Running", "Await(Listening({80}))", "Ready in front"];
-    assert_eq!(run.outputs(), runs);
+    assert_eq!(run.outputs(), ["Ready in front", "Starting"]);
 
-    run.reach(Condition::Listening([80].into()));
+    run.listen(&[80]);
     let listens = ["Starting in ingress", "Await(TablesChanged)"];
     assert_eq!(run.outputs(), listens);
 
@@ -29,7 +28,77 @@ fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
     assert_eq!(run.outputs(), ["Await(DataPlaneSynced)"]);
 
     run.reach(Condition::DataPlaneSynced);
-    assert_eq!(run.outputs(), ["Ready in front ingress"]);
+    assert_eq!(run.outputs(), ["Ready in front ingress", "Running"]);
+}
+
+#[test]
+fn a_successor_gets_no_connections_until_it_listens_and_runs_when_all_nodes_use_it() {
+    let mut run = Run::successor(&[80, 9000], true);
+    run.listen(&[80]);
+    assert_eq!(run.outputs(), ["Starting", "Starting"]);
+
+    run.listen(&[80, 9000]);
+    run.reach(Condition::TablesChanged);
+    run.reach(Condition::DataPlaneSynced);
+    let outputs = run.outputs();
+    assert_eq!(
+        outputs[4..],
+        ["Ready in front ingress", "Await(PeersServe)"]
+    );
+
+    run.reach(Condition::PeersServe);
+    assert_eq!(run.outputs(), ["Running"]);
+}
+
+#[test]
+fn a_published_port_that_was_never_open_delays_a_task_by_10_s() {
+    let mut run = Run::successor(&[], true);
+    assert_eq!(run.time_until("Ready in front"), Duration::from_secs(10));
+}
+
+#[test]
+fn a_port_that_is_not_published_delays_a_task_by_30_s_unless_it_is_alone() {
+    let mut run = Run::successor(&[80, 9000], true);
+    run.listen(&[80]);
+    assert_eq!(run.time_until("Ready in front"), Duration::from_secs(30));
+
+    let mut run = Run::successor(&[80, 9000], false);
+    run.listen(&[80]);
+    assert_eq!(run.time_until("Starting in ingress"), Duration::ZERO);
+}
+
+#[test]
+fn a_port_that_the_kernel_selects_may_have_another_number() {
+    let mut run = Run::successor(&[80, 40001], true);
+    run.listen(&[80, 50002]);
+    assert_eq!(run.time_until("Ready in front"), Duration::ZERO);
+}
+
+#[test]
+fn a_task_whose_published_port_stays_closed_is_overdue_but_may_still_listen() {
+    let mut run = Run::successor(&[80], true);
+    assert_eq!(run.time_until("Overdue"), Duration::from_secs(60));
+    assert_eq!(run.supervisor.poll_timeout(), None);
+
+    run.listen(&[80]);
+    assert_eq!(run.time_until("Ready in front"), Duration::ZERO);
+}
+
+#[test]
+fn a_task_that_is_alone_gets_the_connections_of_its_other_ports() {
+    let mut run = Run::successor(&[80], false);
+    let waited = run.time_until("Starting in ingress");
+    assert_eq!(waited, Duration::from_secs(10));
+}
+
+#[test]
+fn a_new_daemon_continues_to_wait_for_the_port() {
+    let mut assigned = successor(&[80], true);
+    assigned.task.status.state = TaskState::Starting;
+
+    let history = TaskHistory::Adopted(ContainerStatus::default());
+    let mut run = Run::of(assigned, history, true);
+    assert_eq!(run.outputs(), ["Starting", "Starting in front"]);
 }
 
 #[test]
@@ -101,10 +170,7 @@ fn a_task_with_a_health_check_runs_and_serves_only_while_it_is_healthy() {
     assert_eq!(run.outputs(), ["Starting"]);
 
     run.input(TaskInput::Healthy);
-    assert_eq!(
-        run.outputs(),
-        ["Running", "Await(Listening({80}))", "Ready in front"]
-    );
+    assert_eq!(run.outputs(), ["Ready in front", "Starting"]);
 
     run.input(TaskInput::Unhealthy("no answer".to_owned()));
     run.reach(Condition::DataPlaneEnabled);
@@ -136,11 +202,30 @@ struct Run {
 }
 
 impl Run {
-    #[expect(clippy::disallowed_methods, reason = "the origin of virtual time")]
     fn new(history: TaskHistory, has_gossip: bool) -> Self {
+        let mut assigned = assigned_task();
+        if matches!(history, TaskHistory::Adopted(_)) {
+            assigned.task.status.state = TaskState::Running;
+        }
+        Self::of(assigned, history, has_gossip)
+    }
+
+    /// A task whose program has just started. Earlier tasks have listened on `expected`.
+    fn successor(expected: &[u16], others_serve: bool) -> Self {
+        let assigned = successor(expected, others_serve);
+        let mut run = Self::of(assigned, TaskHistory::Unknown, true);
+        run.input(TaskInput::Prepared(Ok(())));
+        run.outputs();
+
+        run.input(TaskInput::Started(Ok(ContainerStatus::default())));
+        run
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the origin of virtual time")]
+    fn of(assigned: AssignedTask, history: TaskHistory, has_gossip: bool) -> Self {
         let now = Instant::now();
         let node = node_network(has_gossip);
-        let supervisor = TaskSupervisor::new(Some(assigned_task()), now, history, node);
+        let supervisor = TaskSupervisor::new(Some(assigned), now, history, node);
         Self { supervisor, now }
     }
 
@@ -166,6 +251,19 @@ impl Run {
         self.input(TaskInput::Reached(condition));
     }
 
+    fn listen(&mut self, ports: &[u16]) {
+        self.input(TaskInput::Listening(tcp(ports)));
+    }
+
+    /// Lets time pass until this output.
+    fn time_until(&mut self, output: &str) -> Duration {
+        let start = self.now;
+        while !self.outputs().iter().any(|it| it == output) {
+            self.time_out();
+        }
+        self.now - start
+    }
+
     /// Waits for the timeout, and returns its length.
     fn time_out(&mut self) -> Duration {
         let timeout = self.supervisor.poll_timeout().unwrap() - self.now;
@@ -184,6 +282,7 @@ impl Run {
 fn describe(output: TaskOutput) -> String {
     match output {
         TaskOutput::Action(action) => format!("{action:?}"),
+        TaskOutput::Report(status) if !status.err.is_empty() => "Overdue".to_owned(),
         TaskOutput::Report(status) => format!("{:?}", status.state),
         TaskOutput::Finish(status) => format!("Finish {:?}", status.state),
         TaskOutput::Publish { phase, networks } => {
@@ -194,6 +293,18 @@ fn describe(output: TaskOutput) -> String {
             format!("{phase:?} in {}", names.join(" "))
         }
     }
+}
+
+fn successor(expected: &[u16], others_serve: bool) -> AssignedTask {
+    let mut assigned = assigned_task();
+    assigned.task.expected_ports = tcp(expected);
+    assigned.rollout.others_serve = others_serve;
+    assigned.rollout.replaces_others = others_serve;
+    assigned
+}
+
+fn tcp(ports: &[u16]) -> BTreeSet<TaskPort> {
+    ports.iter().copied().map(TaskPort::tcp).collect()
 }
 
 fn assigned_task() -> AssignedTask {
@@ -226,6 +337,7 @@ fn assigned_task() -> AssignedTask {
         status: status(TaskState::Assigned, "assigned"),
         desired_state: TaskState::Running,
         not_before: Timestamp::default(),
+        expected_ports: BTreeSet::new(),
         running_since: None,
         ended_at: None,
         former_networks: Vec::new(),
@@ -237,6 +349,7 @@ fn assigned_task() -> AssignedTask {
         service_labels: Labels::default(),
         is_service_removed: false,
         registry_auth: None,
+        rollout: Rollout::default(),
     }
 }
 

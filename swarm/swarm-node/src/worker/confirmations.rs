@@ -1,8 +1,9 @@
-//! A draining task is stopped only when the other nodes of its networks have confirmed that their
-//! rules know it, or after 5 s. Here an attachment counts as a task.
+//! The other nodes of a task's networks confirm that their rules know its new phase: before a
+//! draining task is stopped, and before a ready one replaces another. The wait ends after 5 s. Here
+//! an attachment counts as a task.
 //!
 //! ```text
-//!   the task's node ── Query, again every 100 ms ──▶ other node: the task is not ready in its tables,
+//!   the task's node ── Query, again every 100 ms ──▶ other node: the task has the phase in its tables,
 //!                   ◀───────────── Confirmation ──              and a later pass of its data plane has succeeded
 //! ```
 //!
@@ -23,47 +24,56 @@ use super::network::NodeNetwork;
 use crate::clock;
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
-/// After this time a task is stopped without the missing confirmations.
+/// After this time a task continues without the missing confirmations.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// So many fit into a datagram.
-const MAX_TASKS_PER_MESSAGE: usize = 40;
+const MAX_TASKS_PER_MESSAGE: usize = 24;
 /// Further queries are ignored until the next pass has ended; their senders repeat them.
 const MAX_PENDING_QUERIES: usize = 100_000;
 
-/// The draining tasks of this node, and the queries of other nodes.
+/// The changes of this node that wait for confirmations, and the queries of other nodes.
 #[derive(Debug)]
-pub(super) struct Drains {
-    local: watch::Sender<LocalDrains>,
-    queries: watch::Sender<BTreeSet<(NodeId, TaskId)>>,
+pub(super) struct Confirmations {
+    local: watch::Sender<LocalChanges>,
+    queries: watch::Sender<BTreeSet<(NodeId, Change)>>,
     /// The barrier's time counts from here.
     start: Instant,
 }
 
+/// A task and its new phase.
+pub(super) type Change = (TaskId, PhaseChange);
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) enum PhaseChange {
+    Ready,
+    Draining,
+}
+
 #[derive(Debug)]
-struct LocalDrains {
-    barrier: DrainBarrier<TaskId, NodeId>,
+struct LocalChanges {
+    barrier: DrainBarrier<Change, NodeId>,
     /// The tasks that the barrier has not released yet.
-    waiting: BTreeSet<TaskId>,
+    waiting: BTreeSet<Change>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
-struct DrainMessage {
+struct Message {
     kind: MessageKind,
     from: NodeId,
-    tasks: Vec<TaskId>,
+    tasks: Vec<Change>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 enum MessageKind {
-    #[serde(rename = "drain_query")]
+    #[serde(rename = "phase_query")]
     Query,
-    #[serde(rename = "drain_confirmation")]
+    #[serde(rename = "phase_confirmation")]
     Confirmation,
 }
 
-impl Drains {
+impl Confirmations {
     pub(super) fn new() -> Self {
-        let local = LocalDrains {
+        let local = LocalChanges {
             barrier: DrainBarrier::new(CONFIRMATION_TIMEOUT),
             waiting: BTreeSet::new(),
         };
@@ -74,12 +84,12 @@ impl Drains {
         }
     }
 
-    /// Waits for the confirmations for a task that was published as draining, at most for
+    /// Waits for the confirmations for a change that was published, at most for
     /// [`CONFIRMATION_TIMEOUT`]. Returns whether they have come in time.
-    pub(super) async fn wait_for_peers(
+    pub(super) async fn wait(
         &self,
         agent: &Agent,
-        task: TaskId,
+        task: Change,
         networks: &[swarm_state::NetworkId],
     ) -> bool {
         let start = clock::instant();
@@ -109,7 +119,7 @@ impl Drains {
 
     /// Handles a message of another node. Ignores unknown ones.
     pub(super) fn handle_message(&self, payload: &[u8]) {
-        let Ok(DrainMessage { kind, from, tasks }) = serde_json::from_slice(payload) else {
+        let Ok(Message { kind, from, tasks }) = serde_json::from_slice(payload) else {
             return;
         };
 
@@ -153,7 +163,7 @@ impl Drains {
             .is_ok()
         {
             let mut queries = self.queries.send_replace(BTreeSet::new());
-            queries.retain(|(_, task)| !network.is_ready(*task));
+            queries.retain(|(_, task)| is_applied(network, *task));
             if queries.is_empty() {
                 continue;
             }
@@ -164,13 +174,13 @@ impl Drains {
             }
 
             // After a restart, the first endpoints arrive while the pass waits.
-            queries.retain(|(_, task)| !network.is_ready(*task));
+            queries.retain(|(_, task)| is_applied(network, *task));
             send(agent, MessageKind::Confirmation, queries).await;
         }
     }
 
     /// Changes the barrier, and wakes the tasks that it releases.
-    fn update(&self, change: impl FnOnce(&mut LocalDrains)) {
+    fn update(&self, change: impl FnOnce(&mut LocalChanges)) {
         self.local.send_if_modified(|local| {
             let before = local.waiting.len();
             change(local);
@@ -182,10 +192,10 @@ impl Drains {
     }
 }
 
-impl LocalDrains {
+impl LocalChanges {
     /// Stops waiting for dead nodes and for those that are too late. Returns the others, each with
     /// the task that it has to confirm.
-    fn missing_confirmations(&mut self, agent: &Agent, now: Duration) -> Vec<(NodeId, TaskId)> {
+    fn missing_confirmations(&mut self, agent: &Agent, now: Duration) -> Vec<(NodeId, Change)> {
         for member in agent.members().iter().filter(|it| !it.state.is_up()) {
             if let Ok(node) = member.name.as_str().parse() {
                 self.barrier.remove_node(node);
@@ -201,7 +211,8 @@ impl LocalDrains {
         missing.retain(|&(node, task)| {
             let has_timed_out = self.barrier.missing(task).next().is_none();
             if has_timed_out {
-                tracing::warn!(%task, peer = %node, "a node may still send connections to a draining workload");
+                let (task, phase) = task;
+                tracing::warn!(%task, ?phase, peer = %node, "a node has not confirmed the phase of a workload");
             }
             !has_timed_out
         });
@@ -209,20 +220,28 @@ impl LocalDrains {
     }
 }
 
+/// Whether the tables of this node contain the change.
+fn is_applied(network: &NodeNetwork, (task, phase): Change) -> bool {
+    match phase {
+        PhaseChange::Ready => network.is_ready_everywhere(task),
+        PhaseChange::Draining => !network.is_ready(task),
+    }
+}
+
 /// Sends each node its tasks.
-async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = (NodeId, TaskId)>) {
+async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = (NodeId, Change)>) {
     let Ok(from) = agent.name().as_str().parse() else {
         return;
     };
 
-    let mut by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
+    let mut by_node: BTreeMap<NodeId, Vec<Change>> = BTreeMap::new();
     for (node, task) in tasks {
         by_node.entry(node).or_default().push(task);
     }
 
     for (node, tasks) in by_node {
         for tasks in tasks.chunks(MAX_TASKS_PER_MESSAGE) {
-            let message = serde_json::to_vec(&DrainMessage {
+            let message = serde_json::to_vec(&Message {
                 kind,
                 from,
                 tasks: tasks.to_vec(),
@@ -230,7 +249,7 @@ async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = 
             if let (Ok(to), Ok(message)) = (NodeName::new(node.as_str()), message)
                 && let Err(error) = agent.send_message(to, message.into()).await
             {
-                tracing::debug!(peer = %node, ?kind, %error, "cannot send a message about draining tasks");
+                tracing::debug!(peer = %node, ?kind, %error, "cannot send a message about the phases of tasks");
             }
         }
     }

@@ -1,0 +1,140 @@
+//! For which ports a task waits before it gets connections and counts as running. Updates, drains
+//! and clients wait for that state, so this is the only place that decides it.
+//!
+//! | port | an earlier task has listened on it | the task waits |
+//! |---|---|---|
+//! | published | yes | without limit; after 60 s it is overdue, which fails an update |
+//! | published | no | 10 s, unless it listens on published ports that were used before |
+//! | not published | yes | 30 s, if other tasks serve and it has no health check |
+//!
+//! A longer monitor time of the service's updates extends each of these times.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use crate::AssignedTask;
+use crate::object::TaskPort;
+use crate::spec::Protocol;
+
+/// The ports of one program.
+#[derive(Debug, Default)]
+pub(super) struct Listeners {
+    pub(super) ports: BTreeSet<TaskPort>,
+    /// A health check says better than a guess whether the program works.
+    pub(super) has_health_check: bool,
+}
+
+/// What a started program lacks at some time.
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    /// The ports for which the task waits.
+    pub(super) missing: BTreeSet<TaskPort>,
+    /// Published ones among them whose time is over.
+    pub(super) overdue: BTreeSet<TaskPort>,
+    /// Whether the task may be in its service's VIPs and DNS answers.
+    pub(super) may_serve: bool,
+    /// Whether the routing mesh may forward to it.
+    pub(super) may_serve_ports: bool,
+    /// The next time at which the verdict can change by itself.
+    pub(super) next_change: Option<Instant>,
+}
+
+impl Listeners {
+    /// The verdict for a program that was started, or has become healthy, at `since`.
+    pub(super) fn judge(&self, assigned: &AssignedTask, since: Instant, now: Instant) -> Verdict {
+        let rollout = assigned.rollout;
+        let expected = &assigned.task.expected_ports;
+        let published = published_ports(assigned);
+
+        let end_of = |timeout: Duration| since + timeout.max(rollout.monitor.min(MAX_TIMEOUT));
+        let unused_end = end_of(UNUSED_PORT_TIMEOUT);
+        let unpublished_end = end_of(UNPUBLISHED_PORT_TIMEOUT);
+        let published_end = end_of(PUBLISHED_PORT_TIMEOUT);
+        let alone_end = since + UNUSED_PORT_TIMEOUT;
+
+        let mut verdict = Verdict::default();
+        let closed = published.difference(&self.ports);
+        if !published.is_disjoint(expected) {
+            verdict.missing = closed.filter(|it| expected.contains(it)).copied().collect();
+            if now >= published_end {
+                verdict.overdue.clone_from(&verdict.missing);
+            }
+        } else if now < unused_end {
+            verdict.missing = closed.copied().collect();
+        }
+
+        if rollout.others_serve && !self.has_health_check && now < unpublished_end {
+            let unpublished = expected.difference(&published);
+            verdict
+                .missing
+                .extend(unpublished.filter(|port| !self.has_port_like(**port)));
+        }
+
+        // Without another task, nobody gains if this one is hidden. Its program may even have to
+        // resolve the name of its service before it can listen.
+        let is_alone = !rollout.others_serve;
+        verdict.may_serve = verdict.missing.is_empty() || is_alone;
+        verdict.may_serve_ports = verdict.missing.is_empty() || (is_alone && now >= alone_end);
+
+        let ends = [alone_end, unused_end, unpublished_end, published_end];
+        verdict.next_change = ends.into_iter().filter(|end| *end > now).min();
+        verdict
+    }
+
+    /// The ports that later tasks can be expected to have.
+    pub(super) fn to_report(&self, assigned: &AssignedTask) -> BTreeSet<TaskPort> {
+        let published = published_ports(assigned);
+
+        // The sockets of UDP clients look like those of servers.
+        let is_client = |port: &TaskPort| {
+            port.protocol == Protocol::Udp && is_ephemeral(*port) && !published.contains(port)
+        };
+        let ports = self.ports.iter().copied();
+        ports.filter(|port| !is_client(port)).collect()
+    }
+
+    /// The published ports on which nothing listens.
+    pub(super) fn closed(&self, assigned: &AssignedTask) -> BTreeSet<TaskPort> {
+        &published_ports(assigned) - &self.ports
+    }
+
+    /// A port that the kernel may have selected has another number in each task.
+    fn has_port_like(&self, expected: TaskPort) -> bool {
+        let is_alike = |port: &TaskPort| port.protocol == expected.protocol && is_ephemeral(*port);
+        self.ports.contains(&expected)
+            || (is_ephemeral(expected) && self.ports.iter().any(is_alike))
+    }
+}
+
+/// `port 80/tcp`, or `port 80/tcp and 2 more`.
+pub(super) fn describe(ports: &BTreeSet<TaskPort>) -> Option<String> {
+    let first = ports.first()?;
+    Some(match ports.len() - 1 {
+        0 => format!("port {first}"),
+        others => format!("port {first} and {others} more"),
+    })
+}
+
+/// The targets of the task's published ports. Nodes do not see the sockets of SCTP.
+fn published_ports(assigned: &AssignedTask) -> BTreeSet<TaskPort> {
+    let published = assigned.task.endpoint_spec.ports.iter();
+    published
+        .map(TaskPort::target_of)
+        .filter(|port| port.protocol != Protocol::Sctp)
+        .collect()
+}
+
+const fn is_ephemeral(port: TaskPort) -> bool {
+    port.number >= FIRST_EPHEMERAL_PORT
+}
+
+/// For a published port that no task has used. The program may never open it.
+const UNUSED_PORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a port that is not published. A new version of the program may not have it any more.
+pub(crate) const UNPUBLISHED_PORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// For a published port that has answered before.
+const PUBLISHED_PORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The monitor time comes from users, and must not overflow an [`Instant`].
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The default of Linux, in `net.ipv4.ip_local_port_range`.
+const FIRST_EPHEMERAL_PORT: u16 = 32768;

@@ -1,0 +1,104 @@
+//! With the order `start-first`, a task that has to leave a living node continues until its
+//! successor runs elsewhere.
+//!
+//! ```text
+//!   drained, or constraints not met ─▶ create the successor ─▶ it runs ─────────────▶ stop the task
+//!                                                            └─ no node, fails, too slow ─▲
+//! ```
+
+use std::time::Duration;
+
+use super::builder::PlanBuilder;
+use super::dirty::is_dirty;
+use super::restart::must_move;
+use super::service_tasks::ServiceWithTasks;
+use crate::object::{Service, Task, TaskSlot, TaskState};
+use crate::spec::{NodeState, UpdateOrder};
+use crate::{State, Timestamp};
+
+pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
+    let service = service_tasks.service;
+    for (task_slot, tasks) in &service_tasks.task_slots {
+        match leaving_task(plan.state, service, tasks) {
+            Some(task) => hand_over(plan, service, *task_slot, tasks, task),
+            None => stop_duplicates(plan, service, tasks),
+        }
+    }
+}
+
+pub(super) fn deadlines(service_tasks: &ServiceWithTasks<'_>, deadlines: &mut Vec<Timestamp>) {
+    for tasks in service_tasks.task_slots.values() {
+        let successors = tasks.iter().filter(|task| task.should_run()).skip(1);
+        deadlines.extend(successors.map(|task| successor_deadline(task)));
+    }
+}
+
+/// The task of a slot that this module replaces. A slot has room for one successor, so only its
+/// oldest task can wait for one.
+pub(super) fn leaving_task<'a>(
+    state: &State,
+    service: &Service,
+    tasks: &[&'a Task],
+) -> Option<&'a Task> {
+    // Tasks of global services cannot move, and those of jobs serve nobody.
+    if service.move_order() != UpdateOrder::StartFirst || service.spec.replicas().is_none() {
+        return None;
+    }
+
+    let task = *tasks.iter().find(|task| task.should_run())?;
+    let node = state.node(task.node_id?)?;
+    let still_serves = task.is_serving() && node.status.state != NodeState::Down;
+    (still_serves && must_move(state, service, task)).then_some(task)
+}
+
+fn hand_over(
+    plan: &mut PlanBuilder<'_>,
+    service: &Service,
+    task_slot: TaskSlot,
+    tasks: &[&Task],
+    leaving: &Task,
+) {
+    let successor = tasks
+        .iter()
+        .find(|task| task.should_run() && task.id != leaving.id);
+    let Some(successor) = successor else {
+        plan.create_successor(service, task_slot, TaskState::Running, Some(leaving.id));
+        return;
+    };
+
+    // It is replaced in this plan.
+    if must_move(plan.state, service, successor) {
+        return;
+    }
+
+    // The node must become empty in any case. The successor may even need something that the old
+    // task holds: the last address, or a lock.
+    let has_no_node = successor.is_unassigned() && !successor.status.err.is_empty();
+    let has_failed = successor.has_ended() || successor.is_overdue();
+    let is_late = plan.now >= successor_deadline(successor);
+    if successor.is_serving() || has_no_node || has_failed || is_late {
+        plan.set_desired(leaving, TaskState::Shutdown);
+    }
+}
+
+/// Cancels the successor of a task that may stay after all, because its node is active again.
+fn stop_duplicates(plan: &mut PlanBuilder<'_>, service: &Service, tasks: &[&Task]) {
+    let state = plan.state;
+    let live = tasks.iter().filter(|task| task.is_live());
+    if live.clone().count() < 2 {
+        return;
+    }
+
+    let current =
+        live.filter(|task| !must_move(state, service, task) && !is_dirty(state, service, task));
+    for task in current.skip(1) {
+        plan.set_desired(task, TaskState::Shutdown);
+    }
+}
+
+fn successor_deadline(successor: &Task) -> Timestamp {
+    successor.meta.created_at.plus(SUCCESSOR_TIMEOUT)
+}
+
+/// Time for the successor to get its image, and to become healthy.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5 * 60);
