@@ -43,6 +43,8 @@ pub struct Processes {
     pub prepare: Duration,
     /// The longest start of a process. 150 ms.
     pub start: Duration,
+    /// The longest time from the start of a process until it listens. 150 ms.
+    pub listen: Duration,
     /// The longest stop of a process. 100 ms.
     pub stop: Duration,
     /// The ratio of tasks whose preparation fails. 0.
@@ -82,6 +84,13 @@ pub enum Mutation {
     EndpointsReappear,
     /// Workers do not withdraw the endpoints of ended tasks.
     EndpointsNotWithdrawn,
+    /// A task counts as running before its program listens.
+    RunningTakenForReady,
+    /// A task on a drained node stops before its successor runs, also with `start-first`.
+    DrainStopsFirst,
+    /// An update with `start-first` stops the old task although the new specification is not
+    /// proven.
+    MonitorTimeIgnored,
     /// The leader does not detect failed nodes.
     FailuresIgnored,
     /// The leader replaces the tasks of a node whose daemon is dead, although its host answers.
@@ -131,6 +140,7 @@ impl Processes {
         Self {
             prepare: Duration::from_millis(100),
             start: Duration::from_millis(150),
+            listen: Duration::from_millis(150),
             stop: Duration::from_millis(100),
             rejects: 0.0,
             fails: 0.0,

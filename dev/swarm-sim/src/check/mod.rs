@@ -1,6 +1,7 @@
 //! Invariants, which always hold, and the desired state, which the cluster reaches some time after
 //! the last fault.
 
+mod handover;
 mod settled;
 mod state;
 mod table;
@@ -55,6 +56,9 @@ pub enum Violation {
         from: TaskState,
         to: TaskState,
     },
+    /// An update or a drain with `start-first` leaves a slot without a task that serves.
+    #[error("task {task} is stopped although {reason}")]
+    StoppedEarly { task: TaskId, reason: &'static str },
     /// Two objects of the state have the same address.
     #[error("{address} in network {network} is allocated to {first} and to {second}")]
     AddressAllocatedTwice {

@@ -9,6 +9,7 @@ use swarm_state::object::{NetworkAttachment, TaskState};
 use swarm_state::{NetworkId, State, TaskId};
 
 use super::Violation;
+use super::handover::HandoverCheck;
 use crate::NodeIndex;
 
 /// The entries, task states and used addresses so far.
@@ -23,6 +24,7 @@ pub(crate) struct StateCheck {
     /// The last state of each task; `None`: it was deleted.
     tasks: BTreeMap<TaskId, Option<TaskState>>,
     used_addresses: BTreeMap<(NetworkId, IpAddr), (NodeIndex, TaskId)>,
+    pub(crate) handovers: HandoverCheck,
 }
 
 /// An applied entry.
@@ -67,6 +69,7 @@ impl StateCheck {
                 self.check_tasks(state)?;
                 check_leases(state)?;
             }
+            self.handovers.check(state, entry.command)?;
         }
         Ok(())
     }

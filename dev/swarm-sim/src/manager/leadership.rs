@@ -7,6 +7,7 @@ use rand::Rng;
 use swarm_state::leader::{AbsentMembers, Input, Output};
 use swarm_state::{Operation, ReplyValue, TaskId};
 
+use super::mutations::stop_tasks_early;
 use super::{Manager, ManagerOutput, Purpose, Time};
 use crate::Mutation;
 
@@ -146,7 +147,10 @@ impl Manager {
             })
     }
 
-    fn propose_for_leader(&mut self, time: Time, operation: Operation) {
+    fn propose_for_leader(&mut self, time: Time, mut operation: Operation) {
+        if let (Operation::Plan { steps }, Some(mutation)) = (&mut operation, self.mutation) {
+            stop_tasks_early(&self.state, steps, mutation);
+        }
         if let Operation::SetNodeStatus { nodes } = &operation {
             if self.mutation == Some(Mutation::FailuresIgnored) {
                 return self

@@ -1,7 +1,8 @@
-//! Deliberate bugs in the state and in its snapshots.
+//! Deliberate bugs in the state, in its snapshots and in plans.
 
 use serde_json::Value;
-use swarm_state::State;
+use swarm_state::object::{Task, TaskState};
+use swarm_state::{PlanStep, State};
 
 use crate::Mutation;
 
@@ -29,6 +30,28 @@ pub(super) fn apply_mutation(state: &mut State, mutation: Mutation) {
     };
     if let Some(broken) = broken {
         *state = broken;
+    }
+}
+
+/// Applies a mutation that concerns the order in which tasks are replaced.
+pub(super) fn stop_tasks_early(state: &State, steps: &mut Vec<PlanStep>, mutation: Mutation) {
+    let serves = |task: &&Task| task.should_run() && task.status.state == TaskState::Running;
+
+    for task in state.tasks().values().filter(serves) {
+        let node = task.node_id.and_then(|node| state.node(node));
+        let is_drained = node.is_some_and(|node| !node.is_schedulable());
+        let mut others = state.tasks_of(task.service_id).filter(serves);
+        let has_successor =
+            others.any(|other| other.slot == task.slot && other.spec_version > task.spec_version);
+
+        if (mutation == Mutation::DrainStopsFirst && is_drained)
+            || (mutation == Mutation::MonitorTimeIgnored && has_successor)
+        {
+            steps.push(PlanStep::SetDesired {
+                task: task.id,
+                state: TaskState::Shutdown,
+            });
+        }
     }
 }
 

@@ -84,6 +84,10 @@ pub(crate) enum WorkerOutput {
         task: TaskId,
         networks: Vec<NetworkAttachment>,
     },
+    /// The program of a task listens from now on.
+    TaskListens {
+        task: TaskId,
+    },
     TaskEnded {
         task: TaskId,
     },

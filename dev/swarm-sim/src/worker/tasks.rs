@@ -12,7 +12,7 @@ use swarm_state::leader::{
     TaskInput, TaskOutput, TaskSupervisor,
 };
 use swarm_state::object::{
-    ContainerStatus, NetworkAttachment, Task, TaskExit, TaskState, TaskStatus,
+    ContainerStatus, NetworkAttachment, Task, TaskExit, TaskPort, TaskState, TaskStatus,
 };
 use swarm_state::{Assignment, NetworkId, TaskId};
 
@@ -26,12 +26,16 @@ pub(super) struct SupervisedTask {
     pub(super) supervisor: TaskSupervisor,
     /// The answer to the supervisor's action, and when it arrives.
     answer: Option<(Instant, TaskInput)>,
+    /// Whether the supervisor was told that the program listens.
+    knows_port: bool,
 }
 
 /// The program of a task. It continues without the daemon.
 #[derive(Clone, Debug)]
 pub(super) struct Process {
     networks: Vec<NetworkAttachment>,
+    /// When it will listen; `None`: it does.
+    listens_at: Option<Instant>,
     /// When and how it will end, if that is decided.
     exit: Option<Exit>,
 }
@@ -101,6 +105,7 @@ impl Worker {
             let task = SupervisedTask {
                 supervisor: TaskSupervisor::new(assigned, time.now, self.history(id), node),
                 answer: None,
+                knows_port: false,
             };
             self.supervised.insert(id, task);
         }
@@ -124,14 +129,17 @@ impl Worker {
             .processes
             .values()
             .filter_map(|process| Some(process.exit?.at));
+        let processes = self.disk.processes.values();
+        let listeners = processes.filter_map(|process| process.listens_at);
 
-        timeouts.chain(answers).chain(exits).min()
+        timeouts.chain(answers).chain(exits).chain(listeners).min()
     }
 
     /// Passes everything that is due to the supervisors, and handles their outputs.
     pub(super) fn drive_tasks(&mut self, time: Time) {
         let now = time.now;
         self.reap_processes(now);
+        self.open_ports(now);
 
         let ids: Vec<TaskId> = self.supervised.keys().copied().collect();
         for id in ids {
@@ -146,6 +154,7 @@ impl Worker {
             }
             task.supervisor.handle_timeout(now);
             self.handle_task_outputs(time, id);
+            self.watch_port(time, id);
         }
 
         while let Some(id) = self.tasks.poll_removal() {
@@ -168,6 +177,33 @@ impl Worker {
             }
             false
         });
+    }
+
+    fn open_ports(&mut self, now: Instant) {
+        for (id, process) in &mut self.disk.processes {
+            if process.listens_at.take_if(|at| *at <= now).is_some() {
+                self.out.push_back(WorkerOutput::TaskListens { task: *id });
+            }
+        }
+    }
+
+    /// Tells the supervisor of a started task when its program listens.
+    fn watch_port(&mut self, time: Time, id: TaskId) {
+        let (Some(task), Some(process)) =
+            (self.supervised.get_mut(&id), self.disk.processes.get(&id))
+        else {
+            return;
+        };
+
+        let is_starting = matches!(task.answer, Some((_, TaskInput::Started(_))));
+        let listens =
+            process.listens_at.is_none() || self.mutation == Some(Mutation::RunningTakenForReady);
+        if listens && !is_starting && !task.knows_port {
+            task.knows_port = true;
+            let input = TaskInput::Listening([PORT].into());
+            task.supervisor.handle_input(time.now, input);
+            self.handle_task_outputs(time, id);
+        }
     }
 
     fn history(&self, id: TaskId) -> TaskHistory {
@@ -222,12 +258,10 @@ impl Worker {
                 let delay = self.random_duration(self.processes.start);
                 (delay, TaskInput::Started(self.spawn(now + delay, id)))
             }
-            TaskAction::Await(condition @ Condition::Listening(_)) => {
-                let delay = self.random_duration(self.processes.start);
-                (delay, TaskInput::Reached(condition))
-            }
             TaskAction::Await(condition) => {
-                let longest = if condition == Condition::PeersConfirmed {
+                let asks_peers =
+                    matches!(condition, Condition::PeersConfirmed | Condition::PeersServe);
+                let longest = if asks_peers {
                     MAX_CONFIRMATION_DELAY
                 } else {
                     MAX_LOCAL_DELAY
@@ -264,7 +298,12 @@ impl Worker {
             task: id,
             networks: networks.clone(),
         });
-        self.disk.processes.insert(id, Process { networks, exit });
+        let process = Process {
+            networks,
+            listens_at: Some(started + self.random_duration(self.processes.listen)),
+            exit,
+        };
+        self.disk.processes.insert(id, process);
         Ok(ContainerStatus::default())
     }
 
@@ -340,9 +379,11 @@ pub(crate) fn endpoint_value(attachment: &NetworkAttachment) -> String {
     addresses.join(" ")
 }
 
+/// All programs listen on it.
+const PORT: TaskPort = TaskPort::tcp(8080);
 /// The longest wait for the node's own tables or data plane.
 const MAX_LOCAL_DELAY: Duration = Duration::from_millis(5);
-/// The longest time in which the other nodes confirm a draining task.
+/// The longest time in which the other nodes confirm the phase of a task.
 const MAX_CONFIRMATION_DELAY: Duration = Duration::from_millis(200);
 /// The longest life of a process that fails.
 const MAX_FAILING_LIFETIME: Duration = Duration::from_secs(10);

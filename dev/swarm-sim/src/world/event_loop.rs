@@ -171,6 +171,7 @@ impl World {
                 let result = self.states.task_started(node, task, &networks);
                 self.check(result);
             }
+            WorkerOutput::TaskListens { task } => self.states.handovers.task_listens(task),
             WorkerOutput::TaskEnded { task } => self.states.task_ended(task),
             WorkerOutput::Removed => {
                 self.note(format!("{node} learns that it was removed from the swarm"));

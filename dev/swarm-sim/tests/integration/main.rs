@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
 mod daemons;
+mod handovers;
 mod identity;
 mod liveness;
 mod mutations;

@@ -47,6 +47,7 @@ fn world(seed: u64) -> World {
     let fails = if seed.is_multiple_of(7) { 0.3 } else { 0.0 };
     let processes = Processes {
         fails,
+        listen: Duration::from_millis([150, 1000, 3000][usize::try_from(seed % 3).unwrap()]),
         ..Processes::calm()
     };
     World::new(Config {
