@@ -9,7 +9,8 @@ use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, StreamExt as _, stream};
-use swarm_node::{LogOptions, Node, TaskLine};
+use swarm_node::runtime::Stream as OutputStream;
+use swarm_node::{LogItem, LogOptions, Node, TaskLine, TaskLogs};
 use swarm_state::object::{Task, TaskState};
 use swarm_state::spec::TaskSpec;
 use swarm_state::{ServiceId, TaskId};
@@ -36,15 +37,14 @@ pub(crate) async fn service_logs(
         Ok((format, tasks))
     })?;
 
-    let options = options(&params)?;
-    let lines = if options.follow {
-        let (sender, receiver) = mpsc::channel(FOLLOW_BUFFER_LINES);
-        tokio::spawn(follow(app.node.clone(), format.service, options, sender));
-        receiver
-    } else {
-        app.node.logs(tasks, options).await?
-    };
-    Ok(respond(lines, format))
+    let options = swarm_options(&params)?;
+    if !options.follow {
+        return Ok(respond(items(app.node.logs(tasks, options).await?), format));
+    }
+
+    let (sender, lines) = mpsc::channel(FOLLOW_BUFFER_LINES);
+    tokio::spawn(follow(app.node.clone(), format.service, options, sender));
+    Ok(respond(line_items(lines), format))
 }
 
 /// `docker service logs TASK`.
@@ -54,9 +54,12 @@ pub(crate) async fn task_logs(
     params: Params,
 ) -> Result<Response, ApiError> {
     let task = app.find(|state| state.find_task(&term).cloned())?;
-    let lines = app.node.logs(vec![task.id], options(&params)?).await?;
+    let logs = app
+        .node
+        .logs(vec![task.id], swarm_options(&params)?)
+        .await?;
     let format = LogFormat::new(&params, task.service_id, &task.spec);
-    Ok(respond(lines, format))
+    Ok(respond(items(logs), format))
 }
 
 /// `docker logs` of a process of this node. With `follow` it ends with the process.
@@ -106,7 +109,7 @@ pub(crate) fn own_task_logs(
         details: false,
         ..LogFormat::new(params, task.service_id, &task.spec)
     };
-    Ok(respond(lines, format))
+    Ok(respond(line_items(lines), format))
 }
 
 /// Sends the output of all tasks of a service, also of those that start later. Ends when the
@@ -133,10 +136,15 @@ async fn follow(
             if !known.insert(task) {
                 continue;
             }
-            let Ok(lines) = node.logs(vec![task], options).await else {
+            let Ok(logs) = node.logs(vec![task], options).await else {
                 return;
             };
-            streams.spawn(forward(task, lines, sender.clone(), read_until));
+            let followed = Followed {
+                task,
+                read_until,
+                failures: 0,
+            };
+            streams.spawn(forward(node.clone(), followed, logs, sender.clone()));
         }
 
         // `--tail` only limits the output from before the request.
@@ -149,17 +157,17 @@ async fn follow(
                 }
             }
             // A stream ends when the leader changes, or the connection to its node is lost.
-            Some(Ok((task, read_until))) = streams.join_next() => {
-                sleep(RETRY_INTERVAL).await;
+            Some(Ok(followed)) = streams.join_next() => {
+                let Followed { task, read_until, .. } = followed;
                 if !node.read(|state| state.task(task).is_some()).unwrap_or(false) {
                     continue;
                 }
 
                 let resumed = LogOptions { since_ns: read_until + 1, ..options };
-                let Ok(lines) = node.logs(vec![task], resumed).await else {
+                let Ok(logs) = node.logs(vec![task], resumed).await else {
                     return;
                 };
-                streams.spawn(forward(task, lines, sender.clone(), read_until));
+                streams.spawn(forward(node.clone(), followed, logs, sender.clone()));
             }
             () = sender.closed() => return,
         }
@@ -179,25 +187,77 @@ fn started_tasks(node: &Node, service: ServiceId) -> Option<Vec<TaskId>> {
     tasks.ok().flatten()
 }
 
-/// Returns the task and the time of its last line, or `read_until` if there was none.
-async fn forward(
+/// A task whose output a client follows.
+#[derive(Clone, Copy)]
+struct Followed {
     task: TaskId,
-    mut lines: mpsc::Receiver<TaskLine>,
-    to: mpsc::Sender<TaskLine>,
-    mut read_until: u64,
-) -> (TaskId, u64) {
-    while let Some(line) = lines.recv().await {
-        read_until = read_until.max(line.at_ns);
-        if to.send(line).await.is_err() {
-            break;
-        }
-    }
-    (task, read_until)
+    /// The time of its last line.
+    read_until: u64,
+    /// The number of requests in a row that have failed at once.
+    failures: u32,
 }
 
-fn respond(lines: mpsc::Receiver<TaskLine>, format: LogFormat) -> Response {
+/// Passes the lines of one request on. Returns when the next request is due.
+async fn forward(
+    node: Node,
+    mut followed: Followed,
+    mut logs: TaskLogs,
+    to: mpsc::Sender<TaskLine>,
+) -> Followed {
+    let start_ns = clock::now_ns();
+    while let Some(item) = logs.next().await {
+        match item {
+            LogItem::Line(line) => {
+                followed.read_until = followed.read_until.max(line.at_ns);
+                if to.send(line).await.is_err() {
+                    break;
+                }
+            }
+            LogItem::Gap { reason, .. } => {
+                let lasted = Duration::from_nanos(clock::now_ns().saturating_sub(start_ns));
+                if lasted > WORKING_REQUEST_TIME {
+                    followed.failures = 0;
+                }
+                followed.failures = followed.failures.saturating_add(1);
+
+                // An error would end the stream, and the node may return.
+                if followed.failures == REPORTED_FAILURES
+                    && let Some(notice) = gap_notice(&node, followed.task, &reason)
+                {
+                    let _ = to.send(notice).await;
+                }
+                break;
+            }
+        }
+    }
+
+    sleep(RETRY_INTERVAL).await;
+    followed
+}
+
+/// A line in place of the output that is missing.
+fn gap_notice(node: &Node, task: TaskId, reason: &str) -> Option<TaskLine> {
+    let text = format!("warning: incomplete log stream: {reason}; trying again\n");
+    Some(TaskLine {
+        task,
+        node: node.read(|state| state.task(task)?.node_id).ok()??,
+        stream: OutputStream::Stderr,
+        at_ns: clock::now_ns(),
+        line: text.into_bytes(),
+    })
+}
+
+fn items(logs: TaskLogs) -> impl Stream<Item = LogItem> {
+    stream::unfold(logs, |mut logs| async { Some((logs.next().await?, logs)) })
+}
+
+fn line_items(mut lines: mpsc::Receiver<TaskLine>) -> impl Stream<Item = LogItem> {
+    stream::poll_fn(move |context| lines.poll_recv(context)).map(LogItem::Line)
+}
+
+fn respond(items: impl Stream<Item = LogItem> + Send + 'static, format: LogFormat) -> Response {
     let content_type = if format.multiplexed { MULTIPLEXED } else { RAW };
-    let body = Body::from_stream(frames(lines, format));
+    let body = Body::from_stream(frames(items, format).map(Ok::<_, Infallible>));
     ([(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
@@ -205,6 +265,16 @@ fn has_terminal(spec: &TaskSpec) -> bool {
     spec.container_spec
         .as_ref()
         .is_some_and(|container| container.tty)
+}
+
+/// The options of `docker service logs`.
+fn swarm_options(params: &Params) -> Result<LogOptions, ApiError> {
+    if !matches!(params.text("until"), "" | "0") {
+        return Err(ApiError::unimplemented(
+            "the parameter until is not supported for services and tasks; leave it out",
+        ));
+    }
+    options(params)
 }
 
 fn options(params: &Params) -> Result<LogOptions, ApiError> {
@@ -259,18 +329,25 @@ impl LogFormat {
     }
 }
 
-fn frames(
-    lines: mpsc::Receiver<TaskLine>,
-    format: LogFormat,
-) -> impl Stream<Item = Result<Bytes, Infallible>> {
-    stream::unfold((lines, format), |(mut lines, format)| async move {
-        let line = lines.recv().await?;
-        Some((Ok(frame(&line, &format)), (lines, format)))
+/// The lines, and after them the gaps: clients stop reading at an error.
+fn frames(items: impl Stream<Item = LogItem>, format: LogFormat) -> impl Stream<Item = Bytes> {
+    let mut gaps = Vec::new();
+    let with_end = items.map(Some).chain(stream::iter([None]));
+
+    with_end.filter_map(move |item| {
+        std::future::ready(match item {
+            Some(LogItem::Line(line)) => Some(frame(&line, &format)),
+            Some(LogItem::Gap { tasks, reason }) => {
+                gaps.push(describe_gap(&tasks, &reason));
+                None
+            }
+            None if gaps.is_empty() => None,
+            None => Some(gaps_frame(&gaps, &format)),
+        })
     })
 }
 
-/// Formats `time details line`. The header of a multiplexed stream has eight bytes: number of the
-/// stream, three zeros, length.
+/// Formats `time details line`.
 fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
     let mut text = Vec::with_capacity(line.line.len().saturating_add(256));
     if format.timestamps {
@@ -291,9 +368,40 @@ fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
         return text.into();
     }
 
+    multiplexed(line.stream.number(), text)
+}
+
+/// The error with which Docker ends an incomplete log. Clients print it and fail.
+fn gaps_frame(gaps: &[String], format: &LogFormat) -> Bytes {
+    let text = format!(
+        "Error grabbing logs: rpc error: code = Unknown desc = warning: incomplete log stream. some logs could not be retrieved for the following reasons: {}\n",
+        gaps.join(", ")
+    );
+    if format.multiplexed {
+        multiplexed(SYSTEM_ERROR, text.into_bytes())
+    } else {
+        text.into()
+    }
+}
+
+/// `node … is not available (tasks …)`.
+fn describe_gap(tasks: &[TaskId], reason: &str) -> String {
+    let mut named: Vec<String> = tasks
+        .iter()
+        .take(MAX_NAMED_TASKS)
+        .map(TaskId::to_string)
+        .collect();
+    if tasks.len() > MAX_NAMED_TASKS {
+        named.push(format!("and {} more", tasks.len() - MAX_NAMED_TASKS));
+    }
+    format!("{reason} (tasks {})", named.join(" "))
+}
+
+/// The header has eight bytes: number of the stream, three zeros, length.
+fn multiplexed(stream: u8, mut text: Vec<u8>) -> Bytes {
     let len = u32::try_from(text.len()).unwrap_or(u32::MAX); // tasks have shorter lines
     let mut framed = Vec::with_capacity(text.len().saturating_add(8));
-    framed.extend_from_slice(&[line.stream.number(), 0, 0, 0]);
+    framed.extend_from_slice(&[stream, 0, 0, 0]);
     framed.extend_from_slice(&len.to_be_bytes());
     framed.append(&mut text);
     framed.into()
@@ -301,6 +409,13 @@ fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
 
 /// Pause before lost output is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// After so many attempts, the client is told that the output of a task is missing.
+const REPORTED_FAILURES: u32 = 5;
+/// A request that has lasted so long has worked: it is more than the timeouts for an answer.
+const WORKING_REQUEST_TIME: Duration = Duration::from_secs(30);
+const MAX_NAMED_TASKS: usize = 10;
+/// The number of the stream for errors of the daemon.
+const SYSTEM_ERROR: u8 = 3;
 /// Time for a reader to notice the last lines of a process.
 const LAST_LINES_DELAY: Duration = Duration::from_millis(500);
 /// Lines that wait for a slow client before the tasks' streams are paused.
@@ -362,6 +477,21 @@ mod tests {
             text.starts_with("2026-11-22T03:07:05.221022526Z com.docker.swarm.node.id=vdwu"),
             "{text}"
         );
+    }
+
+    #[tokio::test]
+    async fn an_incomplete_log_ends_with_an_error_that_names_the_missing_tasks() {
+        let line = line(Stream::Stdout);
+        let gap = LogItem::Gap {
+            tasks: vec![line.task],
+            reason: "node n is not available".to_owned(),
+        };
+        let items = stream::iter([gap, LogItem::Line(line)]);
+        let frames: Vec<Bytes> = frames(items, format(false, false)).collect().await;
+
+        assert_eq!([frames[0][0], frames[1][0]], [1, SYSTEM_ERROR]);
+        let reason = b"node n is not available (tasks ihmv6ft1qpom7orete3t0loj7)\n";
+        assert!(frames[1].ends_with(reason));
     }
 
     #[test]

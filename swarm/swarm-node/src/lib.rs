@@ -53,7 +53,7 @@ pub use node::{
 };
 pub use overlay_core::MacAddr;
 pub use overlay_dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};
-pub use rpc::{LogOptions, TaskLine};
+pub use rpc::{LogItem, LogOptions, TaskLine, TaskLogs};
 pub use swarm_runtime as runtime;
 pub use swarm_state::{
     NetworkId, NodeId, RequestError, RequestErrorKind, ServiceId, TaskId,

@@ -17,7 +17,7 @@ pub struct LogsArgs {
     #[arg(short, long)]
     follow: bool,
     /// Number of lines from the end of each task's output, or `all`
-    #[arg(short = 'n', long, default_value = "all", value_name = "LINES")]
+    #[arg(short = 'n', long, default_value = "all", value_name = "LINES", value_parser = parse_tail)]
     tail: String,
     /// Shows the time of each line
     #[arg(short, long)]
@@ -86,6 +86,14 @@ impl LogsArgs {
     }
 }
 
+/// The daemon would take any other text for `all`.
+fn parse_tail(text: &str) -> Result<String, &'static str> {
+    if text != "all" && text.parse::<u32>().is_err() {
+        return Err("write a number of lines, or `all`");
+    }
+    Ok(text.to_owned())
+}
+
 /// Takes the next frame of the multiplexed stream: whether it belongs to stderr, and its content.
 fn next_frame(pending: &mut BytesMut) -> Result<Option<(bool, BytesMut)>, String> {
     let Some(&[stream, _, _, _, len @ ..]) = pending.first_chunk::<HEADER_LEN>() else {
@@ -103,7 +111,11 @@ fn next_frame(pending: &mut BytesMut) -> Result<Option<(bool, BytesMut)>, String
     }
 
     pending.advance(HEADER_LEN);
-    Ok(Some((stream == STDERR, pending.split_to(len))))
+    let content = pending.split_to(len);
+    if stream == SYSTEM_ERROR {
+        return Err(String::from_utf8_lossy(&content).trim_end().to_owned());
+    }
+    Ok(Some((stream == STDERR, content)))
 }
 
 /// The parts of a line of the log.
@@ -185,6 +197,8 @@ impl TaskPrefixes<'_> {
 const HEADER_LEN: usize = 8;
 /// Number of the stream of standard error.
 const STDERR: u8 = 2;
+/// Number of the stream in which the daemon says what is missing.
+const SYSTEM_ERROR: u8 = 3;
 const MAX_FRAME_LEN: usize = 4 << 20;
 
 #[cfg(test)]
@@ -204,6 +218,12 @@ mod tests {
         }
         assert_eq!(frames, [(false, b"ab\n".to_vec()), (true, b"c\n".to_vec())]);
         assert!(next_frame(&mut BytesMut::from(&[1, 0, 0, 0, 255, 255, 255, 255][..])).is_err());
+    }
+
+    #[test]
+    fn an_error_of_the_daemon_ends_the_log() {
+        let mut pending = BytesMut::from(&b"\x03\0\0\0\0\0\0\x04gap\n"[..]);
+        assert_eq!(next_frame(&mut pending), Err("gap".to_owned()));
     }
 
     #[test]

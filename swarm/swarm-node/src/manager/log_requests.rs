@@ -12,7 +12,7 @@ use std::{
 use swarm_state::{NodeId, leader::SessionId};
 use tokio::sync::mpsc;
 
-use crate::rpc::{TaskLine, session::LeaderMessage};
+use crate::rpc::{LogItem, session::LeaderMessage};
 
 /// A request ends if its receiver is behind by more chunks than this.
 const MAX_QUEUED_CHUNKS: usize = 4096;
@@ -34,7 +34,7 @@ struct NodeRequests {
 /// Lines of output of one node's tasks.
 #[derive(Debug)]
 pub(super) struct LogChunk {
-    pub(super) lines: Vec<TaskLine>,
+    pub(super) lines: Vec<LogItem>,
     /// Whether these are the last lines.
     pub(super) done: bool,
 }

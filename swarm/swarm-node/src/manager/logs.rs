@@ -2,12 +2,16 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use swarm_state::{NodeId, TaskId};
-use tokio::{sync::mpsc, task::JoinSet};
+use swarm_state::{NodeId, TaskId, object::TaskState};
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use super::{log_requests::LogChunk, raft_member::Manager};
 use crate::rpc::{
-    Connection, LogOptions, TaskLine,
+    Connection, LogItem, LogOptions, TaskLogs,
     control::{ControlReply, ControlRequest},
     messages::Hello,
     session::LeaderMessage,
@@ -15,26 +19,30 @@ use crate::rpc::{
 
 /// A request that follows the output ends when no line arrives for this long.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Time for a node to send its next lines, and for the leader to send anything to a follower.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_QUEUED_LINES: usize = 256;
 const MAX_LINES_PER_REPLY: usize = 128;
 
 impl Manager {
     /// Output of these tasks from all nodes; a follower gets it through the leader.
-    pub(crate) fn logs(
-        self: &Arc<Self>,
-        tasks: Vec<TaskId>,
-        options: LogOptions,
-    ) -> mpsc::Receiver<TaskLine> {
+    pub(crate) fn logs(self: &Arc<Self>, tasks: Vec<TaskId>, options: LogOptions) -> TaskLogs {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_LINES);
         let manager = Arc::clone(self);
         tokio::spawn(async move {
             if manager.is_leader() {
                 collect(&manager, tasks, options, &sender).await;
-            } else {
-                let _ = collect_through_leader(&manager, tasks, options, &sender).await;
+                return;
+            }
+
+            let end = collect_through_leader(&manager, tasks.clone(), options, &sender).await;
+            if end.is_none() {
+                let reason = "the leader is not available".to_owned();
+                let _ = sender.send(LogItem::Gap { tasks, reason }).await;
             }
         });
-        receiver
+        TaskLogs { items: receiver }
     }
 }
 
@@ -42,12 +50,16 @@ async fn collect(
     manager: &Manager,
     tasks: Vec<TaskId>,
     options: LogOptions,
-    sender: &mpsc::Sender<TaskLine>,
+    sender: &mpsc::Sender<LogItem>,
 ) {
     let mut tasks_by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
     manager.read(|state| {
         for id in tasks {
-            if let Some(node) = state.task(id).and_then(|task| task.node_id) {
+            if let Some(task) = state.task(id)
+                && let Some(node) = task.node_id
+                && task.status.state != TaskState::Rejected
+                && task.status.state >= TaskState::Assigned
+            {
                 tasks_by_node.entry(node).or_default().push(id);
             }
         }
@@ -59,13 +71,17 @@ async fn collect(
             .log_requests
             .start(node, |request| LeaderMessage::Logs {
                 request,
-                tasks,
+                tasks: tasks.clone(),
                 options,
             });
-        // A node without a session contributes no lines.
-        if let Some(chunks) = requested {
-            nodes.spawn(forward(chunks, sender.clone()));
-        }
+
+        let sender = sender.clone();
+        nodes.spawn(async move {
+            if let Err(problem) = forward(requested, options, &sender).await {
+                let reason = format!("node {node} {problem}");
+                let _ = sender.send(LogItem::Gap { tasks, reason }).await;
+            }
+        });
     }
 
     // Dropping `nodes` ends the requests that are still open.
@@ -75,16 +91,33 @@ async fn collect(
     }
 }
 
-/// Passes on the lines of one node, up to the last one.
-async fn forward(mut chunks: mpsc::Receiver<LogChunk>, sender: mpsc::Sender<TaskLine>) {
-    while let Some(chunk) = chunks.recv().await {
+/// Passes on the lines of one node, up to the last one. `chunks` is `None` if it has no session. An
+/// error says what is wrong with the node.
+async fn forward(
+    chunks: Option<mpsc::Receiver<LogChunk>>,
+    options: LogOptions,
+    sender: &mpsc::Sender<LogItem>,
+) -> Result<(), &'static str> {
+    let mut chunks = chunks.ok_or("is not available")?;
+    let limit = if options.follow {
+        FOLLOW_TIMEOUT
+    } else {
+        ANSWER_TIMEOUT
+    };
+
+    loop {
+        let chunk = timeout(limit, chunks.recv())
+            .await
+            .map_err(|_| "does not answer")?
+            .ok_or("is not available, or has sent more than this client could take")?;
+
         for line in chunk.lines {
             if sender.send(line).await.is_err() {
-                return;
+                return Ok(());
             }
         }
         if chunk.done {
-            return;
+            return Ok(());
         }
     }
 }
@@ -94,7 +127,7 @@ async fn collect_through_leader(
     manager: &Manager,
     tasks: Vec<TaskId>,
     options: LogOptions,
-    sender: &mpsc::Sender<TaskLine>,
+    sender: &mpsc::Sender<LogItem>,
 ) -> Option<()> {
     let mut connection = manager.dial(&manager.leader()?, &Hello::Control).await?;
     let request = ControlRequest::Logs { tasks, options };
@@ -102,7 +135,7 @@ async fn collect_through_leader(
 
     loop {
         let reply = tokio::select! {
-            reply = connection.recv::<ControlReply>(FOLLOW_TIMEOUT) => reply.ok()?,
+            reply = connection.recv::<ControlReply>(ANSWER_TIMEOUT) => reply.ok()?,
             () = sender.closed() => return None,
         };
         let ControlReply::Lines { lines, done } = reply else {
@@ -131,12 +164,13 @@ pub(super) async fn stream_to_peer(
 
     let mut batch = Vec::new();
     loop {
-        let received = tokio::select! {
-            received = lines.recv_many(&mut batch, MAX_LINES_PER_REPLY) => received,
+        let is_over = tokio::select! {
+            received = lines.recv_many(&mut batch, MAX_LINES_PER_REPLY) => received == 0,
+            () = sleep(KEEPALIVE_INTERVAL) => false,
             // The follower sends nothing more: this returns when it closes the connection.
-            _ = connection.recv_bytes(FOLLOW_TIMEOUT) => 0,
+            _ = connection.recv_bytes(FOLLOW_TIMEOUT) => true,
         };
-        if received == 0 {
+        if is_over {
             break;
         }
 

@@ -7,7 +7,7 @@ use swarm_state::{
     AssignedNetwork, Assignment, Change, NetworkId, NodeId, RequestError, State, TaskId,
     spec::NodeDescription,
 };
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::broadcast;
 
 use super::{
     Membership, Node,
@@ -18,7 +18,7 @@ use crate::{
     DataPlaneFailure, TaskHealth,
     config::NodeConfig,
     manager::MemberContext,
-    rpc::{LogOptions, TaskLine},
+    rpc::{LogOptions, TaskLogs},
     runtime::EngineStatus,
 };
 
@@ -215,7 +215,7 @@ impl Node {
         warnings
     }
 
-    /// The output of tasks on any node.
+    /// The output of tasks on any node. It has a gap for the tasks of each node that does not answer.
     ///
     /// # Errors
     /// This node is not a manager.
@@ -223,7 +223,7 @@ impl Node {
         &self,
         tasks: Vec<TaskId>,
         options: LogOptions,
-    ) -> Result<mpsc::Receiver<TaskLine>, RequestError> {
+    ) -> Result<TaskLogs, RequestError> {
         Ok(self.manager()?.logs(tasks, options))
     }
 

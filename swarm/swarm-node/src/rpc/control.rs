@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use swarm_state::{NodeId, Reply, RequestError, TaskId};
 
-use super::logs::{LogOptions, TaskLine};
+use super::logs::{LogItem, LogOptions};
 
 /// A request to the leader.
 #[derive(Debug, Deserialize, Serialize)]
@@ -42,7 +42,7 @@ pub(crate) enum ControlReply {
     Done,
     /// Lines of output; `done` with the last ones.
     Lines {
-        lines: Vec<TaskLine>,
+        lines: Vec<LogItem>,
         done: bool,
     },
 }

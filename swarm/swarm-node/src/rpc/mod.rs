@@ -32,4 +32,4 @@ pub use connection::{Connection, DialError, DialTarget};
 pub use enrollment::EnrollmentError;
 pub use frames::{FrameError, FrameReader, FrameWriter, Frames};
 pub use listener::{Accepted, Listener, ListenerHandle, ListenerStats};
-pub use logs::{LogOptions, TaskLine};
+pub use logs::{LogItem, LogOptions, TaskLine, TaskLogs};

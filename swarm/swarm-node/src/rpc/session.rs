@@ -9,7 +9,7 @@ use swarm_state::{
     Timestamp, leader::Move, object::HostNetworks, spec::NodeDescription,
 };
 
-use super::logs::{LogOptions, TaskLine};
+use super::logs::{LogItem, LogOptions};
 use crate::{Network, Service};
 
 /// Maximum number of characters in [`WorkerMessage::Failures`]; the rest is cut off.
@@ -51,7 +51,7 @@ pub(crate) enum WorkerMessage {
     /// Answers [`LeaderMessage::Logs`]; `done` with the last lines.
     Logs {
         request: u64,
-        lines: Vec<TaskLine>,
+        lines: Vec<LogItem>,
         done: bool,
     },
 }

@@ -11,7 +11,7 @@ use tokio::{
 
 use super::shared::Worker;
 use crate::{
-    rpc::{LogOptions, TaskLine, session::WorkerMessage},
+    rpc::{LogItem, LogOptions, TaskLine, session::WorkerMessage},
     runtime::LogReader,
 };
 
@@ -97,22 +97,26 @@ async fn send_output(
     Some(())
 }
 
-/// The lines of a reader, up to its first error.
-fn task_lines(reader: LogReader, task: TaskId, node: NodeId) -> impl Stream<Item = TaskLine> {
-    reader.scan((), move |(), entry| {
-        let line = match entry {
-            Ok(entry) => Some(TaskLine {
+/// The lines of a reader, up to its first error, which becomes a gap.
+fn task_lines(reader: LogReader, task: TaskId, node: NodeId) -> impl Stream<Item = LogItem> {
+    reader.scan(false, move |has_failed, entry| {
+        if *has_failed {
+            return future::ready(None);
+        }
+
+        *has_failed = entry.is_err();
+        future::ready(Some(match entry {
+            Ok(entry) => LogItem::Line(TaskLine {
                 task,
                 node,
                 stream: entry.stream,
                 at_ns: entry.at_ns,
                 line: entry.line,
             }),
-            Err(error) => {
-                tracing::warn!(%task, %error, "cannot read the log of a task");
-                None
-            }
-        };
-        future::ready(line)
+            Err(error) => LogItem::Gap {
+                tasks: vec![task],
+                reason: format!("node {node} cannot read the log: {error}"),
+            },
+        }))
     })
 }
