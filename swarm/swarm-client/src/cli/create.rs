@@ -24,9 +24,9 @@ pub struct CreateArgs {
     /// `replicated`: --replicas tasks; `global`: one task on each node
     #[arg(long, value_enum, default_value_t = Mode::Replicated, requires = "image")]
     mode: Mode,
-    /// Number of tasks
-    #[arg(long, default_value_t = 1, requires = "image")]
-    replicas: u64,
+    /// Number of tasks [default: 1]
+    #[arg(long, requires = "image")]
+    replicas: Option<u64>,
     /// Publishes a port on every node
     #[arg(short, long = "publish", value_name = "PUBLISHED:TARGET[/PROTOCOL]")]
     publish: Vec<String>,
@@ -104,7 +104,11 @@ impl CreateArgs {
             .collect::<Result<Vec<_>, _>>()?;
         let mode = match self.mode {
             Mode::Replicated if self.image.is_none() => json!({"Replicated": {"Replicas": 0}}),
-            Mode::Replicated => json!({"Replicated": {"Replicas": self.replicas}}),
+            Mode::Replicated => json!({"Replicated": {"Replicas": self.replicas.unwrap_or(1)}}),
+            Mode::Global if self.replicas.is_some() => {
+                let service = "--replicas".to_owned();
+                return Err(ClientError::NotReplicated { service });
+            }
             Mode::Global => json!({"Global": {}}),
         };
         let endpoint_mode = match self.endpoint_mode {

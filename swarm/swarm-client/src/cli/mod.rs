@@ -90,6 +90,10 @@ pub enum ClientError {
         path: String,
         source: std::io::Error,
     },
+    #[error(
+        "the update of {service} has failed and was rolled back; see `swarm-bin service ps {service}`"
+    )]
+    RolledBack { service: String },
     #[error("cannot read the log of {service}: {reason}")]
     Log { service: String, reason: String },
 }

@@ -1,5 +1,6 @@
 //! Waiting until a service has converged.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -10,14 +11,18 @@ use super::lookup::find;
 use crate::api::{Client, filters, items, number, text};
 use crate::{clock, out};
 
-/// Prints the progress until all up-to-date tasks of the service run.
+/// Prints the progress until all up-to-date tasks of the service run. A task runs when it gets
+/// connections.
 ///
 /// # Errors
 ///
-/// [`ClientError::NotConverged`] after [`CONVERGENCE_TIMEOUT`], with the last error of a task.
+/// [`ClientError::NotConverged`] if the update has failed, or after [`PROGRESS_TIMEOUT`] without
+/// progress.
 pub(super) async fn until_converged(client: &Client, service: &str) -> Result<(), ClientError> {
     let begin = clock::now();
     let mut last_line = String::new();
+    let mut most_running = 0;
+    let mut last_progress = begin;
     loop {
         let found = find(client, service).await?;
         let id = text(&found, "/ID");
@@ -32,14 +37,28 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
             last_line = line;
         }
 
+        if progress.running > most_running {
+            most_running = progress.running;
+            last_progress = clock::now();
+        }
+
+        // A change of the service clears the status, so a rollback is that of this update.
         let update_state = text(&found, "/UpdateStatus/State");
-        if progress.running >= progress.desired && update_state != "updating" {
+        if update_state == "rollback_completed" {
+            let service = text(&found, "/Spec/Name").to_owned();
+            return Err(ClientError::RolledBack { service });
+        }
+
+        if progress.running >= progress.desired && matches!(update_state, "" | "completed") {
+            for note in &progress.notes {
+                out::stderr_line(note);
+            }
             out::stderr_line(format_args!("Service {id} converged"));
             return Ok(());
         }
 
         let is_paused = matches!(update_state, "paused" | "rollback_paused");
-        if is_paused || begin.elapsed() > CONVERGENCE_TIMEOUT {
+        if is_paused || last_progress.elapsed() > timeout(&found) {
             // A task's error says more than the status of the update.
             let reason = [
                 progress.error.as_str(),
@@ -59,20 +78,39 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
     }
 }
 
+/// How long the number of running tasks may stay the same.
+fn timeout(service: &Value) -> Duration {
+    let configured = |field: &str| {
+        let nanos = number(service, &format!("/Spec/UpdateConfig/{field}"));
+        Duration::from_nanos(nanos)
+    };
+    PROGRESS_TIMEOUT + configured("Delay") + configured("Monitor")
+}
+
 #[derive(Debug, Eq, PartialEq)]
 struct Progress {
     running: usize,
     desired: usize,
     /// The last error of a task.
     error: String,
+    /// What running tasks say, such as that a published port is closed.
+    notes: BTreeSet<String>,
 }
 
 impl Progress {
     fn new(service: &Value, tasks: &[Value], nodes: &[Value]) -> Self {
+        let has_constraints =
+            !items(service, "/Spec/TaskTemplate/Placement/Constraints").is_empty();
+        let wanted = tasks
+            .iter()
+            .filter(|task| matches!(text(task, "/DesiredState"), "ready" | "running"))
+            .count();
+
         let desired = match service.pointer("/Spec/Mode/Replicated") {
             Some(mode) if mode.get("Replicas").is_none() => 1,
             Some(mode) => usize::try_from(number(mode, "/Replicas")).unwrap_or(usize::MAX),
-            // A global service has a task on each available node.
+            // A global service has a task on each available node that meets its constraints.
+            None if has_constraints && wanted > 0 => wanted,
             None => nodes.iter().filter(|node| is_available(node)).count(),
         };
 
@@ -84,7 +122,11 @@ impl Progress {
             .map(|task| text(task, "/Status/Err"))
             .rfind(|error| !error.is_empty());
 
+        let messages = running.clone().map(|task| text(task, "/Status/Message"));
+        let notes = messages.filter(|message| !matches!(*message, "" | "started"));
+
         Self {
+            notes: notes.map(str::to_owned).collect(),
             running: running.count().min(desired),
             desired,
             error: error.unwrap_or_default().to_owned(),
@@ -111,7 +153,8 @@ fn is_available(node: &Value) -> bool {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the 60 s after which a task with a closed port fails an update.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(70);
 
 #[cfg(test)]
 mod tests {
@@ -132,7 +175,8 @@ mod tests {
             Progress {
                 running: 1,
                 desired: 2,
-                error: "No such image: x".into()
+                error: "No such image: x".into(),
+                notes: BTreeSet::new(),
             }
         );
         let global = json!({"Spec": {"Mode": {"Global": {}}}});
