@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use swarm_state::spec::ConfigSpec;
+use swarm_state::spec::{ConfigSpec, is_template};
 use swarm_state::{ConfigId, Operation};
 
 use crate::app::AppState;
@@ -60,7 +60,8 @@ pub(crate) async fn update(
     let version = params.version("config")?;
     let config = app.find(|state| state.find_config(&term).cloned())?;
 
-    let changes_data = !spec.data.is_empty() && spec.data != config.spec.data;
+    let changes_data = (!spec.data.is_empty() && spec.data != config.spec.data)
+        || (is_template(&spec.extra) && !is_template(&config.spec.extra));
     if changes_data || spec.name != config.spec.name {
         return Err(immutable_error("config", &config.spec.name, changes_data));
     }

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::error::{ApiError, truncated};
 use crate::filters::Filters;
 use crate::json;
-use crate::schema::{Specification, remove_unknown_fields};
+use crate::schema::{Specification, refuse_unsupported, remove_unknown_fields};
 use crate::server::Connection;
 
 /// The query parameters. If one is repeated, the last value is used.
@@ -121,6 +121,7 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
 }
 
 /// A request body that is stored. Fields that the API does not have are removed, as in Docker.
+/// Those that would have no effect are refused.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spec<T>(pub(crate) T);
 
@@ -130,6 +131,7 @@ impl<S: Send + Sync, T: Specification> FromRequest<S> for Spec<T> {
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         let Body(mut value) = Body::from_request(request, state).await?;
         remove_unknown_fields(&mut value, T::TYPE);
+        refuse_unsupported(&value, T::TYPE)?;
         Ok(Self(serde_json::from_value(value)?))
     }
 }

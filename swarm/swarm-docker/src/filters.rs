@@ -69,9 +69,16 @@ impl Filters {
 
     /// The value of `until`: `prune` removes only what is older.
     pub(crate) fn until(&self) -> Result<Option<Timestamp>, ApiError> {
-        let Some(text) = self.values("until").last() else {
+        let mut values = self.values("until");
+        let Some(text) = values.next() else {
             return Ok(None);
         };
+        if values.next().is_some() {
+            return Err(ApiError::bad_request(
+                "more than one until filter specified",
+            ));
+        }
+
         let time = clock::parse_time_or_age(text).ok_or_else(|| invalid_value("until", text))?;
         Ok(Some(time))
     }

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use swarm_state::spec::SecretSpec;
+use swarm_state::spec::{SecretSpec, is_template};
 use swarm_state::{Operation, SecretId};
 
 use crate::app::AppState;
@@ -60,7 +60,8 @@ pub(crate) async fn update(
     let secret = app.find(|state| state.find_secret(&term).cloned())?;
 
     // Clients do not know a secret's data, so empty data means no change.
-    let changes_data = !spec.data.is_empty() && spec.data != secret.spec.data;
+    let changes_data = (!spec.data.is_empty() && spec.data != secret.spec.data)
+        || (is_template(&spec.extra) && !is_template(&secret.spec.extra));
     if changes_data || spec.name != secret.spec.name {
         return Err(immutable_error("secret", &secret.spec.name, changes_data));
     }

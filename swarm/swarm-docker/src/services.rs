@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
 use serde::Serialize;
 use swarm_state::object::Service;
-use swarm_state::spec::{RegistryAuth, ServiceSpec};
+use swarm_state::spec::{RegistryAuth, ServiceSpec, TaskSpec};
 use swarm_state::{Operation, Reply, ServiceId};
 
 use crate::app::{AppState, warning};
@@ -104,7 +104,7 @@ pub(crate) async fn update(
     if let Some(Extension(client)) = client {
         spec = with_newer_fields(&spec, &service.spec, client)?;
     }
-    let stored_auth = stored_registry_auth(&service, params.text("registryAuthFrom"));
+    let stored_auth = stored_registry_auth(&service, params.text("registryAuthFrom"))?;
     spec.registry_auth = registry_auth(&headers)?.or(stored_auth);
     let spec = Box::new(normalise(&app, spec)?);
 
@@ -150,12 +150,36 @@ fn is_rollback(option: &str) -> Result<bool, ApiError> {
     }
 }
 
-/// Why nodes will reject the tasks of a service.
+/// Why nodes will reject the tasks of a service, or which option they will not apply.
 fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
     if !spec.has_image() {
         return None;
     }
-    app.node.why_not_runnable(&spec.task_template)
+    let template = &spec.task_template;
+    let rejection = app.node.why_not_runnable(template);
+    rejection.or_else(|| ignored_options_warning(template))
+}
+
+/// Options that a container would have, and that do not keep a built-in image from running.
+fn ignored_options_warning(template: &TaskSpec) -> Option<String> {
+    let container = template.container_spec.as_ref()?;
+    let log_driver = template.extra.get("LogDriver");
+    let log_options = log_driver.and_then(|driver| driver.get("Options")?.as_object());
+
+    let option = if log_options.is_some_and(|options| !options.is_empty()) {
+        "--log-opt"
+    } else if container
+        .extra
+        .get("OpenStdin")
+        .is_some_and(|it| it == true)
+    {
+        "OpenStdin"
+    } else {
+        return None;
+    };
+    let image = &container.image;
+    (!template.needs_engine())
+        .then(|| format!("{option} has no effect where {image} runs without a container"))
 }
 
 /// The credentials of `--with-registry-auth`.
@@ -171,12 +195,13 @@ fn registry_auth(headers: &HeaderMap) -> Result<Option<RegistryAuth>, ApiError> 
 }
 
 /// The credentials that an update without new ones keeps.
-fn stored_registry_auth(service: &Service, from: &str) -> Option<RegistryAuth> {
-    let spec = match &service.previous_spec {
-        Some(previous) if from == "previous-spec" => previous,
-        Some(_) | None => &service.spec,
+fn stored_registry_auth(service: &Service, from: &str) -> Result<Option<RegistryAuth>, ApiError> {
+    let spec = match from {
+        "" | "spec" => &service.spec,
+        "previous-spec" => service.previous_spec.as_ref().unwrap_or(&service.spec),
+        _ => return Err(ApiError::bad_request("invalid registryAuthFrom value")),
     };
-    spec.registry_auth.clone()
+    Ok(spec.registry_auth.clone())
 }
 
 /// The tokens of cloud registries have a few KiB.

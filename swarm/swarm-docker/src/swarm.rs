@@ -104,6 +104,12 @@ pub(crate) async fn update(
         spec.encryption_config.auto_lock_managers = true;
     }
 
+    // The rotation would fail after the rest of the request has taken effect.
+    if rotates_unlock_key && !spec.encryption_config.auto_lock_managers {
+        let text = "managers are not locked: there is no unlock key";
+        return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text).into());
+    }
+
     app.propose(Operation::UpdateCluster {
         version,
         spec: Box::new(spec),
@@ -162,6 +168,11 @@ fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
     let expiry = spec.ca_config.node_cert_expiry;
     if expiry != Nanos::default() && expiry < MIN_CERTIFICATE_EXPIRY {
         let text = "minimum certificate expiry time is 1h0m0s";
+        return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text).into());
+    }
+
+    if spec.dispatcher.heartbeat_period < Nanos::default() {
+        let text = "heartbeat time period cannot be a negative duration";
         return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text).into());
     }
 

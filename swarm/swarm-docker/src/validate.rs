@@ -42,6 +42,11 @@ pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
         check_health_check(container)?;
     }
 
+    if !spec.networks.is_empty() && spec.networks != spec.task_networks() {
+        return Err(invalid(
+            "Networks differs from TaskTemplate.Networks; use only the latter",
+        ));
+    }
     if spec.mode.is_job() && spec.update_config.is_some() {
         return Err(invalid("Jobs may not have an update config"));
     }
@@ -166,6 +171,11 @@ mod tests {
         for (change, text) in [
             (json!({}), ""),
             (json!({"Mode": job}), ""),
+            (json!({"Networks": [{"Target": "a"}]}), ""),
+            (
+                json!({"Networks": [{"Target": "a"}], "TaskTemplate": {"Networks": [{"Target": "b"}]}}),
+                "Networks differs",
+            ),
             (
                 json!({"Mode": job, "UpdateConfig": {}}),
                 "Jobs may not have an update config",

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
@@ -20,6 +20,7 @@ use crate::attached;
 use crate::error::ApiError;
 use crate::extract::Params;
 use crate::json::Fields as _;
+use crate::networks::incomplete_prune;
 use crate::networks::lookup::{GATEWAY_BRIDGE, find_own, is_predefined};
 
 /// Decides who answers a request below `/networks`.
@@ -97,6 +98,10 @@ async fn forward_without_pause_containers(
 async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
     let (own, of_engine) = ask_both(app, request, next, QUERY_TIMEOUT).await?;
     let own = own.items("");
+    let warning = of_engine
+        .is_err()
+        .then_some([(header::WARNING, INCOMPLETE_LIST)]);
+    let of_engine = of_engine.unwrap_or_default();
 
     let has_gateway = app.node.gateway_network().is_some();
     let mut all = of_engine.items("").to_vec();
@@ -109,7 +114,7 @@ async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, 
             all.push(network.clone());
         }
     }
-    Ok(Json(all).into_response())
+    Ok((warning, Json(all)).into_response())
 }
 
 async fn create(
@@ -138,22 +143,35 @@ async fn create(
 async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
     attached::catch_up(app).await;
     let (own, of_engine) = ask_both(app, request, next, PRUNE_TIMEOUT).await?;
+    let of_engine = of_engine.map_err(|mut error| {
+        let deleted: Vec<&str> = own
+            .items(DELETED)
+            .iter()
+            .filter_map(Value::as_str)
+            .collect();
+        error.message = format!("the engine's networks were not pruned: {}", error.message);
+        incomplete_prune(error, &deleted)
+    })?;
 
     let deleted = [own.items(DELETED), of_engine.items(DELETED)].concat();
     Ok(Json(json!({"NetworksDeleted": deleted})).into_response())
 }
 
-/// Returns our answer, and then the engine's, which is `null` if it fails.
+/// Returns our answer, and then the engine's or its failure.
 async fn ask_both(
     app: &AppState,
     request: Request,
     next: Next,
     engine_timeout: Duration,
-) -> Result<(Value, Value), ApiError> {
+) -> Result<(Value, Result<Value, ApiError>), ApiError> {
     let (parts, body) = request.into_parts();
     let own = read_json(next.run(Request::from_parts(parts.clone(), body)).await).await?;
+    let no_answer = || {
+        let text = "the container engine does not answer; see `docker info`";
+        Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text))
+    };
     let Some(engine) = Engine::working(&app.node) else {
-        return Ok((own, Value::Null));
+        return Ok((own, no_answer()));
     };
 
     let mut request = Request::from_parts(parts, Body::empty());
@@ -161,10 +179,7 @@ async fn ask_both(
     let of_engine = timeout(engine_timeout, async {
         read_json(engine.forward(request).await?).await
     });
-    match of_engine.await {
-        Ok(Ok(of_engine)) => Ok((own, of_engine)),
-        Ok(Err(_)) | Err(_) => Ok((own, Value::Null)),
-    }
+    Ok((own, of_engine.await.unwrap_or_else(|_| no_answer())))
 }
 
 /// The engine may be in a swarm of its own, whose networks would be mistaken for ours.
@@ -172,6 +187,7 @@ fn is_local(network: &Value) -> bool {
     network.text("/Scope") != "swarm"
 }
 
+const INCOMPLETE_LIST: &str = r#"199 - "the networks of the container engine are missing""#;
 const DELETED: &str = "/NetworksDeleted";
 /// The longest delay that a hanging engine adds to a request about the swarm.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);

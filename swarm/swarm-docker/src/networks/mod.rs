@@ -4,6 +4,7 @@
 mod gateway;
 pub(crate) mod lookup;
 
+use std::borrow::Borrow;
 use std::time::Duration;
 
 use axum::Json;
@@ -13,7 +14,7 @@ use overlay_core::mtu;
 use overlay_core::wire::IpVersion;
 use serde::{Deserialize, Serialize};
 use swarm_node::LocalState;
-use swarm_state::spec::{IpamConfig, NetworkSpec, NetworkTarget, max_mtu};
+use swarm_state::spec::{IpamConfig, NETWORK_OPTIONS, NetworkSpec, NetworkTarget, max_mtu};
 use swarm_state::{NetworkId, Operation, RequestErrorKind};
 
 use crate::app::{AppState, warning};
@@ -22,7 +23,9 @@ use crate::error::{ApiError, truncated};
 use crate::extract::{Body, Params, Spec};
 use crate::filters::Filters;
 use crate::swarm::nullable;
-use crate::view::{NetworkStatusView, NetworkView, PeerView, network_services};
+use crate::view::{
+    NetworkStatusView, NetworkView, PeerView, assigned_network_services, network_services,
+};
 
 pub(crate) use lookup::service_network;
 
@@ -258,7 +261,10 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
     // A worker has no state, but it has an assignment.
     let mut view = match (details, app.node.assignment()) {
         (Ok(Some(details)), _) => details,
-        (_, Some(assignment)) => view.with_assigned_containers(&assignment, id),
+        (_, Some(assignment)) => NetworkView {
+            services: verbose.then(|| assigned_network_services(&assignment, id)),
+            ..view.with_assigned_containers(&assignment, id)
+        },
         (_, None) => view,
     };
 
@@ -330,6 +336,7 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
         )));
     }
 
+    check_options(&spec)?;
     check_mtu(&spec).map_err(ApiError::bad_request)?;
 
     // These fields belong to the request, not to the network, so they are not stored.
@@ -349,6 +356,19 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
     }
 
     Ok(spec)
+}
+
+/// Docker ignores unknown options, so a typing error leaves a network without encryption.
+fn check_options(spec: &NetworkSpec) -> Result<(), ApiError> {
+    let mut names = spec.options.keys();
+    match names.find(|name| !NETWORK_OPTIONS.contains(&name.as_str())) {
+        None => Ok(()),
+        Some(name) => Err(ApiError::bad_request(format!(
+            "overlay networks have no option {}; leave it out, or use one of {}",
+            truncated(name),
+            NETWORK_OPTIONS.join(", ")
+        ))),
+    }
 }
 
 /// Refuses an MTU that is invalid or too small for the network's IP versions.
@@ -396,12 +416,30 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
         let Ok(id) = network.id.parse() else { continue };
         match app.node.propose(Operation::RemoveNetwork { id }).await {
             Ok(_) => deleted.push(network.name),
-            Err(error) if error.kind == RequestErrorKind::Unavailable => return Err(error.into()),
-            Err(_) => {} // used since the check
+            Err(error) if CHANGED_SINCE_CHECK.contains(&error.kind) => {}
+            Err(error) => return Err(incomplete_prune(error.into(), &deleted)),
         }
     }
     Ok((!deleted.is_empty()).then_some(deleted))
 }
+
+/// The error of a prune that has removed some networks.
+pub(crate) fn incomplete_prune(mut error: ApiError, deleted: &[impl Borrow<str>]) -> ApiError {
+    if !deleted.is_empty() {
+        let names = deleted.join(", ");
+        error.message = format!(
+            "only these networks were removed: {names}; {}",
+            error.message
+        );
+    }
+    error
+}
+
+/// A network is in use again, or somebody else has removed it.
+const CHANGED_SINCE_CHECK: [RequestErrorKind; 2] = [
+    RequestErrorKind::FailedPrecondition,
+    RequestErrorKind::NotFound,
+];
 
 /// Whether this is an unused network of the swarm.
 fn is_dangling(app: &AppState, network: &NetworkView) -> bool {

@@ -5,6 +5,7 @@
 //! fields that are newer than a client keep their values.
 
 mod types;
+mod unsupported;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,6 +18,8 @@ use swarm_state::spec::{
 
 use crate::error::ApiError;
 use crate::version::ApiVersion;
+
+pub(crate) use unsupported::refuse_unsupported;
 
 /// A request body that is stored.
 pub(crate) trait Specification: DeserializeOwned {
@@ -169,6 +172,34 @@ mod tests {
         for type_name in OBJECTS.values().flatten().filter_map(|it| it.type_name) {
             assert!(OBJECTS.contains_key(type_name), "{type_name}");
         }
+    }
+
+    /// A new field cannot be accepted without a decision about it.
+    #[test]
+    fn the_effect_of_every_field_is_documented() {
+        let rows = include_str!("fields.md").lines();
+        for (type_name, fields) in OBJECTS.iter().filter(|(_, fields)| !fields.is_empty()) {
+            let start = format!("| `{type_name}` |");
+            let own_rows: String = rows.clone().filter(|row| row.starts_with(&start)).collect();
+
+            for field in fields.iter().filter(|it| it.type_name.is_none()) {
+                let is_documented = own_rows.contains(&format!("`{}`", field.name));
+                assert!(
+                    is_documented || is_applied_by_runtime(type_name),
+                    "{type_name}.{} is not in fields.md",
+                    field.name
+                );
+            }
+        }
+    }
+
+    /// `swarm-runtime` has the same test for these.
+    fn is_applied_by_runtime(type_name: &str) -> bool {
+        fn contains(outer: &str, inner: &str) -> bool {
+            let mut types = fields_of(outer).iter().filter_map(|field| field.type_name);
+            outer == inner || types.any(|it| contains(it, inner))
+        }
+        contains("ContainerSpec", type_name) || contains("Resources", type_name)
     }
 
     #[test]

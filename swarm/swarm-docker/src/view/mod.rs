@@ -31,8 +31,10 @@ pub use task::{
     AttachedNetworkView, AttachmentView, ContainerStatusView, PortStatusView, TaskStatusView,
     TaskView,
 };
-pub(crate) use verbose::services as network_services;
 pub use verbose::{BackendView, InfoView, NetworkServiceView};
+pub(crate) use verbose::{
+    assigned_services as assigned_network_services, services as network_services,
+};
 
 use std::fmt::Display;
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
-use swarm_state::object::{Attachment, Network, Service, Task, TaskState};
-use swarm_state::{NodeId, State};
+use swarm_state::object::{Attachment, Network, Task, TaskState};
+use swarm_state::spec::PortConfig;
+use swarm_state::{Assignment, NetworkId, NodeId, ServiceTask, State};
 
 use super::node_attachment::node_attachment;
 use super::or_empty;
@@ -58,7 +59,7 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
         if vip.is_some() || !tasks.is_empty() {
             let view = NetworkServiceView {
                 vip: vip.map(|vip| vip.addr()),
-                ports: ports(service, network),
+                ports: ports(&service.endpoint.ports, network.is_ingress()),
                 local_lb_index: 0,
                 tasks,
             };
@@ -81,6 +82,55 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
     }
 
     all
+}
+
+/// The same on a worker. It does not know the states of other nodes' tasks, and lists all that have
+/// not ended.
+pub(crate) fn assigned_services(
+    assignment: &Assignment,
+    network: NetworkId,
+) -> BTreeMap<String, NetworkServiceView> {
+    let mut networks = assignment.networks.iter();
+    let is_ingress = networks.any(|it| it.id == network && it.ingress);
+
+    let mut all = BTreeMap::new();
+    for service in &assignment.services {
+        let tasks = service.tasks.iter();
+        let tasks: Vec<BackendView> = tasks
+            .filter_map(|task| assigned_backend(assignment, network, task))
+            .collect();
+
+        let vip = service.virtual_ips.iter().find(|it| it.network == network);
+        if vip.is_some() || !tasks.is_empty() {
+            let view = NetworkServiceView {
+                vip: vip.map(|vip| vip.addr.addr()),
+                ports: ports(&service.ports, is_ingress),
+                local_lb_index: 0,
+                tasks,
+            };
+            all.insert(service.name.clone(), view);
+        }
+    }
+    all
+}
+
+fn assigned_backend(
+    assignment: &Assignment,
+    network: NetworkId,
+    task: &ServiceTask,
+) -> Option<BackendView> {
+    let attachment = task.networks.iter().find(|it| it.network_id == network)?;
+    let node = assignment.nodes.iter().find(|it| it.id == task.node)?;
+
+    let name = task.container_name.clone();
+    Some(BackendView {
+        endpoint_id: sha256_hex(&[name.as_bytes(), network.as_str().as_bytes()]),
+        name,
+        endpoint_ip: attachment.addresses.first()?.addr(),
+        info: InfoView {
+            host_ip: node.data_path_addr.or(node.addr),
+        },
+    })
 }
 
 fn backend(state: &State, network: &Network, task: &Task) -> Option<BackendView> {
@@ -140,14 +190,12 @@ fn underlay_address(state: &State, node: NodeId) -> Option<IpAddr> {
 }
 
 /// Only the ingress network lists the published ports.
-fn ports(service: &Service, network: &Network) -> Vec<String> {
-    if !network.is_ingress() {
+fn ports(published: &[PortConfig], is_ingress: bool) -> Vec<String> {
+    if !is_ingress {
         return Vec::new();
     }
 
-    service
-        .endpoint
-        .ports
+    published
         .iter()
         .map(|port| {
             format!(

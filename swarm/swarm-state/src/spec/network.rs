@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lenient::{is_default, nullable};
 use super::{Extra, Labels};
+use crate::object::VXLAN_ID_LIST;
 
 /// The body of `POST /networks/create`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -73,6 +74,9 @@ pub fn max_mtu(options: &Labels) -> Result<Option<u16>, String> {
         )),
     }
 }
+
+/// The options of overlay networks.
+pub const NETWORK_OPTIONS: [&str; 5] = ["encrypted", "plane", "layout", MTU_OPTION, VXLAN_ID_LIST];
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 

@@ -30,7 +30,7 @@ pub struct SwarmSpec {
     /// Certificates.
     #[serde(rename = "CAConfig", deserialize_with = "nullable")]
     pub ca_config: CaConfig,
-    /// Defaults of tasks.
+    /// Defaults of tasks. The API refuses them.
     #[serde(deserialize_with = "nullable")]
     pub task_defaults: Extra,
     /// Encryption of the managers' keys on disk.
@@ -111,10 +111,10 @@ pub struct RaftSpec {
     /// Entries kept for slow followers. 500, as Docker.
     #[serde(deserialize_with = "nullable")]
     pub log_entries_for_slow_followers: u64,
-    /// Ticks without a leader before an election. 10, as Docker. Stored for clients only.
+    /// Ticks without a leader before an election. 10, as Docker; the API refuses other values.
     #[serde(deserialize_with = "nullable")]
     pub election_tick: i64,
-    /// Ticks between heartbeats. 1, as Docker. Stored for clients only.
+    /// Ticks between heartbeats. 1, as Docker; the API refuses other values.
     #[serde(deserialize_with = "nullable")]
     pub heartbeat_tick: i64,
     /// Unknown fields.
