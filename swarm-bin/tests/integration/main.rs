@@ -20,6 +20,7 @@ mod engine;
 mod engine_info;
 mod failures;
 mod findings;
+mod handovers;
 mod machine;
 mod one_socket;
 mod plugins;
