@@ -78,6 +78,7 @@ impl World {
         {
             let node = clone.original;
             match output {
+                WorkerOutput::TaskListens { task } => self.states.handovers.task_listens(task),
                 WorkerOutput::Send(..) | WorkerOutput::SendThrough(..) => {
                     self.handle_worker_output(node, output);
                 }
