@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use overlay_lab::{Host, Lab, Process};
+use overlay_linux::process::{PidFd, Signal};
 use serde_json::json;
 use swarm_client::api::{ApiError, Client, text};
 use swarm_client::cli::default_spec;
@@ -91,7 +92,7 @@ impl ManagerHost {
     /// The signal was not sent.
     pub(crate) fn terminate(&mut self) -> Result<(), BenchError> {
         if let Some(mut daemon) = self.daemon.take() {
-            let process = overlay_linux::process::PidFd::open(daemon.id());
+            let process = PidFd::open(daemon.id());
             let sent = process.and_then(|it| it.kill(Signal::SIGTERM));
             sent.context("send a signal")?;
             daemon.wait().context("wait for a daemon")?;
