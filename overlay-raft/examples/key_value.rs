@@ -2,13 +2,13 @@
 //!
 //! ```sh
 //! cargo run -p overlay-raft --example key_value -- 1 127.0.0.1:7001 init
-//! cargo run -p overlay-raft --example key_value -- 2 127.0.0.1:7002 join
-//! cargo run -p overlay-raft --example key_value -- 3 127.0.0.1:7003 join
+//! cargo run -p overlay-raft --example key_value -- 2 127.0.0.1:7002 join 1 127.0.0.1:7001
+//! cargo run -p overlay-raft --example key_value -- 3 127.0.0.1:7003 join 1 127.0.0.1:7001
 //! ```
 //!
-//! Then type commands into the first terminal: `add 2 127.0.0.1:7002`, `add 3 127.0.0.1:7003`,
-//! `set color blue`. Type `get color` into another one. Stop the first process with Ctrl+C: another
-//! member leads, and `set` works there. Then start the first process again, without `init`.
+//! Then type `set color blue` into any terminal, and `get color` into another one. Stop the first
+//! process with Ctrl+C: another member leads, and `set` still works. Then start the first process
+//! again, without `init`. A member that starts with `join` alone waits for the command `add`.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let how = match rest {
         [] => Start::Resume,
         [word] if word == "init" => Start::Bootstrap { context },
-        [word] if word == "join" => Start::Join,
+        [word] | [word, _, _] if word == "join" => Start::Join,
         _ => return Err(USAGE.into()),
     };
 
@@ -78,6 +78,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .map_err(|error| format!("{error} (a new member needs `init` or `join`)"))?;
     tokio::spawn(TcpTransport::new(listener).run(raft.clone(), outgoing));
     tokio::spawn(print_changes(raft.clone()));
+    if let [_, peer, peer_addr] = rest {
+        raft.join(
+            addr.as_str().into(),
+            peer.parse()?,
+            peer_addr.as_str().into(),
+        )
+        .await?;
+    }
 
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
@@ -134,4 +142,5 @@ async fn print_changes(raft: Raft<Store>) {
     }
 }
 
-const USAGE: &str = "arguments: ID ADDRESS, and at the first start `init` or `join`";
+const USAGE: &str =
+    "arguments: ID ADDRESS, and at the first start `init` or `join [PEER-ID PEER-ADDRESS]`";

@@ -3,8 +3,8 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::log::{
-    Entry, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload,
-    Snapshot,
+    Entry, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Origin,
+    Payload, Snapshot,
 };
 use crate::{DecodeError, MemberId};
 
@@ -16,8 +16,16 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.put_u64(entry.index);
     out.put_u64(entry.term);
+    put_payload(out, &entry.payload);
+}
 
-    match &entry.payload {
+pub(crate) fn put_origin(out: &mut Vec<u8>, origin: Origin) {
+    out.put_u64(origin.run);
+    out.put_u64(origin.number);
+}
+
+pub(crate) fn put_payload(out: &mut Vec<u8>, payload: &Payload) {
+    match payload {
         Payload::Empty => out.put_u8(0),
         Payload::Command(command) => {
             out.put_u8(1);
@@ -35,6 +43,11 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
         Payload::Promotion(id) => {
             out.put_u8(4);
             out.put_u64(id.get());
+        }
+        Payload::Forwarded { origin, command } => {
+            out.put_u8(5);
+            put_origin(out, *origin);
+            put_bytes(out, command);
         }
     }
 }
@@ -64,6 +77,7 @@ pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Members) {
 /// Reads from the front of the input what the `put_*` functions have written.
 pub(crate) trait Decode {
     fn take_u8(&mut self) -> Result<u8, DecodeError>;
+    fn take_u16(&mut self) -> Result<u16, DecodeError>;
     fn take_u32(&mut self) -> Result<usize, DecodeError>;
     fn take_u64(&mut self) -> Result<u64, DecodeError>;
     fn take_bytes(&mut self, max: usize) -> Result<Bytes, DecodeError>;
@@ -83,9 +97,21 @@ pub(crate) trait Decode {
     }
 
     fn take_entry(&mut self) -> Result<Entry, DecodeError> {
-        let index = self.take_index()?;
-        let term = self.take_index()?;
+        Ok(Entry {
+            index: self.take_index()?,
+            term: self.take_index()?,
+            payload: self.take_payload()?,
+        })
+    }
 
+    fn take_origin(&mut self) -> Result<Origin, DecodeError> {
+        Ok(Origin {
+            run: self.take_u64()?,
+            number: self.take_index()?,
+        })
+    }
+
+    fn take_payload(&mut self) -> Result<Payload, DecodeError> {
         let payload = match self.take_u8()? {
             0 => Payload::Empty,
             1 => Payload::Command(self.take_bytes(MAX_COMMAND_LEN)?),
@@ -98,18 +124,17 @@ pub(crate) trait Decode {
                 id: self.take_member()?,
             }),
             4 => Payload::Promotion(self.take_member()?),
+            5 => Payload::Forwarded {
+                origin: self.take_origin()?,
+                command: self.take_bytes(MAX_COMMAND_LEN)?,
+            },
             _ => {
                 return Err(DecodeError::Invalid {
                     field: "entry type",
                 });
             }
         };
-
-        Ok(Entry {
-            index,
-            term,
-            payload,
-        })
+        Ok(payload)
     }
 
     fn take_membership(&mut self) -> Result<Members, DecodeError> {
@@ -169,6 +194,10 @@ pub(crate) trait Decode {
 impl Decode for Bytes {
     fn take_u8(&mut self) -> Result<u8, DecodeError> {
         self.try_get_u8().map_err(|_| DecodeError::Truncated)
+    }
+
+    fn take_u16(&mut self) -> Result<u16, DecodeError> {
+        self.try_get_u16().map_err(|_| DecodeError::Truncated)
     }
 
     fn take_u32(&mut self) -> Result<usize, DecodeError> {

@@ -1,5 +1,7 @@
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::{MemberId, ResumeError};
 
 /// Settings of one member. All members of a cluster should have the same times.
@@ -31,7 +33,8 @@ pub struct Config {
     pub suspicion_ticks: u32,
     /// Interval between the heartbeats of the leader, less than `election_ticks`. 1, as SwarmKit.
     pub heartbeat_ticks: u32,
-    /// Time after which a snapshot is sent again if its receiver has not acknowledged it. 50.
+    /// Time after which a snapshot is sent again if its receiver has not acknowledged it. 50, and
+    /// the same again for each MiB of the snapshot.
     pub snapshot_resend_ticks: u32,
     /// Number of log entries after which a new snapshot is taken, if their commands are four times
     /// as long as the last snapshot. A snapshot is also taken after 16 MiB of commands, or more if
@@ -40,9 +43,13 @@ pub struct Config {
     /// Number of log entries before the snapshot that are kept for slow followers. 500, as
     /// SwarmKit.
     pub keep_entries: u64,
-    /// How long the driver of the feature `tokio` waits for the result of a proposal or read. 25 s,
-    /// as SwarmKit.
+    /// How long a proposal waits for a leader and for its result. Four writes of a slow disk are
+    /// added. 25 s, as SwarmKit.
     pub proposal_timeout: Duration,
+    /// The leader passes each command of another member through this function before it appends
+    /// it, for instance to insert its own time. `None` refuses the command with
+    /// [`ProposeError::Refused`](crate::ProposeError::Refused). By default it changes nothing.
+    pub admit: fn(Bytes) -> Option<Bytes>,
 }
 
 impl Config {
@@ -60,7 +67,13 @@ impl Config {
             snapshot_every: 10_000,
             keep_entries: 500,
             proposal_timeout: Duration::from_secs(25),
+            admit: Some,
         }
+    }
+
+    pub(crate) fn proposal_ticks(&self) -> u64 {
+        let ticks = self.proposal_timeout.as_nanos() / self.tick.as_nanos().max(1);
+        u32::try_from(ticks).unwrap_or(u32::MAX).into()
     }
 
     pub(crate) fn to_engine(&self, applied: u64) -> Result<raft::Config, ResumeError> {

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes};
 use raft::eraftpb::{self, ConfState, EntryType};
 
-use crate::codec::{Decode, put_bytes, put_snapshot_header};
+use crate::codec::{Decode, put_bytes, put_origin, put_snapshot_header};
 use crate::log::{Entry, HardState, MemberChange, Members, Payload, Snapshot};
 use crate::{DecodeError, MemberId};
 
@@ -32,7 +32,7 @@ pub(crate) fn entry_to_engine(entry: &Entry) -> eraftpb::Entry {
 }
 
 /// Commands have a context of one byte, which distinguishes an empty command from the empty entry
-/// of a new leader.
+/// of a new leader. The context of a forwarded command is its origin.
 pub(crate) fn payload_to_engine(payload: &Payload) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry::default();
     match payload {
@@ -40,6 +40,12 @@ pub(crate) fn payload_to_engine(payload: &Payload) -> eraftpb::Entry {
         Payload::Command(command) => {
             raft.data = command.clone();
             raft.context = Bytes::from_static(&[COMMAND]);
+        }
+        Payload::Forwarded { origin, command } => {
+            let mut context = Vec::new();
+            put_origin(&mut context, *origin);
+            raft.data = command.clone();
+            raft.context = context.into();
         }
         Payload::Change(change) => {
             raft.set_entry_type(EntryType::EntryConfChange);
@@ -63,7 +69,11 @@ pub(crate) fn payload_to_engine(payload: &Payload) -> eraftpb::Entry {
 pub(crate) fn entry_from_engine(raft: &eraftpb::Entry) -> Result<Entry, DecodeError> {
     let payload = match raft.get_entry_type() {
         EntryType::EntryNormal if raft.context.is_empty() => Payload::Empty,
-        EntryType::EntryNormal => Payload::Command(raft.data.clone()),
+        EntryType::EntryNormal if raft.context.len() == 1 => Payload::Command(raft.data.clone()),
+        EntryType::EntryNormal => Payload::Forwarded {
+            origin: raft.context.clone().take_origin()?,
+            command: raft.data.clone(),
+        },
         EntryType::EntryConfChange => {
             let (kind, id) = decode_change(&raft.data)?;
             match kind {

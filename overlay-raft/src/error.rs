@@ -74,7 +74,8 @@ pub enum InputError {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// This member is not the leader. Send the proposal to the leader.
+    /// This member is not the leader, or it found none to forward the proposal to. The proposal
+    /// will not be committed.
     #[error("this member is not the leader")]
     NotLeader {
         /// The leader, if it is known.
@@ -99,10 +100,18 @@ pub enum ProposeError {
         /// The limit in bytes.
         max: usize,
     },
-    /// Too many proposals are not committed yet, or the leadership is being transferred. Try again
-    /// later.
+    /// Too many proposals are not committed yet. Try again later.
     #[error("too many proposals are pending")]
     Busy,
+    /// The disk or the state machine of this member hangs, so it does not learn the result. A
+    /// proposal may still be committed. Use another member.
+    #[error(
+        "the disk or the state machine of this member hangs; a proposal may still be committed"
+    )]
+    Hanging,
+    /// [`Config::admit`](crate::Config::admit) of the leader has refused the command.
+    #[error("the leader has refused the command")]
+    Refused,
     /// The id belonged to a removed member. Add the member with a new id.
     #[error("member {id} was removed before; use a new id")]
     MemberRemoved {

@@ -25,6 +25,7 @@ mod convert;
 mod election_timer;
 mod engine_storage;
 mod error;
+mod forward;
 mod log;
 mod log_store;
 mod member_id;
@@ -35,6 +36,7 @@ mod ready;
 mod receive;
 #[cfg(feature = "redb")]
 mod redb_log;
+mod relay;
 mod sole_member;
 mod state_machine;
 #[cfg(feature = "redb")]
@@ -46,11 +48,11 @@ mod trace;
 mod wire;
 
 pub use config::Config;
-pub use consensus::Consensus;
+pub use consensus::{Consensus, Health};
 pub use error::{DecodeError, InputError, ProposeError, ResumeError};
 pub use log::{
     Entry, HardState, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_MESSAGE_LEN, MAX_SNAPSHOT_LEN,
-    MemberChange, Members, Payload, PersistentState, Snapshot,
+    MemberChange, Members, Origin, Payload, PersistentState, Snapshot,
 };
 pub use log_store::{LogStore, MemoryLog, StoreError};
 pub use member_id::{MemberId, MemberIdError};

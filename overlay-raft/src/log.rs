@@ -25,10 +25,38 @@ pub enum Payload {
     Empty,
     /// A command for the state machine.
     Command(Bytes),
+    /// A command for the state machine that its proposer recognises in the log; see
+    /// [`Input::Forward`](crate::Input::Forward).
+    Forwarded {
+        /// Identifies the proposal.
+        origin: Origin,
+        /// The command.
+        command: Bytes,
+    },
     /// A change of the members.
     Change(MemberChange),
     /// A learner that has caught up becomes a voter. The leader appends this on its own.
     Promotion(MemberId),
+}
+
+impl Payload {
+    /// The command for the state machine, if this is one.
+    #[must_use]
+    pub const fn command(&self) -> Option<&Bytes> {
+        match self {
+            Self::Command(command) | Self::Forwarded { command, .. } => Some(command),
+            Self::Empty | Self::Change(_) | Self::Promotion(_) => None,
+        }
+    }
+}
+
+/// Identifies a proposal among those of all members.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Origin {
+    /// A random number that the proposer has chosen at its start.
+    pub run: u64,
+    /// Counts the proposals since then.
+    pub number: u64,
 }
 
 /// A change of the members.

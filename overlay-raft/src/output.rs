@@ -13,19 +13,46 @@ pub enum Input {
     /// A message over a connection whose peer has lost its rights as a member. If its sender was
     /// removed from the cluster, it is told so; the message has no other effect. Untrusted.
     FormerMemberMessage(Bytes),
-    /// Proposes a command of at most [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes.
+    /// As the leader, proposes a command of at most
+    /// [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes.
     Proposal {
         /// Identifies the result.
         id: ProposalId,
         /// The command; only the [`StateMachine`](crate::StateMachine) interprets it.
         command: Bytes,
     },
-    /// Proposes a change of the members. Changes are committed one after another.
+    /// As the leader, proposes a change of the members. Changes are committed one after another.
     ChangeMembers {
         /// Identifies the result.
         id: ProposalId,
         /// The change.
         change: MemberChange,
+    },
+    /// Proposes a command at any member. It waits for a leader and is repeated after the loss of a
+    /// message or of the leader, until [`Config::proposal_timeout`](crate::Config::proposal_timeout).
+    /// It is never applied twice.
+    Forward {
+        /// Identifies the result.
+        id: ProposalId,
+        /// The command.
+        command: Bytes,
+    },
+    /// Proposes a change of the members at any member, like [`Input::Forward`].
+    ForwardChange {
+        /// Identifies the result.
+        id: ProposalId,
+        /// The change.
+        change: MemberChange,
+    },
+    /// As a new member, asks any member of a cluster to add this one. The message may be lost:
+    /// repeat this until [`Status::members`] contains this member.
+    Join {
+        /// The context of this member.
+        context: Bytes,
+        /// The member to ask.
+        peer: MemberId,
+        /// Its context.
+        peer_context: Bytes,
     },
     /// Requests the log index up to which all confirmed commands are contained; answered by
     /// [`Event::ReadConfirmed`].
@@ -61,6 +88,13 @@ pub enum Input {
     Persisted {
         /// The last one.
         id: PersistId,
+    },
+    /// Whether the state machine has finished none of its actions since the last report. A caller
+    /// that handles them on another thread reports this once per tick. A leader whose state machine
+    /// is stuck for two election timeouts hands over, and such a member starts no election.
+    StateMachineChecked {
+        /// `false` if it has made progress, or has nothing to do.
+        is_stuck: bool,
     },
     /// The reply to [`Action::TakeSnapshot`].
     SnapshotTaken {
@@ -114,6 +148,12 @@ pub enum Event {
         term: u64,
         /// `None` during an election.
         leader: Option<MemberId>,
+    },
+    /// This leader transfers the leadership, because its disk or its state machine is much slower
+    /// than those of the others; see [`Health`](crate::Health).
+    HandingOver {
+        /// The successor.
+        to: MemberId,
     },
     /// A proposal, change of the members or read failed.
     ProposalFailed {
@@ -248,8 +288,9 @@ pub struct Status {
     pub members: BTreeMap<MemberId, Vec<u8>>,
     /// The members with a vote. A new member gets it when it has caught up.
     pub voters: BTreeSet<MemberId>,
-    /// Whether a message of a member arrived within the election timeout. Only the leader knows
-    /// this for all members; the others know it for themselves and the leader.
+    /// Whether a message of a member arrived within the election timeout, and its disk does not
+    /// hang. Only the leader knows this for all members; the others know it for themselves and the
+    /// leader.
     pub reachable: BTreeMap<MemberId, bool>,
     /// The members that lack entries but acknowledge none; see [`Event::MemberStalled`]. Only the
     /// leader knows them.

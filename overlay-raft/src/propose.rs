@@ -5,56 +5,71 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::consensus::{Consensus, PendingProposal};
 use crate::convert::payload_to_engine;
-use crate::log::{MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, Payload};
+use crate::forward::Proposal;
+use crate::log::{MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, Origin, Payload};
 use crate::output::ProposalId;
 use crate::{MemberId, ProposeError};
 
-impl Consensus {
-    pub(crate) fn queue_command(&mut self, id: ProposalId, command: Bytes) {
-        let len = command.len();
-        if len > MAX_COMMAND_LEN {
-            self.fail_proposal(
-                id,
-                ProposeError::TooLarge {
-                    len,
-                    max: MAX_COMMAND_LEN,
-                },
-            );
-        } else {
-            self.queued_commands.push((id, command));
-        }
-    }
+/// Who waits for a proposal that is not in the log yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Proposer {
+    /// A caller of this member, only while it leads.
+    Local(ProposalId),
+    /// A member, possibly this one, that reads the result from its log.
+    Forwarded {
+        from: MemberId,
+        term: u64,
+        origin: Origin,
+    },
+}
 
-    pub(crate) fn queue_change(&mut self, id: ProposalId, change: MemberChange) {
-        if let MemberChange::Add { context, .. } = &change
-            && context.len() > MAX_CONTEXT_LEN
-        {
-            let error = ProposeError::TooLarge {
-                len: context.len(),
-                max: MAX_CONTEXT_LEN,
-            };
+impl Proposal {
+    pub(crate) fn check_len(&self) -> Result<(), ProposeError> {
+        let (len, max) = match self {
+            Self::Command(command) => (command.len(), MAX_COMMAND_LEN),
+            Self::Change(MemberChange::Add { context, .. }) => (context.len(), MAX_CONTEXT_LEN),
+            Self::Change(MemberChange::Remove { .. }) => return Ok(()),
+        };
+
+        if len > max {
+            return Err(ProposeError::TooLarge { len, max });
+        }
+        Ok(())
+    }
+}
+
+impl Consensus {
+    pub(crate) fn queue_proposal(&mut self, id: ProposalId, proposal: Proposal) {
+        if let Err(error) = proposal.check_len() {
             self.fail_proposal(id, error);
             return;
         }
 
-        self.queued_changes.push_back((id, change));
+        let proposer = Proposer::Local(id);
+        match proposal {
+            Proposal::Command(command) => self
+                .queued_commands
+                .push((proposer, Payload::Command(command))),
+            Proposal::Change(change) => self.queued_changes.push_back((proposer, change)),
+        }
     }
 
     /// Appends the queued commands to the log, in as few messages as possible.
     pub(crate) fn append_queued_commands(&mut self) {
-        let commands = std::mem::take(&mut self.queued_commands);
-        if !self.is_leader() {
-            for (id, _) in commands {
-                self.fail_as_follower(id);
-            }
+        if self.is_transferring() {
             return;
         }
 
         let mut batch = Vec::new();
         let mut size = 0;
-        for (id, command) in commands {
-            size += command.len();
-            batch.push((id, Payload::Command(command)));
+        for (proposer, payload) in std::mem::take(&mut self.queued_commands) {
+            if let Err(error) = self.check_leadership(proposer) {
+                self.refuse(proposer, error);
+                continue;
+            }
+
+            size += payload.command().map_or(0, Bytes::len);
+            batch.push((proposer, payload));
             if size >= MAX_BATCH_LEN {
                 self.append(std::mem::take(&mut batch));
                 size = 0;
@@ -71,22 +86,21 @@ impl Consensus {
     /// replaced otherwise.
     pub(crate) fn can_change_members(&self) -> bool {
         let engine = &self.engine.raft;
-        self.is_leader() && !engine.has_pending_conf() && engine.commit_to_current_term()
+        let is_settled = !engine.has_pending_conf() && engine.commit_to_current_term();
+        self.is_leader() && is_settled && !self.is_transferring()
     }
 
     pub(crate) fn append_queued_changes(&mut self) {
-        while let Some((id, change)) = self.queued_changes.front().cloned() {
+        while let Some((proposer, change)) = self.queued_changes.front().cloned() {
             if self.is_leader() && !self.can_change_members() {
                 return;
             }
 
             self.queued_changes.pop_front();
-            if !self.is_leader() {
-                self.fail_as_follower(id);
-            } else if let Err(error) = self.check_change(&change) {
-                self.fail_proposal(id, error);
-            } else {
-                self.append(vec![(id, Payload::Change(change))]);
+            let checked = self.check_leadership(proposer);
+            match checked.and_then(|()| self.check_change(&change)) {
+                Ok(()) => self.append(vec![(proposer, Payload::Change(change))]),
+                Err(error) => self.refuse(proposer, error),
             }
         }
     }
@@ -136,19 +150,19 @@ impl Consensus {
         Ok(())
     }
 
-    fn append(&mut self, batch: Vec<(ProposalId, Payload)>) {
+    fn append(&mut self, batch: Vec<(Proposer, Payload)>) {
         let mut index = self.engine.raft.raft_log.last_index();
-        let (ids, payloads): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let (proposers, payloads): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let is_accepted = self.append_payloads(&payloads);
 
-        for id in ids {
+        for proposer in proposers {
             index += 1;
-            if is_accepted {
+            if !is_accepted {
+                self.refuse(proposer, ProposeError::Busy);
+            } else if let Proposer::Local(id) = proposer {
                 let term = self.engine.raft.term;
                 self.pending_proposals
                     .insert(index, PendingProposal { term, id });
-            } else {
-                self.fail_proposal(id, ProposeError::Busy);
             }
         }
     }
@@ -164,10 +178,29 @@ impl Consensus {
         self.engine.raft.step(message).is_ok()
     }
 
-    fn fail_as_follower(&mut self, id: ProposalId) {
-        let leader = MemberId::from_engine(self.engine.raft.leader_id)
-            .filter(|leader| *leader != self.config.id);
-        self.fail_proposal(id, ProposeError::NotLeader { leader });
+    /// The proposal is not in the log.
+    pub(crate) fn refuse(&mut self, proposer: Proposer, error: ProposeError) {
+        match proposer {
+            Proposer::Local(id) => self.fail_proposal(id, error),
+            Proposer::Forwarded { from, term, origin } => {
+                self.refuse_forward(from, term, origin, error)
+            }
+        }
+    }
+
+    fn check_leadership(&self, proposer: Proposer) -> Result<(), ProposeError> {
+        let engine = &self.engine.raft;
+        let is_for_this_term = match proposer {
+            Proposer::Local(_) => true,
+            Proposer::Forwarded { term, .. } => term == engine.term,
+        };
+        if self.is_leader() && is_for_this_term {
+            return Ok(());
+        }
+
+        let leader =
+            MemberId::from_engine(engine.leader_id).filter(|leader| *leader != self.config.id);
+        Err(ProposeError::NotLeader { leader })
     }
 }
 

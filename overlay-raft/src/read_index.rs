@@ -87,8 +87,12 @@ impl ReadQueue {
 
     /// Removes and returns reads that have waited too long. If there has been no leader for that
     /// time, reads do not wait.
-    pub(crate) fn tick(&mut self, now: u64, has_leader: bool, config: &Config) -> Vec<ProposalId> {
-        let timeout_ticks = u64::from(config.election_ticks) * 5;
+    pub(crate) fn tick(
+        &mut self,
+        now: u64,
+        has_leader: bool,
+        timeout_ticks: u64,
+    ) -> Vec<ProposalId> {
         if has_leader {
             self.leader_known = now;
         }

@@ -1,13 +1,13 @@
 //! Conversion of the engine's results (`Ready`) to outputs.
 
-use raft::eraftpb::{self, ConfChange, ConfChangeType, Message, MessageType};
-use raft::{INVALID_ID, Ready};
+use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType, Message, MessageType};
+use raft::{GetEntriesContext, INVALID_ID, Ready};
 
 use crate::consensus::{Consensus, PendingWrite};
 use crate::convert::{decode_snapshot, entry_from_engine, hard_state_from_engine};
 use crate::log::{Entry, MemberChange, Payload, Snapshot};
-use crate::output::{Action, Event, Output, Persist, PersistId, ProposalId, Transmit};
-use crate::wire::encode;
+use crate::output::{Action, Event, Output, Persist, PersistId, ProposalId};
+use crate::wire::{Header, encode, traffic_of};
 use crate::{MemberId, ProposeError};
 
 impl Consensus {
@@ -19,6 +19,7 @@ impl Consensus {
 
         loop {
             self.update_leadership();
+            self.send_forwards();
             self.append_queued_commands();
             self.append_queued_changes();
             self.promote_learner();
@@ -56,7 +57,9 @@ impl Consensus {
     /// Stores a local snapshot and deletes the entries that it contains, except some for slow
     /// followers.
     pub(crate) fn compact(&mut self, snapshot: Snapshot) {
-        let keep_after = snapshot.index.saturating_sub(self.config.keep_entries);
+        // The engine still needs the entries that were applied before they were on disk.
+        let deletable = snapshot.index.min(self.engine.raft.raft_log.applied);
+        let keep_after = deletable.saturating_sub(self.config.keep_entries);
         let mut first_index = self
             .engine
             .mut_store()
@@ -64,10 +67,7 @@ impl Consensus {
 
         // Slow followers get the snapshot instead, if the kept entries need too much memory.
         if self.engine.store().bytes() > MAX_LOG_BYTES {
-            first_index = self
-                .engine
-                .mut_store()
-                .compact(snapshot.clone(), snapshot.index);
+            first_index = self.engine.mut_store().compact(snapshot.clone(), deletable);
         }
         self.persist_outside_engine(Some(snapshot), first_index);
 
@@ -82,6 +82,7 @@ impl Consensus {
         self.pending_writes.push_back(PendingWrite {
             id,
             ready: None,
+            len: 0,
             messages: Vec::new(),
             restore: None,
         });
@@ -106,10 +107,14 @@ impl Consensus {
     fn handle_ready(&mut self, mut ready: Ready) {
         let number = ready.number();
 
-        // A leader may send while it writes. The other messages promise what is on disk, so they
-        // wait for the write.
+        // A leader may send while it writes. The messages of others wait for the write if they
+        // promise what is on disk.
         self.transmit(ready.take_messages());
-        let messages = ready.take_persisted_messages();
+        let (at_once, messages) = ready
+            .take_persisted_messages()
+            .into_iter()
+            .partition(|message| promises_nothing(message) && !self.is_backlog_full());
+        self.transmit(at_once);
 
         for state in ready.take_read_states() {
             for id in self.reads.confirm(&state.request_ctx) {
@@ -144,7 +149,14 @@ impl Consensus {
         // From now on the engine reads these entries from the storage.
         self.engine.advance_append_async(ready);
 
+        if must_persist {
+            self.vote_write = PersistId(self.next_persist);
+        }
         if must_persist || restore.is_some() || !entries.is_empty() {
+            let len = entries
+                .iter()
+                .map(|entry| entry.data.len() + size_of::<Entry>())
+                .sum();
             let entries = entries
                 .iter()
                 .filter_map(|entry| entry_from_engine(entry).ok())
@@ -154,6 +166,7 @@ impl Consensus {
             self.pending_writes.push_back(PendingWrite {
                 id,
                 ready: Some(number),
+                len,
                 messages,
                 restore,
             });
@@ -167,6 +180,32 @@ impl Consensus {
         }
 
         self.apply(&committed);
+        if let Some(last) = committed.last() {
+            self.engine.advance_apply_to(last.index);
+        }
+        self.apply_before_write();
+    }
+
+    /// Applies committed commands that are not on this member's disk yet, which the engine does not
+    /// do. A majority has them, so a slow or hanging disk need not delay this member.
+    fn apply_before_write(&mut self) {
+        let log = &self.engine.raft.raft_log;
+        if self.applied < log.persisted || self.applied >= log.committed {
+            return;
+        }
+
+        // This fails while a snapshot waits for its write.
+        let context = GetEntriesContext::empty(false);
+        let Ok(mut entries) = log.slice(self.applied + 1, log.committed + 1, None, context) else {
+            return;
+        };
+
+        // A change of the members waits: a restart must not find an older quorum than was used.
+        let is_change = |entry: &eraftpb::Entry| entry.get_entry_type() != EntryType::EntryNormal;
+        if let Some(change) = entries.iter().position(is_change) {
+            entries.truncate(change);
+        }
+        self.apply(&entries);
     }
 
     fn persist(
@@ -199,6 +238,7 @@ impl Consensus {
         self.membership = snapshot.membership.clone();
         self.pending_snapshot = None;
         self.stats.snapshots_restored += 1;
+        self.fail_sent_forwards();
 
         self.outputs
             .push_back(Output::Action(Action::Restore(snapshot)));
@@ -207,12 +247,18 @@ impl Consensus {
 
     fn apply(&mut self, committed: &[eraftpb::Entry]) {
         for entry in committed {
+            if entry.index <= self.applied {
+                continue; // it was applied before its write
+            }
+
             // Entries of other members were decoded when they arrived.
             let Ok(entry) = entry_from_engine(entry) else {
                 continue;
             };
             self.applied = entry.index;
-            let proposal = self.take_proposal(&entry);
+            let proposal = self
+                .take_proposal(&entry)
+                .or_else(|| self.take_forward(&entry));
 
             match entry.payload {
                 Payload::Empty => {
@@ -221,7 +267,7 @@ impl Consensus {
                         self.fail_proposal(id, ProposeError::Busy);
                     }
                 }
-                Payload::Command(command) => {
+                Payload::Command(command) | Payload::Forwarded { command, .. } => {
                     self.applied_bytes += command.len();
                     let index = entry.index;
                     self.outputs.push_back(Output::Action(Action::Apply {
@@ -243,10 +289,6 @@ impl Consensus {
                     self.finish_change(entry.index, proposal);
                 }
             }
-        }
-
-        if let Some(last) = committed.last() {
-            self.engine.advance_apply_to(last.index);
         }
     }
 
@@ -322,18 +364,19 @@ impl Consensus {
                 .as_ref()
                 .or(in_log)
                 .map_or(&[][..], Vec::as_slice);
-            let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
 
-            if let Some(message) = encode(&message, self.membership.cluster, own_context) {
-                self.stats.transmitted += 1;
-                let context = self.context_of(to);
-                self.outputs.push_back(Output::Transmit(Transmit {
-                    to,
-                    context,
-                    message,
-                    is_snapshot,
-                }));
+            let cluster = self.membership.cluster;
+            if let Some(encoded) = encode(&message, cluster, own_context, self.delays()) {
+                self.send(to, encoded, traffic_of(&message));
             }
+        }
+    }
+
+    pub(crate) fn header(&self, to: MemberId) -> Header {
+        Header {
+            to,
+            from: self.config.id,
+            cluster: self.membership.cluster,
         }
     }
 
@@ -377,6 +420,7 @@ impl Consensus {
         let is_impossible = new_entries == 0
             || index < self.min_snapshot_index
             || self.pending_snapshot.is_some()
+            || self.waits.disk >= self.hanging_ticks()
             || self.final_role.is_some();
         if !is_due || is_impossible {
             return;
@@ -399,27 +443,32 @@ impl Consensus {
 }
 
 impl PendingWrite {
-    /// The write can take long, for example until the disk has space. One answer to all equal
-    /// heartbeats is enough.
+    /// The write can take long, for example until the disk has space. Of equal messages, one is
+    /// enough.
     fn queue_messages(&mut self, messages: Vec<Message>) {
-        self.messages.retain(|earlier| {
-            !messages
-                .iter()
-                .any(|message| is_same_answer(earlier, message))
-        });
-        self.messages.extend(messages);
+        for message in messages {
+            // Raft repeats what is lost.
+            if self.messages.len() < MAX_WAITING_MESSAGES && !self.messages.contains(&message) {
+                self.messages.push(message);
+            }
+        }
     }
 }
 
-/// Whether both messages answer heartbeats of the same member for the same reads.
-fn is_same_answer(a: &Message, b: &Message) -> bool {
-    let answer = MessageType::MsgHeartbeatResponse;
-    a.get_msg_type() == answer
-        && b.get_msg_type() == answer
-        && a.to == b.to
-        && a.context == b.context
+/// Whether a follower's message is true even if a crash deletes the pending writes. The answer to a
+/// heartbeat only says that the member has not voted in a later term.
+fn promises_nothing(message: &Message) -> bool {
+    let kind = message.get_msg_type();
+    let is_rejection = kind == MessageType::MsgAppendResponse && message.reject;
+    is_rejection
+        || matches!(
+            kind,
+            MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex
+        )
 }
 
+/// Messages that wait for one write.
+const MAX_WAITING_MESSAGES: usize = 256;
 /// Total length of the commands in the log after which it is compacted.
 const MAX_LOG_BYTES: usize = 16 << 20;
 /// A short log may grow to this multiple of the last snapshot, as in section 5.1.2 of Ongaro's

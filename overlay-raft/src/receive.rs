@@ -4,9 +4,10 @@ use bytes::Bytes;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, Delays};
 use crate::output::{Output, Transmit};
-use crate::wire::{Content, Frame, decode, encode_removed};
+use crate::relay::Traffic;
+use crate::wire::{Content, Frame, decode, encode_removed, traffic_of};
 use crate::{InputError, MemberId};
 
 impl Consensus {
@@ -22,7 +23,7 @@ impl Consensus {
                 if is_former_member && !self.membership.removed.contains(&frame.from) {
                     return Err(InputError::UnknownSender { from: frame.from });
                 }
-                self.handle_frame(frame)
+                self.handle_frame(frame, None)
             });
 
         #[cfg(feature = "tracing")]
@@ -37,7 +38,12 @@ impl Consensus {
         result
     }
 
-    fn handle_frame(&mut self, frame: Frame) -> Result<(), InputError> {
+    /// `relay` is the member through which the message has arrived.
+    pub(crate) fn handle_frame(
+        &mut self,
+        frame: Frame,
+        relay: Option<MemberId>,
+    ) -> Result<(), InputError> {
         let Frame {
             to,
             from,
@@ -55,27 +61,50 @@ impl Consensus {
             return Err(InputError::OtherCluster { from });
         }
 
-        let (message, sender_context) = match content {
-            Content::Engine {
-                message,
-                sender_context,
-            } => (*message, sender_context),
-            Content::Removed if !self.membership.members.contains_key(&from) => {
-                return Err(InputError::UnknownSender { from });
-            }
-            Content::Removed => {
-                self.stop_as_removed();
-                return Ok(());
-            }
-        };
-
         if self.membership.removed.contains(&from) {
-            self.notify_removed(from, sender_context);
+            if let Content::Engine { sender_context, .. } = content {
+                self.notify_removed(from, sender_context);
+            }
             return Err(InputError::RemovedSender { from });
         }
         if from == self.config.id {
             return Err(InputError::Implausible { from });
         }
+
+        match content {
+            Content::Engine {
+                message,
+                sender_context,
+                delays,
+            } => {
+                return self.handle_engine_message(from, *message, sender_context, delays, relay);
+            }
+            Content::Relayed(message) => return self.handle_relayed(from, message),
+            Content::Join(context) => self.handle_join(from, context.to_vec()),
+            Content::Removed | Content::Forward(_) | Content::Refusal { .. }
+                if !self.membership.members.contains_key(&from) =>
+            {
+                return Err(InputError::UnknownSender { from });
+            }
+            Content::Removed => self.stop_as_removed(),
+            Content::Forward(forward) => self.handle_forward(from, forward),
+            Content::Refusal {
+                term,
+                origin,
+                error,
+            } => self.handle_refusal(term, origin, error),
+        }
+        Ok(())
+    }
+
+    fn handle_engine_message(
+        &mut self,
+        from: MemberId,
+        mut message: Message,
+        sender_context: Bytes,
+        delays: Delays,
+        relay: Option<MemberId>,
+    ) -> Result<(), InputError> {
         if self.has_lost_log(&message) {
             self.stop_without_log();
             return Err(InputError::LogLost);
@@ -84,33 +113,60 @@ impl Consensus {
             return Err(InputError::Implausible { from });
         }
 
-        self.record_message(from, sender_context);
+        let now = self.ticks;
+        let peer = self.record_message(from, sender_context);
+        peer.delays = delays;
+        match relay {
+            Some(relay) => peer.paths.relayed = Some((relay, now)),
+            None if traffic_of(&message) == Traffic::Heartbeat => peer.paths.direct = now,
+            None => {}
+        }
         self.record_leader_message(&message);
+        self.record_vote(&message);
 
-        // A candidate with pending writes could win with entries that a crash would delete.
-        if message.get_msg_type() == MessageType::MsgTimeoutNow && !self.pending_writes.is_empty() {
+        if self.would_disturb_election(&message) {
+            return Ok(());
+        }
+        if message.get_msg_type() == MessageType::MsgTimeoutNow && !self.can_campaign() {
             self.delayed_election = Some(message);
             return Ok(());
         }
 
+        self.skip_committed_entries(&mut message);
         self.engine
             .step(message)
             .map_err(|_| InputError::UnknownSender { from })
     }
 
+    /// A leader that gets no acknowledgements from a slow disk repeats all entries since the last
+    /// one. The engine would ignore the whole message if it begins with committed entries.
+    fn skip_committed_entries(&self, message: &mut Message) {
+        if message.get_msg_type() != MessageType::MsgAppend {
+            return;
+        }
+
+        let committed = self.engine.raft.raft_log.committed;
+        if let Some(last) = message.entries.iter().find(|it| it.index == committed) {
+            message.log_term = last.term;
+            message.index = committed;
+
+            let mut entries = message.take_entries().into_vec();
+            entries.retain(|entry| entry.index > committed);
+            message.set_entries(entries.into());
+        }
+    }
+
     /// Tells a member that it was removed, as soon as the removal is on this member's disk. After a
     /// crash before that, this member would need the other one's vote again.
     fn notify_removed(&mut self, to: MemberId, context: Bytes) {
-        if let Some(oldest) = self.pending_writes.front()
-            && oldest.id <= self.membership_write
-        {
+        if self.is_pending(self.membership_write) {
             return;
         }
 
         self.outputs.push_back(Output::Transmit(Transmit {
             to,
             context,
-            message: encode_removed(to, self.config.id, self.membership.cluster),
+            message: encode_removed(self.header(to)),
             is_snapshot: false,
         }));
     }
@@ -149,7 +205,7 @@ impl Consensus {
     /// Starts the election that the leader has requested during a write, unless there is another
     /// leader or term by now.
     pub(crate) fn start_delayed_election(&mut self) {
-        if self.pending_writes.is_empty()
+        if self.can_campaign()
             && let Some(message) = self.delayed_election.take()
             && self.is_plausible(&message)
         {

@@ -132,7 +132,7 @@ impl SoleMember {
             index = entry.index;
             term = entry.term;
             match entry.payload {
-                Payload::Command(command) => {
+                Payload::Command(command) | Payload::Forwarded { command, .. } => {
                     state_machine.apply(index, &command)?;
                 }
                 Payload::Change(MemberChange::Add { id, .. }) => {

@@ -20,6 +20,9 @@ pub(crate) fn event(member: MemberId, event: &Event) {
             leader: Some(leader),
         } => info!(%member, term, %leader, "new leader"),
         Event::LeaderChanged { term, leader: None } => info!(%member, term, "no leader"),
+        Event::HandingOver { to } => {
+            warn!(%member, peer = %to, "the disk or the state machine is too slow; this member hands over the leadership");
+        }
         Event::ProposalFailed { id, error } => {
             debug!(%member, proposal = id.0, %error, "proposal failed")
         }

@@ -4,15 +4,21 @@
 //!  version  kind  to  from  cluster  term  log term  index  commit  commit term  reject  hint
 //!     1      1    8    8       8      8       8        8      8          8         1      8
 //!  sender's context (u32 length)   request context (u32 length)   entries (u32 count)   snapshot (u32 length, 0 = none)
+//!  delay of the disk (2)   delay of the state machine (2)
 //! ```
+//!
+//! Messages that are not for the engine have their own fields after `cluster`.
 
 use bytes::{BufMut, Bytes};
 use raft::eraftpb::{self, MessageType};
 
-use crate::codec::{Decode, put_bytes, put_entry};
+use crate::codec::{Decode, put_bytes, put_entry, put_origin, put_payload};
+use crate::consensus::Delays;
 use crate::convert::{entry_from_engine, entry_to_engine, snapshot_to_engine};
-use crate::log::{MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN};
-use crate::{DecodeError, MemberId};
+use crate::forward::{Forward, Proposal};
+use crate::log::{MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, Origin, Payload};
+use crate::relay::Traffic;
+use crate::{DecodeError, MemberId, ProposeError};
 
 /// A decoded message.
 #[derive(Debug)]
@@ -31,16 +37,125 @@ pub(crate) enum Content {
         message: Box<eraftpb::Message>,
         /// Empty in responses.
         sender_context: Bytes,
+        delays: Delays,
     },
     /// The reply to any message of a removed member: it was removed.
     Removed,
+    /// A proposal for the leader.
+    Forward(Forward),
+    /// The leader of `term` does not append a proposal.
+    Refusal {
+        term: u64,
+        origin: Origin,
+        error: ProposeError,
+    },
+    /// The sender wants to become a member, with this context.
+    Join(Bytes),
+    /// Another encoded message, on its way to a relay or from it.
+    Relayed(Bytes),
 }
 
-pub(crate) fn encode_removed(to: MemberId, from: MemberId, cluster: u64) -> Bytes {
-    let mut out = vec![VERSION, KIND_REMOVED];
-    for number in [to.get(), from.get(), cluster] {
-        out.put_u64(number);
+/// The beginning of each message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
+    pub(crate) to: MemberId,
+    pub(crate) from: MemberId,
+    pub(crate) cluster: u64,
+}
+
+impl Content {
+    pub(crate) fn traffic(&self) -> Traffic {
+        if let Self::Engine { message, .. } = self {
+            traffic_of(message)
+        } else {
+            Traffic::Other
+        }
     }
+}
+
+impl Header {
+    fn encode(self, kind: u8) -> Vec<u8> {
+        let mut out = vec![VERSION, kind];
+        for number in [self.to.get(), self.from.get(), self.cluster] {
+            out.put_u64(number);
+        }
+        out
+    }
+}
+
+pub(crate) fn traffic_of(message: &eraftpb::Message) -> Traffic {
+    let kind = message.get_msg_type();
+    if kind == MessageType::MsgSnapshot {
+        Traffic::Snapshot
+    } else if matches!(
+        kind,
+        MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse
+    ) {
+        Traffic::Heartbeat
+    } else {
+        Traffic::Other
+    }
+}
+
+pub(crate) fn encode_removed(header: Header) -> Bytes {
+    header.encode(KIND_REMOVED).into()
+}
+
+pub(crate) fn encode_forward(header: Header, forward: &Forward) -> Bytes {
+    let payload = match forward.proposal.clone() {
+        Proposal::Command(command) => Payload::Command(command),
+        Proposal::Change(change) => Payload::Change(change),
+    };
+
+    let mut out = header.encode(KIND_FORWARD);
+    out.put_u64(forward.term);
+    put_origin(&mut out, forward.origin);
+    out.put_u64(forward.oldest);
+    put_payload(&mut out, &payload);
+    out.into()
+}
+
+pub(crate) fn encode_refusal(
+    header: Header,
+    term: u64,
+    origin: Origin,
+    error: ProposeError,
+) -> Bytes {
+    let mut out = header.encode(KIND_REFUSAL);
+    out.put_u64(term);
+    put_origin(&mut out, origin);
+
+    if let ProposeError::MemberRemoved { id } = error {
+        out.put_u8(1);
+        out.put_u64(id.get());
+    } else if let ProposeError::MemberNotFound { id } = error {
+        out.put_u8(2);
+        out.put_u64(id.get());
+    } else if let ProposeError::QuorumLoss {
+        id,
+        reachable,
+        remaining,
+    } = error
+    {
+        out.put_u8(3);
+        out.put_u64(id.get());
+        out.put_u32(u32::try_from(reachable).unwrap_or(u32::MAX));
+        out.put_u32(u32::try_from(remaining).unwrap_or(u32::MAX));
+    } else {
+        out.put_u8(0);
+    }
+    out.into()
+}
+
+pub(crate) fn encode_join(header: Header, context: &[u8]) -> Bytes {
+    let mut out = header.encode(KIND_JOIN);
+    put_bytes(&mut out, context);
+    out.into()
+}
+
+pub(crate) fn encode_relayed(header: Header, message: &[u8]) -> Bytes {
+    let mut out = header.encode(KIND_RELAYED);
+    put_bytes(&mut out, message);
     out.into()
 }
 
@@ -52,6 +167,7 @@ pub(crate) fn encode(
     message: &eraftpb::Message,
     cluster: u64,
     sender_context: &[u8],
+    delays: Delays,
 ) -> Option<Bytes> {
     let kind = to_kind(message.get_msg_type())?;
 
@@ -61,7 +177,7 @@ pub(crate) fn encode(
         .map(|entry| entry.data.len() + entry.context.len() + 32)
         .sum();
     let mut out =
-        Vec::with_capacity(96 + sender_context.len() + size + message.get_snapshot().data.len());
+        Vec::with_capacity(112 + sender_context.len() + size + message.get_snapshot().data.len());
 
     out.put_u8(VERSION);
     out.put_u8(kind);
@@ -93,6 +209,9 @@ pub(crate) fn encode(
     }
 
     put_bytes(&mut out, &message.get_snapshot().data);
+    for delay in [delays.disk, delays.state_machine] {
+        out.put_u16(u16::try_from(delay).unwrap_or(u16::MAX));
+    }
     Some(out.into())
 }
 
@@ -107,18 +226,74 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
     let from = input.take_member()?;
     let cluster = input.take_u64()?;
 
-    if kind == KIND_REMOVED {
-        if !input.is_empty() {
-            return Err(DecodeError::TrailingBytes);
-        }
-        return Ok(Frame {
-            to,
-            from,
-            cluster,
-            content: Content::Removed,
-        });
+    let content = match kind {
+        KIND_REMOVED => Content::Removed,
+        KIND_FORWARD => Content::Forward(take_forward(&mut input)?),
+        KIND_REFUSAL => Content::Refusal {
+            term: input.take_index()?,
+            origin: input.take_origin()?,
+            error: take_refusal_reason(&mut input)?,
+        },
+        KIND_JOIN => Content::Join(input.take_bytes(MAX_CONTEXT_LEN)?),
+        KIND_RELAYED => Content::Relayed(input.take_bytes(crate::MAX_MESSAGE_LEN)?),
+        _ => take_engine_message(&mut input, kind, to, from)?,
+    };
+    if !input.is_empty() {
+        return Err(DecodeError::TrailingBytes);
     }
 
+    Ok(Frame {
+        to,
+        from,
+        cluster,
+        content,
+    })
+}
+
+fn take_forward(input: &mut Bytes) -> Result<Forward, DecodeError> {
+    let term = input.take_index()?;
+    let origin = input.take_origin()?;
+    let oldest = input.take_index()?;
+    let proposal = match input.take_payload()? {
+        Payload::Command(command) => Proposal::Command(command),
+        Payload::Change(change) => Proposal::Change(change),
+        Payload::Empty | Payload::Forwarded { .. } | Payload::Promotion(_) => {
+            return Err(DecodeError::Invalid { field: "proposal" });
+        }
+    };
+
+    Ok(Forward {
+        term,
+        origin,
+        oldest,
+        proposal,
+    })
+}
+
+fn take_refusal_reason(input: &mut Bytes) -> Result<ProposeError, DecodeError> {
+    match input.take_u8()? {
+        0 => Ok(ProposeError::Refused),
+        1 => Ok(ProposeError::MemberRemoved {
+            id: input.take_member()?,
+        }),
+        2 => Ok(ProposeError::MemberNotFound {
+            id: input.take_member()?,
+        }),
+        3 => Ok(ProposeError::QuorumLoss {
+            id: input.take_member()?,
+            reachable: input.take_u32()?,
+            remaining: input.take_u32()?,
+        }),
+        _ => Err(DecodeError::Invalid { field: "reason" }),
+    }
+}
+
+fn take_engine_message(
+    input: &mut Bytes,
+    kind: u8,
+    to: MemberId,
+    from: MemberId,
+) -> Result<Content, DecodeError> {
     let mut message = eraftpb::Message::default();
     message.set_msg_type(from_kind(kind).ok_or(DecodeError::Invalid {
         field: "message type",
@@ -135,25 +310,21 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
     let sender_context = input.take_bytes(MAX_CONTEXT_LEN)?;
     message.context = input.take_bytes(MAX_REQUEST_CONTEXT_LEN)?;
 
-    message.set_entries(take_entries(&mut input, kind)?.into());
+    message.set_entries(take_entries(input, kind)?.into());
     let snapshot = input.take_bytes(MAX_SNAPSHOT_LEN + MAX_SNAPSHOT_LEN / 16)?;
-    if !input.is_empty() {
-        return Err(DecodeError::TrailingBytes);
-    }
+    let delays = Delays {
+        disk: input.take_u16()?.into(),
+        state_machine: input.take_u16()?.into(),
+    };
     if !snapshot.is_empty() {
         message.set_snapshot(snapshot_to_engine(snapshot)?);
     }
 
     check(&message, kind)?;
-    let content = Content::Engine {
+    Ok(Content::Engine {
         message: Box::new(message),
         sender_context,
-    };
-    Ok(Frame {
-        to,
-        from,
-        cluster,
-        content,
+        delays,
     })
 }
 
@@ -225,11 +396,15 @@ fn from_kind(kind: u8) -> Option<MessageType> {
         .map(|(_, message)| *message)
 }
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 const KIND_APPEND: u8 = 1;
 const KIND_SNAPSHOT: u8 = 5;
 const KIND_READ: u8 = 13;
 const KIND_READ_RESPONSE: u8 = 14;
+const KIND_FORWARD: u8 = 251;
+const KIND_REFUSAL: u8 = 252;
+const KIND_JOIN: u8 = 253;
+const KIND_RELAYED: u8 = 254;
 const KIND_REMOVED: u8 = 255;
 /// The engine's identification of a read or an election.
 const MAX_REQUEST_CONTEXT_LEN: usize = 64;

@@ -1,4 +1,7 @@
 mod early_election;
+mod hand_over;
+mod health;
+mod late_votes;
 mod peers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,12 +13,24 @@ use raft::eraftpb::Message;
 use raft::{RawNode, SnapshotStatus, StateRole};
 
 use self::early_election::{EarlyElection, LeaderContact};
+use self::hand_over::Transfer;
+pub(crate) use self::health::Delays;
+pub use self::health::Health;
+use self::health::Waits;
+use self::late_votes::Candidacy;
 use self::peers::Peer;
-use crate::election_timer::ElectionTimer;
+use crate::election_timer::{ElectionTimer, mix};
 use crate::engine_storage::EngineStorage;
-use crate::log::{HardState, MAX_SNAPSHOT_LEN, MemberChange, Members, PersistentState, Snapshot};
-use crate::output::{Action, Event, Input, Output, PersistId, ProposalId, Role, Stats, Status};
+use crate::forward::{Inbox, Outbox, Proposal};
+use crate::log::{
+    HardState, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload, PersistentState, Snapshot,
+};
+use crate::output::{
+    Action, Event, Input, Output, PersistId, ProposalId, Role, Stats, Status, Transmit,
+};
+use crate::propose::Proposer;
 use crate::read_index::ReadQueue;
+use crate::wire::encode_join;
 use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 
 /// One member of a Raft cluster as a state machine without I/O. The caller provides network, disk
@@ -60,10 +75,12 @@ pub struct Consensus {
     pub(crate) pending_writes: VecDeque<PendingWrite>,
     pub(crate) next_persist: u64,
     /// Proposals that are not in the log yet.
-    pub(crate) queued_commands: Vec<(ProposalId, Bytes)>,
-    pub(crate) queued_changes: VecDeque<(ProposalId, MemberChange)>,
+    pub(crate) queued_commands: Vec<(Proposer, Payload)>,
+    pub(crate) queued_changes: VecDeque<(Proposer, MemberChange)>,
     /// Proposals in the log, by index.
     pub(crate) pending_proposals: BTreeMap<u64, PendingProposal>,
+    pub(crate) outbox: Outbox,
+    pub(crate) inbox: Inbox,
     pub(crate) reads: ReadQueue,
     /// A requested snapshot without its data.
     pub(crate) pending_snapshot: Option<Snapshot>,
@@ -79,6 +96,11 @@ pub struct Consensus {
     leader_contact: LeaderContact,
     /// The write after which a restart of this member keeps the last change of the members.
     pub(crate) membership_write: PersistId,
+    /// The last write with a new term or vote.
+    pub(crate) vote_write: PersistId,
+    pub(crate) waits: Waits,
+    transfer: Option<Transfer>,
+    candidacy: Option<Candidacy>,
     timer: ElectionTimer,
     next_tick: Instant,
     pub(crate) ticks: u64,
@@ -96,6 +118,8 @@ pub(crate) struct PendingWrite {
     pub(crate) id: PersistId,
     /// The number of the engine's `Ready`; `None` for writes that the engine did not request.
     pub(crate) ready: Option<u64>,
+    /// The memory that its entries need.
+    pub(crate) len: usize,
     /// Messages that must not be sent before.
     pub(crate) messages: Vec<Message>,
     /// A snapshot of the leader that must not be applied before.
@@ -124,7 +148,7 @@ impl Consensus {
     /// cluster, otherwise the content of its [`LogStore`](crate::LogStore).
     ///
     /// The first outputs restore the state machine. The only member of a cluster becomes the leader
-    /// at once.
+    /// at once. `seed` must be different for each start.
     ///
     /// # Errors
     ///
@@ -152,6 +176,8 @@ impl Consensus {
             timer: ElectionTimer::new(seed, config.election_ticks),
             next_tick: now + config.tick,
             reads: ReadQueue::new(config.id.get(), seed),
+            outbox: Outbox::new(mix(seed ^ mix(config.id.get()))),
+            inbox: Inbox::default(),
             config,
             engine,
             membership: Members::default(),
@@ -163,6 +189,10 @@ impl Consensus {
             pending_writes: VecDeque::new(),
             next_persist: 1,
             membership_write: PersistId(0),
+            vote_write: PersistId(0),
+            waits: Waits::default(),
+            transfer: None,
+            candidacy: None,
             queued_commands: Vec::new(),
             queued_changes: VecDeque::new(),
             pending_proposals: BTreeMap::new(),
@@ -211,14 +241,26 @@ impl Consensus {
         match input {
             Input::Message(bytes) => return self.handle_message(bytes, false),
             Input::FormerMemberMessage(bytes) => return self.handle_message(bytes, true),
-            Input::Proposal { id, command } => self.queue_command(id, command),
-            Input::ChangeMembers { id, change } => self.queue_change(id, change),
-            Input::Read { id } => self.reads.push(id, self.ticks),
-            Input::TransferLeadership { to } => {
-                if self.is_leader() && to != self.config.id {
-                    self.engine.transfer_leader(to.get());
-                }
+            Input::Proposal { id, command } => self.queue_proposal(id, Proposal::Command(command)),
+            Input::ChangeMembers { id, change } => {
+                self.queue_proposal(id, Proposal::Change(change))
             }
+            Input::Forward { id, command } => self.forward(Some(id), Proposal::Command(command)),
+            Input::ForwardChange { id, change } => self.forward(Some(id), Proposal::Change(change)),
+            Input::Join {
+                context,
+                peer,
+                peer_context,
+            } => self.outputs.push_back(Output::Transmit(Transmit {
+                to: peer,
+                context: peer_context,
+                message: encode_join(self.header(peer), &context),
+                is_snapshot: false,
+            })),
+            Input::Read { id } => self.reads.push(id, self.ticks),
+            Input::TransferLeadership { to } => self.begin_transfer(to),
+            Input::StateMachineChecked { is_stuck: true } => self.waits.apply += 1,
+            Input::StateMachineChecked { is_stuck: false } => self.waits.apply = 0,
             Input::Unreachable { member } => {
                 self.engine.report_unreachable(member.get());
                 if self.snapshots_sent.remove(&member).is_some() {
@@ -254,9 +296,11 @@ impl Consensus {
         }
         self.ticks += 1;
 
+        self.count_waits();
+        self.track_candidacy();
+
         self.suspect_silent_leader();
-        // A candidate with pending writes could win with entries that a crash would delete.
-        if self.is_leader() || self.pending_writes.is_empty() {
+        if self.is_leader() || self.can_campaign() {
             let has_started_election =
                 self.start_early_election() || self.timer.tick(&mut self.engine);
             self.stats.elections += u64::from(has_started_election);
@@ -264,19 +308,23 @@ impl Consensus {
             if has_started_election {
                 crate::trace::election_started(self.config.id, self.engine.raft.term);
             }
+        } else if self.pending_writes.is_empty() {
+            // Without the timer, this member would refuse its vote as if it still had a leader.
+            self.engine.raft.election_elapsed += 1;
         }
 
+        self.hand_over_if_due();
+        self.repeat_forwards();
         self.resend_snapshots();
         self.report_stalled_members();
 
         let has_leader = self.engine.raft.leader_id != raft::INVALID_ID;
-        for id in self.reads.tick(self.ticks, has_leader, &self.config) {
+        let read_timeout = u64::from(self.config.election_ticks) * 5 + self.slow_disk_ticks();
+        for id in self.reads.tick(self.ticks, has_leader, read_timeout) {
             self.fail_proposal(id, ProposeError::Timeout);
         }
 
-        if self.ticks.is_multiple_of(PERSIST_COMMIT_TICKS) && self.pending_writes.is_empty() {
-            self.persist_commit();
-        }
+        self.persist_commit_if_due();
     }
 
     /// Persists the commit index, so that a restarted member can apply committed entries without a
@@ -393,6 +441,13 @@ impl Consensus {
         self.stats
     }
 
+    /// Whether this write is not on disk yet.
+    pub(crate) fn is_pending(&self, write: PersistId) -> bool {
+        self.pending_writes
+            .front()
+            .is_some_and(|oldest| oldest.id <= write)
+    }
+
     pub(crate) fn report(&mut self, event: Event) {
         #[cfg(feature = "tracing")]
         crate::trace::event(self.config.id, &event);
@@ -412,6 +467,7 @@ impl Consensus {
     pub(crate) fn stop_as_removed(&mut self) {
         if self.final_role.is_none() {
             self.final_role = Some(Role::Removed);
+            self.end_forwards();
             self.report(Event::Removed);
         }
     }
@@ -437,7 +493,11 @@ impl Consensus {
     fn handle_input_after_stop(&mut self, role: Role, input: Input) -> Result<(), InputError> {
         match input {
             Input::Persisted { id } => self.handle_persisted(id),
-            Input::Proposal { id, .. } | Input::ChangeMembers { id, .. } | Input::Read { id } => {
+            Input::Proposal { id, .. }
+            | Input::ChangeMembers { id, .. }
+            | Input::Forward { id, .. }
+            | Input::ForwardChange { id, .. }
+            | Input::Read { id } => {
                 self.fail_proposal(id, ProposeError::NotLeader { leader: None });
             }
             Input::Message(_) | Input::FormerMemberMessage(_) if role == Role::LogLost => {
@@ -451,6 +511,8 @@ impl Consensus {
             Input::TransferLeadership { .. }
             | Input::Unreachable { .. }
             | Input::Ended { .. }
+            | Input::Join { .. }
+            | Input::StateMachineChecked { .. }
             | Input::SetSnapshotInterval { .. }
             | Input::SnapshotTaken { .. } => {}
         }
@@ -458,6 +520,10 @@ impl Consensus {
     }
 
     fn handle_persisted(&mut self, id: PersistId) {
+        if self.is_pending(id) {
+            self.record_write();
+        }
+
         while let Some(oldest) = self.pending_writes.front()
             && oldest.id <= id
             && let Some(write) = self.pending_writes.pop_front()
@@ -504,9 +570,14 @@ impl Consensus {
             .collect();
         self.snapshots_sent.retain(|id, _| receivers.contains(id));
 
+        // A large snapshot can be on its way for long, and a copy would only delay it.
+        let latest = self.engine.store().snapshot();
+        let mebibytes = latest.map_or(0, |snapshot| snapshot.data.len() >> 20);
+        let timeout = u64::from(self.config.snapshot_resend_ticks) * (1 + mebibytes as u64);
+
         for id in receivers {
             let sent = *self.snapshots_sent.entry(id).or_insert(self.ticks);
-            if self.ticks - sent >= u64::from(self.config.snapshot_resend_ticks) {
+            if self.ticks - sent >= timeout {
                 self.snapshots_sent.remove(&id);
                 self.engine
                     .report_snapshot(id.get(), SnapshotStatus::Failure);
@@ -524,6 +595,3 @@ fn engine_logger(member: MemberId) -> slog::Logger {
 fn engine_logger(_member: MemberId) -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
-
-/// Interval at which a changed commit index is written, if nothing else is.
-const PERSIST_COMMIT_TICKS: u64 = 10;

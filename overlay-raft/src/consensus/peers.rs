@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
-use super::Consensus;
+use super::{Consensus, Delays};
 use crate::MemberId;
 use crate::log::Payload;
 use crate::output::Event;
+use crate::relay::Paths;
 
 /// Another member. All times are ticks.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +20,9 @@ pub(crate) struct Peer {
     /// The time at which it acknowledged an entry or had all entries.
     progressed: u64,
     pub(crate) is_stalled: bool,
+    /// Its speed according to its last message.
+    pub(crate) delays: Delays,
+    pub(crate) paths: Paths,
     /// For a learner: it has caught up if it reaches this index within the election timeout.
     target: Option<Target>,
 }
@@ -31,7 +35,11 @@ struct Target {
 
 impl Consensus {
     /// A message of `from` arrived. `context` is empty if the message does not contain it.
-    pub(crate) fn record_message(&mut self, from: MemberId, context: Bytes) {
+    pub(crate) fn record_message(&mut self, from: MemberId, context: Bytes) -> &mut Peer {
+        // A sender can be a member that is not in the log yet.
+        self.peers
+            .retain(|id, _| *id == from || self.membership.members.contains_key(id));
+
         let new = Peer {
             progressed: self.ticks,
             ..Peer::default()
@@ -41,27 +49,36 @@ impl Consensus {
         if !context.is_empty() {
             peer.context = Some(context);
         }
-
-        // A sender can be a member that is not in the log yet.
-        self.peers
-            .retain(|id, _| *id == from || self.membership.members.contains_key(id));
+        peer
     }
 
     /// Members count as reachable until the election timeout has passed.
     pub(crate) fn reset_peers(&mut self) {
         for id in self.membership.members.keys() {
-            let context = self.peers.remove(id).and_then(|peer| peer.context);
+            let known = self.peers.remove(id).unwrap_or_default();
             let peer = Peer {
                 heard: self.ticks,
                 progressed: self.ticks,
-                context,
+                context: known.context,
+                paths: Paths {
+                    direct: self.ticks,
+                    relayed: None,
+                },
                 ..Peer::default()
             };
             self.peers.insert(*id, peer);
         }
     }
 
-    /// Whether a message of a member arrived recently. Followers know this only for the leader.
+    pub(crate) fn delays_of(&self, id: MemberId) -> Delays {
+        self.peers
+            .get(&id)
+            .map(|peer| peer.delays)
+            .unwrap_or_default()
+    }
+
+    /// Whether a message of a member arrived recently, and its disk does not hang. Followers know
+    /// this only for the leader.
     pub(crate) fn is_reachable(&self, id: MemberId) -> bool {
         if id == self.config.id {
             return true;
@@ -71,9 +88,9 @@ impl Consensus {
         }
 
         let election_ticks = u64::from(self.config.election_ticks);
-        self.peers
-            .get(&id)
-            .is_some_and(|peer| self.ticks - peer.heard <= election_ticks)
+        self.peers.get(&id).is_some_and(|peer| {
+            self.ticks - peer.heard <= election_ticks && peer.delays.disk < self.hanging_ticks()
+        })
     }
 
     /// The context of a member. A sender can be newer than this member's log; its own messages
@@ -125,7 +142,10 @@ impl Consensus {
         }
 
         peer.target = Some(end);
-        is_reachable && self.ticks - target.since <= u64::from(self.config.election_ticks)
+
+        // An entry can arrive just after the beginning of a slow write.
+        let limit = u64::from(self.config.election_ticks) + 2 * peer.delays.disk;
+        is_reachable && self.ticks - target.since <= limit
     }
 
     /// As the leader, reports members that lack entries, but acknowledge none.

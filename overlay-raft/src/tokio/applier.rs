@@ -1,12 +1,14 @@
 use std::collections::BTreeMap;
 use std::iter;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use ::tokio::sync::{mpsc as async_mpsc, watch};
 use bytes::Bytes;
 
-use super::request::{Applied, FatalError, Reply, Shared};
+use super::request::{Applied, FatalError, Reply, Shared, catch_panic};
 use crate::output::{Input, Status};
 use crate::{MemberId, Snapshot, StateMachine};
 
@@ -17,6 +19,17 @@ pub(super) struct Applier {
     /// Finished snapshots, and the error that has stopped the thread.
     pub(super) results: async_mpsc::UnboundedReceiver<Result<Input, FatalError>>,
     thread: Option<JoinHandle<()>>,
+    status: watch::Sender<Status>,
+    /// Counts the jobs that the thread has finished.
+    finished: Arc<AtomicU64>,
+    pushed: u64,
+    last_check: JobCounts,
+}
+
+#[derive(Clone, Copy, Default)]
+struct JobCounts {
+    pushed: u64,
+    finished: u64,
 }
 
 /// Work for the thread, which handles it in order.
@@ -59,6 +72,7 @@ pub(super) struct Publisher {
 struct Worker<S> {
     shared: Arc<Shared<S>>,
     publisher: Publisher,
+    finished: Arc<AtomicU64>,
     results: async_mpsc::UnboundedSender<Result<Input, FatalError>>,
 }
 
@@ -66,12 +80,16 @@ impl Applier {
     pub(super) fn spawn<S: StateMachine>(shared: Arc<Shared<S>>, publisher: Publisher) -> Self {
         let (queue, jobs) = mpsc::channel();
         let (result_sender, results) = async_mpsc::unbounded_channel();
+        let status = publisher.status.clone();
+        let finished = Arc::<AtomicU64>::default();
+
+        let worker = Worker {
+            shared,
+            publisher,
+            finished: Arc::clone(&finished),
+            results: result_sender,
+        };
         let thread = std::thread::spawn(move || {
-            let worker = Worker {
-                shared,
-                publisher,
-                results: result_sender,
-            };
             if let Err(error) = worker.run(&jobs) {
                 let _ = worker.shared.fatal_error.set(error.clone());
                 let _ = worker.results.send(Err(error));
@@ -82,20 +100,48 @@ impl Applier {
             queue: Some(queue),
             results,
             thread: Some(thread),
+            status,
+            finished,
+            pushed: 0,
+            last_check: JobCounts::default(),
         }
     }
 
-    pub(super) fn push(&self, job: Job) {
+    pub(super) fn push(&mut self, job: Job) {
         if let Some(queue) = &self.queue {
+            self.pushed += 1;
             let _ = queue.send(job); // fails only after an error, which is in `results`
         }
+    }
+
+    /// Whether the thread had work at the last call, and has finished none of it.
+    pub(super) fn check_is_stuck(&mut self) -> bool {
+        let now = JobCounts {
+            pushed: self.pushed,
+            finished: self.finished.load(Ordering::Relaxed),
+        };
+        let before = std::mem::replace(&mut self.last_check, now);
+        before.pushed > before.finished && now.finished == before.finished
+    }
+
+    /// Publishes a status without the thread, which does not work. The applied index stays.
+    pub(super) fn publish_directly(&self, status: Status) {
+        self.status.send_modify(|published| {
+            *published = Status {
+                applied: published.applied,
+                ..status
+            };
+        });
     }
 
     /// Finishes all jobs and stops the thread.
     pub(super) async fn close(&mut self) {
         self.queue = None;
         if let Some(thread) = self.thread.take() {
-            let _ = ::tokio::task::spawn_blocking(move || thread.join()).await;
+            // A runtime would wait for a blocking task for ever, if the state machine hangs.
+            while !thread.is_finished() {
+                ::tokio::time::sleep(Duration::from_millis(1)).await;
+            }
         }
     }
 }
@@ -106,7 +152,8 @@ impl<S: StateMachine> Worker<S> {
             let mut done = Vec::new();
             let mut state_machine = self.shared.state_machine();
             for job in iter::once(first).chain(jobs.try_iter().take(MAX_BATCH)) {
-                done.extend(self.handle(&mut state_machine, job)?);
+                done.extend(catch_panic(|| self.handle(&mut state_machine, job))??);
+                self.finished.fetch_add(1, Ordering::Relaxed);
             }
             drop(state_machine);
 
@@ -129,13 +176,14 @@ impl<S: StateMachine> Worker<S> {
                 command,
                 reply,
             } => {
-                let output = match state_machine.apply(index, &command) {
+                let result = catch_panic(|| state_machine.apply(index, &command));
+                let output = match result.and_then(|output| Ok(output?)) {
                     Ok(output) => output,
                     Err(error) => {
                         // The caller wakes up when `reply` is dropped, and must find the error
                         // then.
-                        let _ = self.shared.fatal_error.set(error.clone().into());
-                        return Err(error.into());
+                        let _ = self.shared.fatal_error.set(error.clone());
+                        return Err(error);
                     }
                 };
 
@@ -167,9 +215,11 @@ impl<S: StateMachine> Worker<S> {
                 let serialise = state_machine.start_snapshot();
                 let results = self.results.clone();
                 std::thread::spawn(move || {
-                    let data = serialise().into();
-                    // Fails if the member has stopped.
-                    let _ = results.send(Ok(Input::SnapshotTaken { index, data }));
+                    let taken = catch_panic(serialise).map(|data| Input::SnapshotTaken {
+                        index,
+                        data: data.into(),
+                    });
+                    let _ = results.send(taken); // fails if the member has stopped
                 });
                 Ok(None)
             }
@@ -197,7 +247,13 @@ impl<S: StateMachine> Worker<S> {
             }
             Done::Status(status) => {
                 self.publisher.applied.send_replace(status.applied);
-                self.publisher.status.send_replace(status);
+
+                // A status that was published directly can be newer.
+                self.publisher.status.send_modify(|published| {
+                    if status.term >= published.term {
+                        *published = status;
+                    }
+                });
             }
         }
     }

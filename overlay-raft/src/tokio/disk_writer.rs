@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ::tokio::sync::mpsc as async_mpsc;
 
+use super::request::{FatalError, catch_panic};
 use crate::output::{Persist, PersistId};
 use crate::{LogStore, StoreError};
 
@@ -12,7 +13,7 @@ pub(super) struct DiskWriter {
     queue: Option<mpsc::Sender<Persist>>,
     /// The last `Persist` of each completed write. After [`StoreError::Full`] the thread tries
     /// again.
-    pub(super) results: async_mpsc::UnboundedReceiver<Result<PersistId, StoreError>>,
+    pub(super) results: async_mpsc::UnboundedReceiver<Result<PersistId, FatalError>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -52,19 +53,19 @@ impl DiskWriter {
 fn write_batches(
     mut store: impl LogStore,
     requests: &mpsc::Receiver<Persist>,
-    results: &async_mpsc::UnboundedSender<Result<PersistId, StoreError>>,
+    results: &async_mpsc::UnboundedSender<Result<PersistId, FatalError>>,
 ) {
     while let Ok(first) = requests.recv() {
         let mut batch = vec![first];
         batch.extend(requests.try_iter());
 
-        let mut saved = store.save(&batch);
-        while matches!(saved, Err(StoreError::Full)) {
-            let _ = results.send(Err(StoreError::Full));
+        let mut saved = save(&mut store, &batch);
+        while matches!(saved, Err(FatalError::Store(StoreError::Full))) {
+            let _ = results.send(Err(StoreError::Full.into()));
             if !wait_for_space(requests, &mut batch) {
                 return;
             }
-            saved = store.save(&batch);
+            saved = save(&mut store, &batch);
         }
 
         let has_failed = saved.is_err();
@@ -73,6 +74,10 @@ fn write_batches(
             return;
         }
     }
+}
+
+fn save(store: &mut impl LogStore, batch: &[Persist]) -> Result<(), FatalError> {
+    Ok(catch_panic(|| store.save(batch))??)
 }
 
 /// Waits before the next attempt, which also writes the requests that have arrived meanwhile. False

@@ -1,16 +1,17 @@
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ::tokio::sync::{mpsc, oneshot};
+use ::tokio::time::timeout;
 use bytes::Bytes;
 
 use super::applier::{Applier, Job};
 use super::disk_writer::DiskWriter;
-use super::request::{Applied, FatalError, Reply, Request, Shared};
+use super::request::{Applied, FatalError, Reply, Request, Shared, lock};
 use crate::output::{Action, Event, Input, Output, ProposalId, Status, Transmit};
-use crate::{Consensus, ProposeError, Snapshot, StateMachine, StoreError};
+use crate::{Consensus, Health, ProposeError, Role, Snapshot, StateMachine, StoreError};
 
 /// The task that connects the [`Consensus`] to the handles, the disk and the clock.
 pub(super) struct Driver<S> {
@@ -42,7 +43,7 @@ impl<S: StateMachine> Driver<S> {
     pub(super) async fn run(mut self) {
         let stop_reply = match self.run_until_stopped().await {
             Ok(reply) => {
-                self.finish_writes().await;
+                let _ = timeout(STOP_TIMEOUT, self.finish_writes()).await;
                 reply
             }
             Err(error) => {
@@ -52,8 +53,11 @@ impl<S: StateMachine> Driver<S> {
         };
 
         self.publish_status();
-        self.applier.close().await;
-        self.disk.close().await;
+        let _ = timeout(STOP_TIMEOUT, self.applier.close()).await;
+        if self.shared.fatal_error.get().is_some() {
+            self.publish_failure();
+        }
+        let _ = timeout(STOP_TIMEOUT, self.disk.close()).await;
 
         // Waiting callers get `ProposeError::Stopped`.
         drop(self.waiting);
@@ -78,7 +82,7 @@ impl<S: StateMachine> Driver<S> {
                     }
                 }
                 Some(result) = self.disk.results.recv() => {
-                    let is_full = matches!(result, Err(StoreError::Full));
+                    let is_full = matches!(result, Err(FatalError::Store(StoreError::Full)));
                     self.set_disk_full(is_full);
                     if !is_full {
                         self.input(Input::Persisted { id: result? });
@@ -86,13 +90,25 @@ impl<S: StateMachine> Driver<S> {
                 }
                 result = self.applier.results.recv() => match result {
                     Some(result) => self.input(result?),
-                    None => return Ok(None), // the state machine has panicked
+                    None => return Ok(None),
                 },
                 () = sleep_until(self.consensus.poll_timeout()) => {
+                    let is_stuck = self.applier.check_is_stuck();
+                    self.input(Input::StateMachineChecked { is_stuck });
                     self.consensus.handle_timeout(Instant::now());
                 }
             }
         }
+    }
+
+    /// A member that has failed leads no more, and knows no leader.
+    fn publish_failure(&self) {
+        let mut status = self.consensus.status();
+        status.leader = None;
+        if matches!(status.role, Role::Leader | Role::Candidate) {
+            status.role = Role::Follower;
+        }
+        self.applier.publish_directly(status);
     }
 
     fn set_disk_full(&mut self, is_full: bool) {
@@ -139,12 +155,17 @@ impl<S: StateMachine> Driver<S> {
             Request::Propose { command, reply } => {
                 let id = self.waiting.next_id();
                 self.waiting.proposals.insert(id, reply);
+                self.input(Input::Forward { id, command });
+            }
+            Request::ProposeAsLeader { command, reply } => {
+                let id = self.waiting.next_id();
+                self.waiting.proposals.insert(id, reply);
                 self.input(Input::Proposal { id, command });
             }
             Request::ChangeMembers { change, reply } => {
                 let id = self.waiting.next_id();
                 self.waiting.proposals.insert(id, reply);
-                self.input(Input::ChangeMembers { id, change });
+                self.input(Input::ForwardChange { id, change });
             }
             Request::Read { reply } => {
                 let id = self.waiting.next_id();
@@ -153,7 +174,8 @@ impl<S: StateMachine> Driver<S> {
             }
             Request::Snapshot { reply } => self.waiting.snapshots.push(reply),
             Request::TransferLeadership { to, reply } => {
-                let _ = reply.send(self.consensus.election_timeout() * 2);
+                let writes = self.consensus.health().write_time * 4;
+                let _ = reply.send(self.consensus.election_timeout() * 2 + writes);
                 self.input(Input::TransferLeadership { to });
             }
             Request::Receive {
@@ -209,6 +231,7 @@ impl<S: StateMachine> Driver<S> {
             }
             // Callers see these in the status and in the statistics.
             Event::LeaderChanged { .. }
+            | Event::HandingOver { .. }
             | Event::Removed
             | Event::LogLost
             | Event::MemberStalled { .. }
@@ -255,17 +278,20 @@ impl<S: StateMachine> Driver<S> {
             self.applier.push(Job::ConfirmRead { index, reply });
         }
 
+        let health = Health {
+            is_disk_full: self.is_disk_full,
+            ..self.consensus.health()
+        };
         if status != self.status {
             self.status = status.clone();
+            if health.apply_wait >= self.consensus.election_timeout() {
+                self.applier.publish_directly(status.clone());
+            }
             self.applier.push(Job::Publish(status));
         }
 
-        let mut stats = self
-            .shared
-            .stats
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        *stats = self.consensus.stats();
+        *lock(&self.shared.stats) = self.consensus.stats();
+        *lock(&self.shared.health) = health;
     }
 }
 
@@ -307,3 +333,5 @@ async fn sleep_until(deadline: Option<Instant>) {
 /// Number of requests that are handled before their outputs. They share network messages and disk
 /// writes.
 const MAX_REQUEST_BATCH: usize = 1024;
+/// How long each step of a stop waits for a disk or a state machine that hangs.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);

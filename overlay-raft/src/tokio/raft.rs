@@ -1,15 +1,17 @@
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use ::tokio::sync::{mpsc, oneshot, watch};
+use ::tokio::time::timeout;
 use bytes::Bytes;
 
-use super::request::{Applied, FatalError, Reply, Request, Shared};
+use super::request::{Applied, FatalError, Reply, Request, Shared, lock};
 use crate::output::{Input, Stats, Status};
 use crate::{
-    MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot, StateMachine,
+    Health, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot,
+    StateMachine,
 };
 
 /// A handle to a running member. It can be cloned. The member stops when the last handle is
@@ -18,7 +20,7 @@ use crate::{
 /// ```
 /// use overlay_raft::{MemberId, ProposeError, StateMachine, tokio::Raft};
 ///
-/// /// Adds a member on the leader, and waits until it has a vote.
+/// /// Adds a member, and waits until it has a vote.
 /// async fn add<S: StateMachine>(raft: &Raft<S>, id: MemberId, addr: &str) -> Result<(), ProposeError> {
 ///     raft.add_member(id, addr.into()).await?;
 ///     let _ = raft.status().wait_for(|status| status.voters.contains(&id)).await;
@@ -31,24 +33,80 @@ pub struct Raft<S> {
     pub(super) status: watch::Receiver<Status>,
     pub(super) applied: watch::Receiver<u64>,
     pub(super) proposal_timeout: Duration,
+    pub(super) election_timeout: Duration,
 }
 
 impl<S: StateMachine> Raft<S> {
-    /// Commits a command and applies it to the state machine. Only the leader can do this.
+    /// Commits a command and applies it to the state machine of this member. Works on all members.
     ///
-    /// Concurrent proposals share network messages and disk writes.
+    /// The command waits for a leader and is forwarded to it. It is repeated after the loss of a
+    /// message or of the leader, but never applied twice. Concurrent proposals share network
+    /// messages and disk writes.
     ///
     /// # Errors
     ///
-    /// See [`ProposeError`]. After `LeadershipLost`, `Stopped` and `Timeout` the command may still
-    /// be committed.
+    /// See [`ProposeError`]. After `LeadershipLost`, `Stopped`, `Hanging` and `Timeout` the command
+    /// may still be committed.
     pub async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
         check_len(command.len(), MAX_COMMAND_LEN)?;
-        self.request(|reply| Request::Propose {
-            command: command.into(),
-            reply,
-        })
-        .await
+        let command = command.into();
+        self.request(|reply| Request::Propose { command, reply })
+            .await
+    }
+
+    /// Like [`propose`](Self::propose), but only while this member leads. For decisions that
+    /// another leader has to make by itself.
+    ///
+    /// # Errors
+    ///
+    /// Also `NotLeader` and `Busy`, at once.
+    pub async fn propose_as_leader(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
+        check_len(command.len(), MAX_COMMAND_LEN)?;
+        let command = command.into();
+        self.request(|reply| Request::ProposeAsLeader { command, reply })
+            .await
+    }
+
+    /// Joins the cluster of any running member, `peer`, after [`Start::Join`](super::Start::Join).
+    /// `context` is that of this member. Returns when this member has the log and a vote, however
+    /// long that takes. Meanwhile, `peer` may be down or without a leader.
+    ///
+    /// # Errors
+    ///
+    /// A context is too large, or this member has stopped. `Timeout`: no leader has contacted this
+    /// member within [`Config::proposal_timeout`](crate::Config::proposal_timeout). Check both
+    /// contexts and the id of `peer`, and that the id of this member was never used before.
+    pub async fn join(
+        &self,
+        context: Vec<u8>,
+        peer: MemberId,
+        peer_context: Vec<u8>,
+    ) -> Result<(), ProposeError> {
+        check_len(context.len(), MAX_CONTEXT_LEN)?;
+        let mut status = self.status.clone();
+
+        let ask = async {
+            while status.borrow().leader.is_none() && status.has_changed().is_ok() {
+                self.send_input(Input::Join {
+                    context: context.clone().into(),
+                    peer,
+                    peer_context: peer_context.clone().into(),
+                });
+                let contact = status.wait_for(|status| status.leader.is_some());
+                let _ = timeout(self.election_timeout / 4, contact).await;
+            }
+        };
+        timeout(self.proposal_timeout, ask)
+            .await
+            .map_err(|_| ProposeError::Timeout)?;
+
+        match status
+            .wait_for(|status| status.voters.contains(&status.id))
+            .await
+        {
+            Ok(_) => Ok(()),
+            Err(_) => Err(ProposeError::Stopped),
+        }
     }
 
     /// Handles a message of another member. Invalid messages are counted and ignored. A message is
@@ -84,7 +142,8 @@ impl<S: StateMachine> Raft<S> {
         });
     }
 
-    /// Adds a member, or replaces its context. Returns the log index of the change.
+    /// Adds a member, or replaces its context. Returns the log index of the change. Works on all
+    /// members.
     ///
     /// The new member is a learner at first: it gets the log, but has no vote. It becomes a voter
     /// automatically when it has caught up: wait until [`Status::voters`] contains it before you
@@ -98,7 +157,7 @@ impl<S: StateMachine> Raft<S> {
         self.change_members(MemberChange::Add { id, context }).await
     }
 
-    /// Removes a member. Returns the log index of the change.
+    /// Removes a member. Returns the log index of the change. Works on all members.
     ///
     /// If the leader removes itself, the others need an election. To avoid it,
     /// [transfer](Self::transfer_leadership) the leadership first, and let the new leader remove
@@ -113,18 +172,18 @@ impl<S: StateMachine> Raft<S> {
     }
 
     /// Transfers the leadership. Returns when the other member leads, or without success after
-    /// twice the election timeout.
+    /// twice the election timeout, or longer if the disk is slow.
     pub async fn transfer_leadership(&self, to: MemberId) {
-        let (reply, timeout) = oneshot::channel();
+        let (reply, limit) = oneshot::channel();
         let request = Request::TransferLeadership { to, reply };
         if self.requests.send(request).is_err() {
             return;
         }
-        let timeout = timeout.await.unwrap_or_default();
+        let limit = limit.await.unwrap_or_default();
 
         let mut status = self.status.clone();
         let leads = status.wait_for(|status| status.leader == Some(to));
-        let _ = ::tokio::time::timeout(timeout, leads).await;
+        let _ = timeout(limit, leads).await;
     }
 
     /// Waits until this member has applied all commands that were confirmed before the call. Works
@@ -164,7 +223,8 @@ impl<S: StateMachine> Raft<S> {
         let _ = applied.wait_for(|applied| *applied >= index).await;
     }
 
-    /// Stops the member. Pending writes are completed and the log is closed when this returns.
+    /// Stops the member. Pending writes are completed and the log is closed when this returns,
+    /// unless the disk does not answer for 20 s.
     pub async fn shutdown(&self) {
         let (reply, stopped) = oneshot::channel();
         if self.requests.send(Request::Stop { reply }).is_ok() {
@@ -181,11 +241,13 @@ impl<S: StateMachine> Raft<S> {
     /// Counters since the start.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        *self
-            .shared
-            .stats
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.shared.stats)
+    }
+
+    /// Whether the disk or the state machine of this member is slow, hangs or is full.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        *lock(&self.shared.health)
     }
 
     /// The number of messages that [`receive`](Self::receive) has dropped because too many were
@@ -225,15 +287,30 @@ impl<S: StateMachine> Raft<S> {
         &self,
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, ProposeError> {
-        let (reply, result) = oneshot::channel();
+        let (reply, mut result) = oneshot::channel();
         self.requests
             .send(request(reply))
             .map_err(|_| ProposeError::Stopped)?;
 
-        match ::tokio::time::timeout(self.proposal_timeout, result).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(ProposeError::Stopped),
-            Err(_) => Err(ProposeError::Timeout),
+        let interval = self.election_timeout;
+        let mut waited = Duration::ZERO;
+        loop {
+            if let Ok(result) = timeout(interval, &mut result).await {
+                return result.unwrap_or(Err(ProposeError::Stopped));
+            }
+            waited += interval;
+
+            // Most requests need no disk at this member, so they get some time even if it hangs.
+            let health = self.health();
+            let hangs = health.disk_wait.max(health.apply_wait) >= interval * 10;
+            if hangs && waited >= interval * 3 {
+                return Err(ProposeError::Hanging);
+            }
+
+            // The consensus gives up first, because it knows whether a proposal was sent.
+            if waited.saturating_sub(health.write_time * 4 + interval) > self.proposal_timeout {
+                return Err(ProposeError::Timeout);
+            }
         }
     }
 }
@@ -246,6 +323,7 @@ impl<S> Clone for Raft<S> {
             status: self.status.clone(),
             applied: self.applied.clone(),
             proposal_timeout: self.proposal_timeout,
+            election_timeout: self.election_timeout,
         }
     }
 }

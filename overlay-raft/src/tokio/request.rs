@@ -1,5 +1,7 @@
 //! What the handles and the driver share.
 
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -8,7 +10,9 @@ use ::tokio::sync::oneshot;
 use bytes::Bytes;
 
 use crate::output::Stats;
-use crate::{ApplyError, MemberChange, MemberId, ProposeError, RestoreError, Snapshot, StoreError};
+use crate::{
+    ApplyError, Health, MemberChange, MemberId, ProposeError, RestoreError, Snapshot, StoreError,
+};
 
 /// The result of a command that is committed and applied at this member.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -32,6 +36,9 @@ pub enum FatalError {
     /// The state machine cannot apply a command.
     #[error(transparent)]
     Apply(#[from] ApplyError),
+    /// The state machine or the store has panicked, with this message.
+    #[error("the state machine or the store has panicked: {0}")]
+    Panic(String),
     /// The log lacks entries that this member has confirmed earlier; see
     /// [`Event::LogLost`](crate::Event::LogLost).
     #[error("{LOG_LOST}")]
@@ -45,13 +52,28 @@ impl FatalError {
         match self {
             Self::LogLost => true,
             Self::Store(error) => error.is_damaged(),
-            Self::Restore(_) | Self::Apply(_) => false,
+            Self::Restore(_) | Self::Apply(_) | Self::Panic(_) => false,
         }
     }
 }
 
+/// Calls code of the application. After a panic the member stops, so nothing uses what it has left.
+pub(super) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, FatalError> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| FatalError::Panic(message_of(&*panic)))
+}
+
+fn message_of(panic: &(dyn Any + Send)) -> String {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let literal = panic.downcast_ref::<&str>().copied();
+    formatted.or(literal).unwrap_or("no message").to_owned()
+}
+
 /// A request of a handle to the driver.
 pub(super) enum Request {
+    ProposeAsLeader {
+        command: Bytes,
+        reply: Reply<Applied>,
+    },
     Propose {
         command: Bytes,
         reply: Reply<Applied>,
@@ -89,6 +111,7 @@ pub(super) struct Shared<S> {
     pub(super) state_machine: Mutex<S>,
     pub(super) fatal_error: OnceLock<FatalError>,
     pub(super) stats: Mutex<Stats>,
+    pub(super) health: Mutex<Health>,
     /// Total length of the received messages that the driver has not handled yet.
     pub(super) queued_bytes: AtomicUsize,
     pub(super) dropped_messages: AtomicUsize,
@@ -100,16 +123,19 @@ impl<S> Shared<S> {
             state_machine: Mutex::new(state_machine),
             fatal_error: OnceLock::new(),
             stats: Mutex::new(Stats::default()),
+            health: Mutex::default(),
             queued_bytes: AtomicUsize::new(0),
             dropped_messages: AtomicUsize::new(0),
         }
     }
 
     pub(super) fn state_machine(&self) -> MutexGuard<'_, S> {
-        self.state_machine
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state_machine)
     }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) const LOG_LOST: &str = "the log of this member was lost; remove the member from the cluster, and add it again with an empty log and a new id";

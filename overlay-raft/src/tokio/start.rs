@@ -29,7 +29,7 @@ pub enum Start {
         /// The context of this member for the others, for instance its address.
         context: Vec<u8>,
     },
-    /// As a new member, which waits until the leader [adds](Raft::add_member) it. The store must be
+    /// As a new member, which [joins](Raft::join) or is [added](Raft::add_member). The store must be
     /// empty, and the id must never have been used before.
     Join,
     /// With the stored state, after a restart.
@@ -121,6 +121,7 @@ pub fn start_with_store<S: StateMachine>(
         let _ = consensus.poll_output();
     }
 
+    let election_timeout = consensus.election_timeout();
     let shared = Arc::new(Shared::new(state_machine));
     let (request_sender, requests) = mpsc::unbounded_channel();
     let (outgoing_sender, outgoing) = mpsc::unbounded_channel();
@@ -156,6 +157,7 @@ pub fn start_with_store<S: StateMachine>(
         status,
         applied,
         proposal_timeout,
+        election_timeout,
     };
     Ok((raft, outgoing))
 }

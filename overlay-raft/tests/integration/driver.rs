@@ -134,7 +134,10 @@ async fn two_of_three_members_continue_without_their_leader() {
         11
     );
     assert!(cluster.member(leader).status().borrow().reachable[&id(follower)]);
-    let result = cluster.member(follower).propose(b"no".to_vec()).await;
+    let result = cluster
+        .member(follower)
+        .propose_as_leader(b"no".to_vec())
+        .await;
     assert_eq!(
         result,
         Err(ProposeError::NotLeader {
@@ -185,7 +188,7 @@ async fn a_removed_member_stops_and_cannot_be_added_again() {
     cluster.kill(2);
     tokio::time::sleep(Duration::from_millis(1500)).await;
     // One of two members is not a majority.
-    let result = cluster.member(1).propose(b"x".to_vec()).await;
+    let result = cluster.member(1).propose_as_leader(b"x".to_vec()).await;
     assert!(matches!(result, Err(ProposeError::NotLeader { .. })));
 }
 

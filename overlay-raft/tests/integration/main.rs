@@ -9,6 +9,7 @@
 #![allow(clippy::disallowed_methods, reason = "the tests read the clock")]
 
 mod driver;
+mod half_failed;
 mod hostile;
 mod sim;
 mod tcp;

@@ -2,5 +2,7 @@
 //! crashes. Each one depends only on its seed.
 
 mod faults;
+mod forwarding;
+mod half_failed;
 mod membership;
 mod world;

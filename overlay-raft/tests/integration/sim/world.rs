@@ -31,7 +31,7 @@ impl Replica {
         (self.digest, index, value).hash(&mut hasher);
         self.index = index;
         self.digest = hasher.finish();
-        self.values.insert(value);
+        assert!(self.values.insert(value), "a command is applied twice");
     }
 
     fn snapshot(&self) -> Bytes {
@@ -61,6 +61,10 @@ pub struct Node {
     writes: VecDeque<(u64, Persist)>,
     /// No write is completed.
     pub is_disk_blocked: bool,
+    /// The time for each write of a slow disk. Requests that arrive meanwhile share the next one.
+    pub slow_write_millis: Option<u64>,
+    /// The state machine is reported as stuck.
+    pub is_stuck: bool,
     pub replica: Replica,
 }
 
@@ -78,7 +82,7 @@ pub struct World {
     pub millis: u64,
     pub nodes: Vec<Node>,
     size: usize,
-    network: Network<usize>,
+    pub network: Network<usize>,
     messages: EventQueue<Message>,
     /// The members that are cut off from all others.
     disconnected: BTreeSet<usize>,
@@ -92,7 +96,7 @@ pub struct World {
     next_value: u64,
     proposals: BTreeMap<ProposalId, u64>,
     /// Values of confirmed proposals, with their log index.
-    confirmed: BTreeMap<u64, u64>,
+    pub confirmed: BTreeMap<u64, u64>,
     /// The value at each log index, as the first member has applied it.
     applied: BTreeMap<u64, u64>,
     /// The leader of each term.
@@ -152,6 +156,8 @@ impl World {
                 disk: MemoryLog::from(state),
                 writes: VecDeque::new(),
                 is_disk_blocked: false,
+                slow_write_millis: None,
+                is_stuck: false,
                 replica: Replica::default(),
             });
             world.start(member);
@@ -198,6 +204,7 @@ impl World {
         self.network.link = CALM_LINK;
         self.reconnect_all();
         for member in 0..self.size {
+            self.nodes[member].slow_write_millis = None;
             self.start(member);
         }
         self.run(3_000);
@@ -228,7 +235,13 @@ impl World {
             19 => self.input(member, Input::TransferLeadership { to: other }),
             // These reports are usually wrong.
             20..=22 => self.input(member, Input::Ended { member: other }),
-            23..=150 => self.propose(member),
+            23..=100 => self.propose(member),
+            101..=150 => {
+                self.forward(member);
+            }
+            151 => self.nodes[victim].slow_write_millis = Some(self.rng.random_range(50..500)),
+            152..=157 => self.nodes[member].slow_write_millis = None,
+            158 => self.network.cut_one_way(victim, member),
             _ => {}
         }
     }
@@ -273,6 +286,51 @@ impl World {
         );
     }
 
+    /// Proposes a new value through any member, and returns it.
+    pub fn forward(&mut self, member: usize) -> u64 {
+        let value = self.next_value;
+        self.next_value += 1;
+
+        let id = ProposalId(value);
+        self.proposals.insert(id, value);
+        let command = Bytes::copy_from_slice(&value.to_be_bytes());
+        self.input(member, Input::Forward { id, command });
+        value
+    }
+
+    /// Proposes a value through a member, which must confirm it in time.
+    #[track_caller]
+    pub fn write_within(&mut self, member: usize, millis: u64) {
+        let value = self.forward(member);
+        let is_confirmed = self.run_until(millis, |world| world.confirmed.contains_key(&value));
+        assert!(is_confirmed, "no write at {member}, seed {}", self.seed);
+    }
+
+    /// Reads at a member, which must have all confirmed values in time.
+    #[track_caller]
+    pub fn read_within(&mut self, member: usize, millis: u64) {
+        let read = ProposalId(2_000_000 + self.millis);
+        let newest = self.confirmed.values().copied().max().unwrap_or_default();
+        self.input(member, Input::Read { id: read });
+
+        let is_answered = self.run_until(millis, |world| {
+            let is_confirmed = world.events.iter().any(|(_, event)| {
+                matches!(event, Event::ReadConfirmed { id, index } if *id == read && *index >= newest)
+            });
+            is_confirmed && world.status(member).applied >= newest
+        });
+        assert!(is_answered, "no read at {member}, seed {}", self.seed);
+    }
+
+    /// Whether the condition was met in time.
+    pub fn run_until(&mut self, millis: u64, is_met: impl Fn(&Self) -> bool) -> bool {
+        let end = self.millis + millis;
+        while self.millis < end && !is_met(self) {
+            self.step();
+        }
+        is_met(self)
+    }
+
     pub fn change(&mut self, member: usize, change: MemberChange) {
         let proposal = ProposalId(1_000_000 + self.next_value);
         self.next_value += 1;
@@ -313,9 +371,11 @@ impl World {
 
         for member in 0..self.size {
             self.complete_writes(member);
+            let is_stuck = self.nodes[member].is_stuck;
             if let Some(consensus) = &mut self.nodes[member].consensus
                 && consensus.poll_timeout().is_some_and(|at| at <= now)
             {
+                let _ = consensus.handle_input(now, Input::StateMachineChecked { is_stuck });
                 consensus.handle_timeout(now);
             }
             self.handle_outputs(member);
@@ -379,12 +439,13 @@ impl World {
                 let longest = if self.has_faults { 25 } else { 5 };
                 let delay = self.rng.random_range(1..=longest);
                 let node = &mut self.nodes[member];
-                let at = node
-                    .writes
-                    .back()
-                    .map_or(0, |(at, _)| *at)
-                    .max(self.millis + delay);
-                node.writes.push_back((at, persist));
+                let first = node.writes.front().map(|(at, _)| *at);
+                let last = node.writes.back().map_or(0, |(at, _)| *at);
+                let at = match node.slow_write_millis {
+                    Some(slow) => first.unwrap_or(self.millis) + slow,
+                    None => self.millis + delay,
+                };
+                node.writes.push_back((at.max(last), persist));
             }
             Action::Apply {
                 index,

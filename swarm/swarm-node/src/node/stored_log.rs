@@ -102,7 +102,7 @@ fn entry_record(entry: &Entry) -> Value {
     let mut record = json!({ "index": entry.index, "term": entry.term });
     let (name, content) = match &entry.payload {
         Payload::Empty => return record,
-        Payload::Command(command) => {
+        Payload::Command(command) | Payload::Forwarded { command, .. } => {
             let command: Option<Value> = serde_json::from_slice(command).ok();
             ("command", json!(command))
         }

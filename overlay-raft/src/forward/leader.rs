@@ -1,0 +1,108 @@
+//! The leader, which appends each forwarded proposal once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Forward, Proposal};
+use crate::consensus::Consensus;
+use crate::log::{MAX_COMMAND_LEN, Origin, Payload};
+use crate::propose::Proposer;
+use crate::relay::Traffic;
+use crate::wire::encode_refusal;
+use crate::{MemberId, ProposeError};
+
+/// The proposals that this member has accepted as the leader of `term`, by [`Origin::run`].
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    term: u64,
+    runs: BTreeMap<u64, Accepted>,
+}
+
+#[derive(Debug, Default)]
+struct Accepted {
+    /// Lower numbers are late copies.
+    oldest: u64,
+    numbers: BTreeSet<u64>,
+}
+
+impl Inbox {
+    /// Whether the proposal is new. If there is no room, the proposer repeats it later.
+    fn accept(&mut self, forward: &Forward) -> bool {
+        if self.term != forward.term {
+            self.term = forward.term;
+            self.runs.clear();
+        }
+
+        let Origin { run, number } = forward.origin;
+        if self.runs.len() >= MAX_RUNS && !self.runs.contains_key(&run) {
+            return false;
+        }
+
+        let accepted = self.runs.entry(run).or_default();
+        if forward.oldest > accepted.oldest {
+            accepted.oldest = forward.oldest;
+            accepted.numbers = accepted.numbers.split_off(&forward.oldest);
+        }
+
+        let is_in_window = (accepted.oldest..accepted.oldest + WINDOW).contains(&number);
+        is_in_window && accepted.numbers.insert(number)
+    }
+
+    fn forget(&mut self, origin: Origin) {
+        if let Some(accepted) = self.runs.get_mut(&origin.run) {
+            accepted.numbers.remove(&origin.number);
+        }
+    }
+}
+
+impl Consensus {
+    pub(crate) fn handle_forward(&mut self, from: MemberId, forward: Forward) {
+        let Forward { term, origin, .. } = forward;
+        if !self.is_leader() || term != self.engine.raft.term || !self.inbox.accept(&forward) {
+            return;
+        }
+
+        let proposer = Proposer::Forwarded { from, term, origin };
+        let command = match forward.proposal {
+            Proposal::Change(change) => return self.queued_changes.push_back((proposer, change)),
+            Proposal::Command(command) if from == self.config.id => Some(command),
+            Proposal::Command(command) => (self.config.admit)(command),
+        };
+
+        match command {
+            Some(command) if command.len() <= MAX_COMMAND_LEN => {
+                let payload = Payload::Forwarded { origin, command };
+                self.queued_commands.push((proposer, payload));
+            }
+            Some(_) | None => self.refuse(proposer, ProposeError::Refused),
+        }
+    }
+
+    /// Tells the proposer that its proposal is not in the log, unless the reason is temporary. Then
+    /// a later copy is accepted.
+    pub(crate) fn refuse_forward(
+        &mut self,
+        to: MemberId,
+        term: u64,
+        origin: Origin,
+        error: ProposeError,
+    ) {
+        if term == self.inbox.term {
+            self.inbox.forget(origin);
+        }
+
+        if matches!(error, ProposeError::Busy | ProposeError::NotLeader { .. }) {
+            return;
+        }
+        if to == self.config.id {
+            self.handle_refusal(term, origin, error);
+        } else {
+            let message = encode_refusal(self.header(to), term, origin, error);
+            self.send(to, message, Traffic::Other);
+        }
+    }
+}
+
+/// Starts of members in one term that have forwarded proposals.
+const MAX_RUNS: usize = 65_536;
+/// How far a proposal may be ahead of the oldest one of its member.
+const WINDOW: u64 = 1 << 20;
