@@ -18,7 +18,7 @@ use crate::{
     echo::EchoRequest,
     gateway::GatewayAddresses,
     host, links,
-    seal_session::SealSession,
+    seal_session::{SAVE_TIMEOUT, SealSession},
     tap::Pins,
     underlay,
 };
@@ -199,12 +199,12 @@ impl DataPlane {
     ///
     /// Call it whenever this host connects to your control plane, if hosts can be restored from
     /// snapshots with their memory: such a host would otherwise repeat nonces until its clock is
-    /// corrected. It writes a file and waits for the disk.
+    /// corrected. It writes a file and waits at most 100 ms for the disk.
     pub fn set_cluster_time(&self, time: SystemTime) {
         let seal_session = self.shared.seal_session.lock();
         seal_session
             .unwrap_or_else(PoisonError::into_inner)
-            .begin(time);
+            .begin(time, SAVE_TIMEOUT);
         self.shared.changed.notify_one();
     }
 

@@ -5,7 +5,9 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::FileExt,
-    path::{Path, PathBuf},
+    path::Path,
+    sync::mpsc,
+    thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -19,9 +21,17 @@ use overlay_core::seal::Session;
 /// it repeats nonces that it has already used.
 #[derive(Debug)]
 pub(crate) struct SealSession {
-    file: PathBuf,
+    /// The thread that writes the file.
+    writer: mpsc::Sender<Save>,
     session: Option<Session>,
     last_check: ClockReading,
+}
+
+/// A request to the writer, which drops `_finished` afterwards.
+#[derive(Debug)]
+struct Save {
+    session: Session,
+    _finished: mpsc::Sender<()>,
 }
 
 /// Both clocks of the host at one moment.
@@ -39,13 +49,16 @@ impl SealSession {
         let text = fs::read_to_string(&file).unwrap_or_default();
         let now = ClockReading::now();
 
+        let (writer, requests) = mpsc::channel();
+        thread::spawn(move || write_sessions(&file, &requests));
+
         let mut loaded = Self {
-            file,
+            writer,
             session: text.trim().parse().ok().map(Session::new),
             last_check: now,
         };
         if trusts_clock || loaded.session.is_some() {
-            loaded.begin(now.time_of_day);
+            loaded.begin(now.time_of_day, Duration::MAX);
         }
         loaded
     }
@@ -56,20 +69,21 @@ impl SealSession {
     }
 
     /// Begins a session that is newer than all earlier ones, even if `time` is not.
-    pub(crate) fn begin(&mut self, time: SystemTime) {
+    pub(crate) fn begin(&mut self, time: SystemTime, save_timeout: Duration) {
         let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut next = Session::at(since_1970, rand::random());
         if let Some(last) = self.session {
             next = next.or_after(last);
         }
 
-        // The number is on disk before the first packet uses it.
-        if let Err(error) = self.save(next) {
-            tracing::warn!(
-                file = %self.file.display(), %error,
-                "cannot save the session number; encrypted networks rely on the clock at the next start"
-            );
-        }
+        // The number is on disk before the first packet uses it. A disk that is slow or hangs must
+        // not stop the data plane: until it answers, the next start relies on the clock.
+        let (_finished, saved) = mpsc::channel();
+        let _ = self.writer.send(Save {
+            session: next,
+            _finished,
+        });
+        let _ = saved.recv_timeout(save_timeout);
         self.session = Some(next);
     }
 
@@ -83,27 +97,39 @@ impl SealSession {
             tracing::info!(
                 "the host's clock jumped: beginning a new session in encrypted networks"
             );
-            self.begin(now.time_of_day);
+            self.begin(now.time_of_day, SAVE_TIMEOUT);
         }
     }
+}
 
-    /// Overwrites the file in place, which works on a full disk. The text is within one sector, so
-    /// a power cut leaves the old or the new number.
-    fn save(&self, session: Session) -> io::Result<()> {
-        let is_new = !self.file.exists();
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(&self.file)?;
-        file.write_all_at(format!("{:20}\n", session.get()).as_bytes(), 0)?;
-        file.sync_all()?;
-
-        if is_new && let Some(dir) = self.file.parent() {
-            File::open(dir)?.sync_all()?;
+/// Runs until the data plane is dropped.
+fn write_sessions(file: &Path, requests: &mpsc::Receiver<Save>) {
+    for request in requests {
+        if let Err(error) = save(file, request.session) {
+            tracing::warn!(
+                file = %file.display(), %error,
+                "cannot save the session number; encrypted networks rely on the clock at the next start"
+            );
         }
-        Ok(())
     }
+}
+
+/// Overwrites the file in place, which works on a full disk. The text is within one sector, so
+/// a power cut leaves the old or the new number.
+fn save(path: &Path, session: Session) -> io::Result<()> {
+    let is_new = !path.exists();
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    file.write_all_at(format!("{:20}\n", session.get()).as_bytes(), 0)?;
+    file.sync_all()?;
+
+    if is_new && let Some(dir) = path.parent() {
+        File::open(dir)?.sync_all()?;
+    }
+    Ok(())
 }
 
 impl ClockReading {
@@ -125,6 +151,8 @@ impl ClockReading {
     }
 }
 
+/// How long a running data plane waits for the disk before it uses a new session.
+pub(crate) const SAVE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Larger differences between the two clocks of the host are jumps.
 const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);
 
@@ -138,7 +166,10 @@ mod tests {
         let mut first = SealSession::load(dir.path(), false);
         assert_eq!(first.current(), None, "the host's own clock may be wrong");
 
-        first.begin(UNIX_EPOCH + Duration::from_secs(4_000_000_000));
+        first.begin(
+            UNIX_EPOCH + Duration::from_secs(4_000_000_000),
+            Duration::MAX,
+        );
         let mut last = first.current().unwrap();
 
         for _ in 0..3 {
@@ -146,7 +177,7 @@ mod tests {
             assert!(next_run.current().unwrap() > last);
             last = next_run.current().unwrap();
 
-            next_run.begin(UNIX_EPOCH);
+            next_run.begin(UNIX_EPOCH, Duration::MAX);
             assert!(next_run.current().unwrap() > last);
             last = next_run.current().unwrap();
         }
