@@ -27,6 +27,7 @@ mod plugins;
 mod readme;
 mod recovery;
 mod remote;
+mod role_changes;
 mod runtimes;
 mod stacks;
 mod tutorial;

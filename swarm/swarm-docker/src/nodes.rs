@@ -1,13 +1,10 @@
 //! Handlers below `/nodes`.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use swarm_node::ManagerHealth;
-use swarm_state::spec::{NodeRole, NodeSpec};
-use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
+use swarm_state::spec::NodeSpec;
+use swarm_state::{NodeId, Operation};
 
 use crate::app::AppState;
 use crate::error::ApiError;
@@ -60,17 +57,6 @@ pub(crate) async fn update(
     let version = params.version("node")?;
     let id = find(&app, &term)?;
 
-    let is_manager = app.read(|state| {
-        state
-            .node(id)
-            .is_some_and(|node| node.spec.role == NodeRole::Manager)
-    })?;
-    let is_demotion = is_manager && spec.role == NodeRole::Worker;
-    if is_demotion && !has_quorum_without(&app.node.managers(), id) {
-        let text = "can't remove member from the raft: this would result in a loss of quorum";
-        return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text).into());
-    }
-
     app.propose(Operation::UpdateNode { id, version, spec })
         .await?;
     Ok(StatusCode::OK)
@@ -91,60 +77,10 @@ pub(crate) async fn remove(
     Ok(StatusCode::OK)
 }
 
-/// Whether the other managers have a quorum without this node.
-fn has_quorum_without(managers: &BTreeMap<NodeId, ManagerHealth>, id: NodeId) -> bool {
-    // The state refuses to demote the last manager, with an error of its own.
-    if !managers.contains_key(&id) || managers.len() == 1 {
-        return true;
-    }
-
-    let others = managers.len() - 1;
-    let reachable = managers
-        .iter()
-        .filter(|(other, health)| **other != id && health.reachable)
-        .count();
-    reachable > others / 2
-}
-
 /// Finds a node by ID, host name or the beginning of its ID; `self` is this node.
 pub(crate) fn find(app: &AppState, term: &str) -> Result<NodeId, ApiError> {
     match app.own_node_id() {
         Some(own_id) if term == "self" => app.read(|_| own_id),
         _ => app.find(|state| Ok(state.find_node(term)?.id)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_manager_is_needed_if_the_others_have_no_quorum_without_it() {
-        for (reachable, first_can_leave) in [
-            ("1", true),
-            ("11", true),
-            ("10", false),
-            ("111", true),
-            ("110", false),
-            ("011", true),
-            ("11100", false),
-            ("01110", true),
-        ] {
-            let managers = reachable.bytes().zip(0..).map(|(digit, number)| {
-                (
-                    NodeId::from_random([number; 16]),
-                    ManagerHealth {
-                        leader: false,
-                        reachable: digit == b'1',
-                    },
-                )
-            });
-            let result = has_quorum_without(&managers.collect(), NodeId::from_random([0; 16]));
-            assert_eq!(result, first_can_leave, "{reachable}");
-        }
-        assert!(
-            has_quorum_without(&BTreeMap::new(), NodeId::from_random([0; 16])),
-            "a worker"
-        );
     }
 }

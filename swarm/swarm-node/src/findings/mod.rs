@@ -7,6 +7,7 @@ pub(crate) mod disk;
 pub(crate) mod duplicates;
 pub(crate) mod leader_contact;
 pub(crate) mod log;
+pub(crate) mod raft_health;
 
 use std::fmt;
 
@@ -38,6 +39,10 @@ pub enum Cause {
     FormerManager,
     /// Two hosts have the identity of one node.
     DuplicateNode,
+    /// Writes to the Raft log take long or do not finish.
+    SlowDisk,
+    /// The manager does not apply committed changes.
+    StuckManager,
 }
 
 impl Finding {

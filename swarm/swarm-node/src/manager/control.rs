@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_raft::{MemberId, ProposeError};
-use swarm_state::{Command, NodeId, Operation, RequestError, RequestErrorKind};
+use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
 use tokio::time::timeout;
 
 use super::{
@@ -33,7 +33,6 @@ pub(super) async fn serve(
             logs::stream_to_peer(&manager, connection, tasks, options).await;
             return;
         }
-        ControlRequest::Propose(command) => propose(&manager, command.get()).await,
         // A node that joins knows one manager, which need not be the leader.
         request @ (ControlRequest::JoinRaft { .. } | ControlRequest::LeaveRaft { .. })
             if !manager.is_leader() =>
@@ -52,28 +51,6 @@ pub(super) async fn serve(
     };
 
     let _ = connection.send(&reply).await;
-}
-
-async fn propose(manager: &Manager, json: &str) -> ControlReply {
-    let command = match Command::from_json(json.as_bytes()) {
-        // Only the leader's clock counts: one that is ahead would end the quarantine of addresses
-        // early.
-        Ok(command) => Command {
-            at: clock::now(),
-            ..command
-        },
-        Err(error) => {
-            let reason = format!("the leader has an older version; update it first: {error}");
-            let error = RequestError::rpc(RequestErrorKind::InvalidArgument, reason);
-            return ControlReply::Rejected(error);
-        }
-    };
-
-    match manager.propose_as_leader(&command).await {
-        Ok((index, Ok(reply))) => ControlReply::Applied { index, reply },
-        Ok((_, Err(error))) => ControlReply::Rejected(error),
-        Err(error) => failed(&error),
-    }
 }
 
 fn reply_to(result: Result<(), ControlReply>) -> ControlReply {
@@ -167,7 +144,7 @@ pub(super) async fn remove_member(manager: &Manager, node: NodeId) -> Result<(),
     }
 
     let command = Operation::UnsetManager { node }.at(clock::now());
-    let (_, result) = manager
+    let result = manager
         .propose_as_leader(&command)
         .await
         .map_err(|error| failed(&error))?;

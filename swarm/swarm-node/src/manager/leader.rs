@@ -159,7 +159,7 @@ async fn propose(manager: &Manager, operation: Operation) -> Result<Reply, Faile
     // The command is not forwarded to another leader: that one decides for itself.
     let command = operation.at(clock::now()).with_random(clock::random);
     let result = match manager.propose_as_leader(&command).await {
-        Ok((_, result)) => result,
+        Ok(result) => result,
         Err(error) => Err(propose_error(&error)),
     };
     result.map_err(|error| FailedCommand {

@@ -21,12 +21,12 @@ use swarm_state::{
 use tokio::{
     sync::{broadcast, mpsc::UnboundedReceiver, watch},
     task::JoinSet,
-    time::{Instant, sleep, timeout_at},
+    time::sleep,
 };
 
 use super::{
     log_requests::LogRequests,
-    state_machine::{MemberContext, ReplicatedState, decode_reply},
+    state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
 };
 use crate::{
     clock,
@@ -91,9 +91,8 @@ pub(crate) enum LeaderReply {
     Reply(ControlReply),
 }
 
-/// Timeout for a proposal, including an election.
+/// Timeout for a proposal, including an election. Slow disks get more time.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for the reply of a leader after another one was elected.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
@@ -118,6 +117,8 @@ impl Manager {
         let raft_config = Config {
             tick: config.tick,
             context: Some(context.to_bytes()),
+            proposal_timeout: PROPOSE_TIMEOUT,
+            admit,
             ..Config::new(config.raft_id)
         };
         let state = ReplicatedState::new(config.changes);
@@ -243,71 +244,27 @@ impl Manager {
     }
 
     /// Commits a command, on a follower through the leader. Returns after this manager has applied
-    /// it.
+    /// it. Raft repeats it during elections and transfers of the leadership.
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
         let command = operation.at(clock::now()).with_random(clock::random);
-        let deadline = Instant::from_std(clock::instant() + PROPOSE_TIMEOUT);
-
-        loop {
-            match self.propose_as_leader(&command).await {
-                Ok((_, result)) => return result,
-                Err(ProposeError::NotLeader { leader: Some(_) }) => {
-                    if let Some(reply) = self.forward(&command, deadline).await? {
-                        return Ok(reply);
-                    }
-                }
-                Err(ProposeError::NotLeader { leader: None }) => {}
-                Err(error) => return Err(self.request_error(&error)),
-            }
-
-            if clock::instant() >= deadline.into_std() {
-                return Err(no_leader());
-            }
-            sleep(RETRY_INTERVAL).await;
+        match self.raft.propose(encode(&command)?).await {
+            Ok(applied) => decode_reply(&applied.reply),
+            Err(error) => Err(self.request_error(&error)),
         }
     }
 
-    /// Sends a command to the leader. `None` if it was not executed, and can be sent again.
-    async fn forward(
-        &self,
-        command: &Command,
-        deadline: Instant,
-    ) -> Result<Option<Reply>, RequestError> {
-        let json = serde_json::value::to_raw_value(command)
-            .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))?;
-        let request = ControlRequest::Propose(json);
-        let Ok(outcome) = timeout_at(deadline, self.ask_leader(&request)).await else {
-            return Err(no_leader());
-        };
-
-        match outcome {
-            LeaderReply::Reply(ControlReply::Applied { index, reply }) => {
-                // The caller expects to read its own change on this manager.
-                let _ = timeout_at(deadline, self.raft.wait_applied(index)).await;
-                Ok(Some(reply))
-            }
-            LeaderReply::Reply(ControlReply::Rejected(error)) => Err(error),
-            // Sending it again could execute it twice.
-            LeaderReply::Unknown => Err(outcome_unknown()),
-            LeaderReply::Reply(_) | LeaderReply::NotSent => Ok(None),
-        }
-    }
-
-    /// Commits a command if this manager leads. Returns its index in the log and its result.
+    /// Commits a command if this manager leads, and returns its result.
     pub(super) async fn propose_as_leader(
         &self,
         command: &Command,
-    ) -> Result<(u64, Result<Reply, RequestError>), ProposeError> {
-        let entry = match command.to_entry() {
+    ) -> Result<Result<Reply, RequestError>, ProposeError> {
+        let entry = match encode(command) {
             Ok(entry) => entry,
-            Err(error) => {
-                let error = RequestError::rpc(RequestErrorKind::InvalidArgument, error);
-                return Ok((0, Err(error)));
-            }
+            Err(error) => return Ok(Err(error)),
         };
 
-        let applied = self.raft.propose(entry).await?;
-        Ok((applied.index, decode_reply(&applied.reply)))
+        let applied = self.raft.propose_as_leader(entry).await?;
+        Ok(decode_reply(&applied.reply))
     }
 
     /// Sends one request to the leader.
@@ -416,24 +373,40 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The user's error for a proposal that failed.
-pub(super) fn propose_error(error: &ProposeError) -> RequestError {
-    let is_invalid = matches!(error, ProposeError::TooLarge { .. });
-    let kind = if is_invalid {
-        RequestErrorKind::InvalidArgument
-    } else {
-        RequestErrorKind::Unavailable
-    };
-    RequestError::rpc(kind, error)
+fn encode(command: &Command) -> Result<Vec<u8>, RequestError> {
+    command
+        .to_entry()
+        .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))
 }
 
-fn outcome_unknown() -> RequestError {
-    RequestError::rpc(
-        RequestErrorKind::Unavailable,
-        "the connection to the leader failed before its reply; \
-         check whether the change was made before you try again",
-    )
+/// The user's error for a proposal that failed.
+pub(super) fn propose_error(error: &ProposeError) -> RequestError {
+    use RequestErrorKind::{InvalidArgument, Unavailable};
+
+    match error {
+        ProposeError::NotLeader { leader: None } => no_leader(),
+        ProposeError::TooLarge { .. } => RequestError::rpc(InvalidArgument, error),
+        ProposeError::Refused => RequestError::rpc(
+            InvalidArgument,
+            "the leader has an older version; update it first",
+        ),
+        ProposeError::Hanging => RequestError::rpc(Unavailable, HANGING),
+        ProposeError::LeadershipLost | ProposeError::Timeout => {
+            let text = format!("{error}; check whether the change was made before you try again");
+            RequestError::rpc(Unavailable, text)
+        }
+        ProposeError::NotLeader { .. }
+        | ProposeError::Stopped
+        | ProposeError::Busy
+        | ProposeError::MemberRemoved { .. }
+        | ProposeError::MemberNotFound { .. }
+        | ProposeError::QuorumLoss { .. }
+        | _ => RequestError::rpc(Unavailable, error),
+    }
 }
+
+const HANGING: &str = "the disk of this manager hangs or is full, or the manager is stuck; see \
+    \"docker info\", and use another manager. A change that was requested may still be made";
 
 /// Docker's error, with its code.
 fn no_leader() -> RequestError {

@@ -88,7 +88,7 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
     };
 
     let command = operation.at(clock::now());
-    let (_, result) = manager.propose_as_leader(&command).await?;
+    let result = manager.propose_as_leader(&command).await?;
     result?;
     Ok(())
 }

@@ -8,10 +8,10 @@ use std::{
 
 use overlay_raft::Role;
 use swarm_state::{
-    NodeId, NodeStatusUpdate, Operation, RequestError, State,
+    NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind, State,
     leader::{
-        Admission, AssignmentUpdate, CHANGE_DEBOUNCE, Claim, Input, SESSION_READ_TIMEOUT,
-        SessionId, SessionOutput,
+        Admission, AssignmentUpdate, CHANGE_DEBOUNCE, Claim, HEARTBEAT_INTERVAL, Input,
+        SESSION_READ_TIMEOUT, SessionId, SessionOutput,
     },
     object::HostNetworks,
     spec::NodeState,
@@ -85,7 +85,11 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
         addr,
         data_path_addr,
     };
-    match manager.propose(register).await {
+    let registered = tokio::select! {
+        registered = manager.propose(register) => registered,
+        error = keep_alive(&mut connection) => Err(RequestError::new(RequestErrorKind::Unavailable, error.to_string())),
+    };
+    match registered {
         Ok(_) => {
             tracing::info!(%node, %addr, "session started");
 
@@ -119,6 +123,17 @@ fn open(manager: &Manager, claim: Claim) -> Result<SessionId, Admission> {
             refusal @ (Admission::Undecided | Admission::Duplicate { .. }) => Err(refusal),
         })
     })
+}
+
+/// Sends heartbeats until the connection fails. With slow disks, the registration takes longer than
+/// a worker waits for a silent leader.
+async fn keep_alive(connection: &mut Connection) -> FrameError {
+    loop {
+        sleep(HEARTBEAT_INTERVAL).await;
+        if let Err(error) = connection.send(&LeaderMessage::Heartbeat).await {
+            return error;
+        }
+    }
 }
 
 fn redirect(manager: &Manager) -> LeaderMessage {

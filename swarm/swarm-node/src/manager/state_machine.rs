@@ -1,5 +1,6 @@
 //! The swarm's state as the state machine of the Raft log.
 
+use bytes::Bytes;
 use lz4_flex::block::DecompressError;
 use overlay_raft::{ApplyError, RestoreError, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,8 @@ use serde_json::Value;
 use swarm_state::{Change, Command, NodeId, Reply, RequestError, RequestErrorKind, State};
 use tokio::sync::broadcast;
 use tracing::Level;
+
+use crate::clock;
 
 /// What the Raft group stores about each member.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -49,6 +52,19 @@ impl ReplicatedState {
     pub(crate) fn state(&self) -> &State {
         &self.state
     }
+}
+
+/// Prepares a command of another manager for the log. `None` if that one has a newer version, whose
+/// command would stop this leader.
+pub(super) fn admit(entry: Bytes) -> Option<Bytes> {
+    let mut command = Command::from_json(&entry)
+        .inspect_err(|error| tracing::warn!(%error, "refused a command of a newer manager"))
+        .ok()?;
+
+    // Only the leader's clock counts: one that is ahead would end the quarantine of addresses
+    // early.
+    command.at = clock::now();
+    command.to_entry().ok().map(Bytes::from)
 }
 
 /// The name of a command's operation, for the log. Its fields can contain secrets.
@@ -184,6 +200,17 @@ mod tests {
         let error = state.apply(1, newer.as_bytes()).unwrap_err();
         assert!(error.to_string().contains("update this daemon"), "{error}");
         assert_eq!(state.state, ReplicatedState::detached().state);
+    }
+
+    #[test]
+    fn the_leader_admits_only_known_commands_and_with_its_own_time() {
+        let command = swarm_state::Operation::Tick {}.at(swarm_state::Timestamp::default());
+        let admitted = admit(command.to_entry().unwrap().into()).unwrap();
+        assert!(Command::from_json(&admitted).unwrap().at > command.at);
+
+        let mut newer = serde_json::to_value(command).unwrap();
+        newer["operation"]["Tick"]["colour"] = "blue".into();
+        assert_eq!(admit(newer.to_string().into()), None);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Inner, Node, duplicate, lock};
-use crate::findings::{Finding, disk, log::FindingLog};
+use crate::findings::{Finding, disk, log::FindingLog, raft_health};
 
 /// The log lags at most this long behind [`Node::findings`], and that behind the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,6 +25,11 @@ impl Node {
             let identity = node.worker.managers.credentials().identity;
             findings.extend(node.worker.managers.contact.finding(identity.subject()));
             findings.extend(node.manager.as_ref().and_then(|it| it.replacement()));
+
+            if let Some(manager) = &node.manager {
+                let data_dir = &self.inner.config.data_dir;
+                findings.extend(raft_health::examine(&manager.raft.health(), data_dir));
+            }
 
             // A manager hears of its own copies in two ways.
             let mut copies = node.worker.duplicates.findings();

@@ -9,10 +9,7 @@ use overlay_raft::{
 use swarm_state::{
     Change, NodeId, Operation, RequestError, RequestErrorKind, State, object::Epoch, spec::NodeRole,
 };
-use tokio::{
-    sync::broadcast,
-    time::{sleep, timeout},
-};
+use tokio::{sync::broadcast, time::sleep};
 
 use super::{
     errors::{internal, unavailable},
@@ -22,6 +19,7 @@ use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
+    durable_file::wait_for_disk,
     manager::{self, Manager, ManagerConfig},
     rpc::{
         Listener,
@@ -34,6 +32,8 @@ use crate::{
 
 /// Timeout for a new manager to receive the log and its vote.
 const JOIN_RAFT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The writes that a slow disk adds to that time.
+const JOIN_RAFT_WRITES: u32 = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_REQUESTS: usize = 20;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
@@ -84,7 +84,7 @@ pub(super) fn open_log(
         Some(key) => key,
         None => DataKey::open(&dir, None)?,
     };
-    let log = data_key.open_log(&dir).map_err(StartError::from)?;
+    let log = wait_for_disk(|| data_key.open_log(&dir)).map_err(StartError::from)?;
     Ok((data_key, log))
 }
 
@@ -151,7 +151,7 @@ pub(super) fn start(
         listener,
         changes,
     };
-    Ok(manager::start(config)?)
+    Ok(wait_for_disk(|| manager::start(config))?)
 }
 
 /// Continues with the stored log. If it is lost, this node becomes a worker, and the other managers
@@ -370,9 +370,13 @@ async fn join_raft(
 ) -> Result<(), RequestError> {
     request_membership(credentials, peer, &member.join_request(manager.node)).await?;
 
-    match timeout(JOIN_RAFT_TIMEOUT, become_voter(manager, member)).await {
-        Ok(result) => result,
-        Err(_) => Err(unavailable(format!(
+    let time_is_up = async {
+        sleep(JOIN_RAFT_TIMEOUT).await;
+        sleep(manager.raft.health().write_time * JOIN_RAFT_WRITES).await;
+    };
+    tokio::select! {
+        result = become_voter(manager, member) => result,
+        () = time_is_up => Err(unavailable(format!(
             "no log from the other managers; can they reach this node at {}?",
             member.addr
         ))),

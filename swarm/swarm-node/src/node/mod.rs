@@ -28,6 +28,7 @@ mod standby;
 mod state_file;
 mod status;
 mod stored_log;
+mod temporary_states;
 
 use std::{
     fs, io,
@@ -541,12 +542,15 @@ impl Node {
     }
 
     /// Changes the cluster's state, on a follower through the leader. After it returns,
-    /// [`read`](Self::read) sees the change, unless this follower does not get it within 20 s.
+    /// [`read`](Self::read) sees the change. It waits for an election, and for a promotion or
+    /// demotion that the operation depends on. An operation is never applied twice.
     ///
     /// # Errors
     /// The state rejects the operation, there is no leader, or this node is not a manager.
     pub async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
-        self.manager()?.propose(operation).await
+        let manager = self.manager()?;
+        self.wait_for_temporary_states(&manager, &operation).await?;
+        manager.propose(operation).await
     }
 
     fn manager(&self) -> Result<Arc<Manager>, RequestError> {

@@ -1,8 +1,7 @@
 //! Requests that managers forward to the leader.
 
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
-use swarm_state::{NodeId, Reply, RequestError, TaskId};
+use swarm_state::{NodeId, RequestError, TaskId};
 
 use super::logs::{LogItem, LogOptions};
 
@@ -10,8 +9,6 @@ use super::logs::{LogItem, LogOptions};
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ControlRequest {
-    /// Commits a command. It stays JSON until the leader has checked that it knows all its parts.
-    Propose(Box<RawValue>),
     /// Adds the sender to the Raft group, with an id that was never used before. An earlier member
     /// of the same node is removed. With the id of a member, changes its address.
     JoinRaft {
@@ -32,11 +29,6 @@ pub(crate) enum ControlRequest {
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ControlReply {
-    /// The command was applied at this index of the log.
-    Applied {
-        index: u64,
-        reply: Reply,
-    },
     Rejected(RequestError),
     NotLeader,
     Done,

@@ -145,8 +145,10 @@ impl Worker {
         self.reports.restart.send().await;
         self.abort_background_tasks();
 
-        saved::save_assignment(self);
-        saved_endpoints::save(&self.config.node.data_dir, &self.network);
+        crate::durable_file::wait_for_disk(|| {
+            saved::save_assignment(self);
+            saved_endpoints::save(&self.config.node.data_dir, &self.network);
+        });
         if let Some(agent) = self.cluster.gossip() {
             agent.shutdown().await;
         }

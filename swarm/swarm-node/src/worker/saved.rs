@@ -105,7 +105,7 @@ pub(super) fn next_generation(data_dir: &Path, now: Timestamp) -> u64 {
         .open(&path)
         .and_then(|file| {
             file.write_all_at(format!("{generation:20}\n").as_bytes(), 0)?;
-            file.sync_all()
+            durable_file::wait_for_disk(|| file.sync_all())
         });
     if let Err(error) = saved {
         tracing::warn!(file = %path.display(), %error, "cannot save the generation; the gossip relies on the clock at the next start");

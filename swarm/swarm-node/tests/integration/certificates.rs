@@ -18,7 +18,7 @@ use swarm_node::{
     },
 };
 use swarm_state::{
-    NetworkId, Operation, State, Timestamp,
+    Operation, State,
     object::{Node, RootCa as StoredCa},
     spec::{Nanos, NodeRole, NodeState, TlsInfo},
 };
@@ -74,16 +74,15 @@ fn a_former_manager_has_no_power_after_the_root_was_replaced() {
             .any(|part| part == secret.as_bytes()),
         "the log is encrypted"
     );
-    let networks = ["first", "second"].map(|name| cluster.create_network_at(0, name));
     set_role(&cluster, 2, NodeRole::Worker);
     wait_until("the manager is a worker", TIMEOUT, || {
         !cluster.nodes[2].handle.local_status().is_manager
     });
 
     let forged = forge(&cluster, &copied);
-    let reply = remove_network(&cluster, &forged, networks[0]);
+    let reply = remove_from_raft(&cluster, &forged);
     assert!(
-        reply.is_ok_and(|reply| reply["applied"].is_object()),
+        reply.is_ok_and(|reply| reply == "done"),
         "until the authority is replaced"
     );
     let open = dial(&cluster, &forged, &Hello::Raft);
@@ -91,8 +90,7 @@ fn a_former_manager_has_no_power_after_the_root_was_replaced() {
     let old_token = cluster.read(0, |state| state.cluster().unwrap().tokens.worker.clone());
     let elapsed = replace_root(&cluster);
     println!("the certificate authority was replaced after {elapsed:?}");
-    assert!(remove_network(&cluster, &forged, networks[1]).is_err());
-    assert!(cluster.read(0, |state| state.network(networks[1]).is_some()));
+    assert!(remove_from_raft(&cluster, &forged).is_err());
     let closed = cluster.run(0, async move {
         let mut open = open;
         open.recv_bytes(TIMEOUT).await
@@ -477,17 +475,15 @@ fn dial(cluster: &Cluster, identity: &NodeIdentity, hello: &Hello) -> Connection
     })
 }
 
-/// Requests the removal of a network as a manager does. Returns the leader's reply.
-fn remove_network(
-    cluster: &Cluster,
-    identity: &NodeIdentity,
-    id: NetworkId,
-) -> Result<Value, FrameError> {
-    let command = Operation::RemoveNetwork { id }.at(Timestamp::from_millis(0));
-    let command: Value = serde_json::from_slice(&command.to_entry().unwrap()).unwrap();
+/// Makes a request that only managers may make: it removes a node that is not in the Raft group.
+/// Returns the leader's reply.
+fn remove_from_raft(cluster: &Cluster, identity: &NodeIdentity) -> Result<Value, FrameError> {
+    let node = swarm_state::NodeId::from_random(Default::default());
     let mut connection = dial(cluster, identity, &Hello::Control);
     cluster.run(2, async move {
-        let _ = connection.send(&json!({"propose": command})).await;
+        let _ = connection
+            .send(&json!({"leave_raft": {"node": node}}))
+            .await;
         connection.recv(TIMEOUT).await
     })
 }

@@ -283,20 +283,6 @@ fn exit_while_the_daemon_was_down_is_reported() {
     assert_eq!(cluster.read(0, error).unwrap(), "task: non-zero exit (3)");
 }
 
-/// A follower of a newer version forwards a command with a new field.
-#[test(namespaces)]
-fn the_leader_refuses_a_command_of_a_newer_manager() {
-    let cluster = Cluster::with_workers(1);
-    let mut control = open_connection(&cluster, 0, 0, Hello::Control);
-    let reply = cluster.run(1, async move {
-        let mut command = serde_json::to_value(Operation::Tick {}.at(Default::default())).unwrap();
-        command["operation"]["Tick"]["colour"] = "blue".into();
-        control.send(&json!({"propose": command})).await.unwrap();
-        control.recv::<serde_json::Value>(TIMEOUT).await.unwrap()
-    });
-    assert!(reply["rejected"].to_string().contains("colour"), "{reply}");
-}
-
 #[test(namespaces)]
 fn the_leader_stays_ready_while_its_daemon_restarts() {
     let mut cluster = Cluster::with_managers();

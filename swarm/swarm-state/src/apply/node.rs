@@ -8,11 +8,30 @@ use super::{check_version, failed_precondition, not_found};
 use crate::object::{Epoch, HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
 use crate::spec::{NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
-    Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, ReplyValue, RequestError,
+    Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, Operation, ReplyValue, RequestError,
     RequestErrorKind, State, TaskId, Timestamp,
 };
 
 impl State {
+    /// Whether the operation would be refused only because a promotion or demotion is not complete
+    /// yet. It should wait for that.
+    pub fn awaits_role_change(&self, operation: &Operation) -> bool {
+        if let Operation::RemoveNode { id, .. } = operation {
+            let node = self.nodes.get(id);
+            return node.is_some_and(|it| it.spec.role == NodeRole::Worker && it.manager.is_some());
+        }
+
+        // The last manager can be demoted once its successor is in the Raft group.
+        let Operation::UpdateNode { id, spec, .. } = operation else {
+            return false;
+        };
+        let has_successor = self.nodes.values().any(|other| {
+            let is_ready = other.status.state == NodeState::Ready;
+            other.id != *id && other.spec.role == NodeRole::Manager && is_ready
+        });
+        spec.role == NodeRole::Worker && has_successor && !self.has_other_manager(*id)
+    }
+
     pub(super) fn join_node(
         &mut self,
         changes: &mut Vec<Change>,

@@ -1,0 +1,66 @@
+//! Whether a manager's disk and state machine keep up with the Raft log.
+
+use std::{path::Path, time::Duration};
+
+use overlay_raft::Health;
+
+use super::{Cause, Finding};
+
+/// Writes that take this long delay each change of the swarm noticeably.
+const SLOW_WRITE: Duration = Duration::from_millis(500);
+/// Single writes of a busy disk can take a second.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+
+/// The problem of a manager with this health. A full disk has a finding of its own.
+pub(crate) fn examine(health: &Health, data_dir: &Path) -> Option<Finding> {
+    let dir = data_dir.display();
+    if health.apply_wait >= LONG_WAIT {
+        let seconds = health.apply_wait.as_secs();
+        return Some(Finding::new(
+            Cause::StuckManager,
+            format!("this manager has applied no change for {seconds} s, although there are some"),
+            "Check the CPU and memory of this host. If this lasts, restart the daemon",
+        ));
+    }
+
+    let problem = if health.is_disk_full {
+        return None;
+    } else if health.disk_wait >= LONG_WAIT.max(health.write_time * 2) {
+        let seconds = health.disk_wait.as_secs();
+        format!(
+            "the disk of {dir} hangs: a write has not finished for {seconds} s, so this manager does not count for the quorum"
+        )
+    } else if health.write_time >= SLOW_WRITE {
+        let seconds = health.write_time.as_secs_f32();
+        format!(
+            "the disk of {dir} is slow: the last write took {seconds:.1} s, which can delay each change of the swarm"
+        )
+    } else {
+        return None;
+    };
+
+    Some(Finding::new(
+        Cause::SlowDisk,
+        problem,
+        "Look for disk errors with \"dmesg\" and for other load with \"iostat -x\"; the manager continues by itself",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_write_is_a_hang_unless_the_disk_is_known_to_be_slow() {
+        let problem = |wait, last| {
+            let mut health = Health::default();
+            health.disk_wait = Duration::from_millis(wait);
+            health.write_time = Duration::from_millis(last);
+            examine(&health, Path::new("/data")).map(|finding| finding.problem)
+        };
+
+        assert_eq!(problem(900, 100), None);
+        assert!(problem(3000, 0).unwrap().contains("hangs"));
+        assert!(problem(3000, 4000).unwrap().contains("is slow"));
+    }
+}

@@ -1,0 +1,112 @@
+//! Holds a request back while a temporary state of the swarm would make it fail.
+//!
+//! Elections, transfers of the leadership and changes of the Raft group are not handled here:
+//! [`Raft::propose`](overlay_raft::tokio::Raft::propose) waits for those.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole};
+use tokio::time::{sleep, timeout};
+
+use super::{ManagerHealth, Node};
+use crate::manager::Manager;
+
+/// Time for a node to join or leave the Raft group. Afterwards, the state refuses the request.
+const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// A manager seems unreachable for a moment after its promotion and after an election.
+const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Node {
+    /// Returns when the operation can be proposed.
+    pub(super) async fn wait_for_temporary_states(
+        &self,
+        manager: &Manager,
+        operation: &Operation,
+    ) -> Result<(), RequestError> {
+        let is_settled = || !manager.read(|state| state.awaits_role_change(operation));
+        wait_until(ROLE_CHANGE_TIMEOUT, is_settled).await;
+
+        if let Some(node) = manager.read(|state| demoted_node(state, operation))
+            && !wait_until(REACHABILITY_TIMEOUT, || {
+                has_quorum_without(&self.managers(), node)
+            })
+            .await
+        {
+            let text = "can't remove member from the raft: this would result in a loss of quorum";
+            return Err(RequestError::rpc(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the other managers have a quorum without this node.
+fn has_quorum_without(managers: &BTreeMap<NodeId, ManagerHealth>, id: NodeId) -> bool {
+    // The state refuses to demote the last manager, with an error of its own.
+    if !managers.contains_key(&id) || managers.len() == 1 {
+        return true;
+    }
+
+    let others = managers.len() - 1;
+    let reachable = managers
+        .iter()
+        .filter(|(other, health)| **other != id && health.reachable)
+        .count();
+    reachable > others / 2
+}
+
+fn demoted_node(state: &State, operation: &Operation) -> Option<NodeId> {
+    let Operation::UpdateNode { id, spec, .. } = operation else {
+        return None;
+    };
+    let is_manager = state.node(*id)?.spec.role == NodeRole::Manager;
+    (is_manager && spec.role == NodeRole::Worker).then_some(*id)
+}
+
+/// Whether the condition was met in time.
+async fn wait_until(limit: Duration, is_met: impl Fn() -> bool) -> bool {
+    let met = async {
+        while !is_met() {
+            sleep(CHECK_INTERVAL).await;
+        }
+    };
+    timeout(limit, met).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manager_is_needed_if_the_others_have_no_quorum_without_it() {
+        for (reachable, first_can_leave) in [
+            ("1", true),
+            ("11", true),
+            ("10", false),
+            ("111", true),
+            ("110", false),
+            ("011", true),
+            ("11100", false),
+            ("01110", true),
+        ] {
+            let managers = reachable.bytes().zip(0..).map(|(digit, number)| {
+                (
+                    NodeId::from_random([number; 16]),
+                    ManagerHealth {
+                        leader: false,
+                        reachable: digit == b'1',
+                    },
+                )
+            });
+            let result = has_quorum_without(&managers.collect(), NodeId::from_random([0; 16]));
+            assert_eq!(result, first_can_leave, "{reachable}");
+        }
+        assert!(
+            has_quorum_without(&BTreeMap::new(), NodeId::from_random([0; 16])),
+            "a worker"
+        );
+    }
+}
