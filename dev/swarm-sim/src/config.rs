@@ -62,6 +62,14 @@ pub enum Mutation {
     ConfirmsBeforeWriting,
     /// A manager confirms entries that its full disk has not stored.
     FullDiskIgnored,
+    /// A leader that cannot write finds no successor.
+    NoHandover,
+    /// A follower answers no heartbeats while it writes.
+    HeartbeatsWaitForDisk,
+    /// Votes that have taken a slow write do not count.
+    LateVotesIgnored,
+    /// Managers do not relay Raft messages for each other.
+    RaftNotRelayed,
     /// The leader confirms writes of clients before they are committed.
     ConfirmsBeforeCommit,
     /// Managers answer reads without asking the leader.

@@ -7,6 +7,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use swarm_state::spec::{Availability, UpdateOrder};
 
+use crate::manager_faults::random_speed;
 use crate::{Failure, Link, NodeIndex, World, identity_faults, partial_partition};
 
 /// Injects random faults and requests.
@@ -24,6 +25,8 @@ use crate::{Failure, Link, NodeIndex, World, identity_faults, partial_partition}
 #[derive(Debug)]
 pub struct FaultInjector {
     rng: StdRng,
+    /// Selects the speeds of disks.
+    disk_rng: StdRng,
     services: u8,
     drained: BTreeSet<NodeIndex>,
     left: BTreeSet<NodeIndex>,
@@ -35,6 +38,7 @@ impl FaultInjector {
         let rng = StdRng::seed_from_u64(seed ^ 0x7472_6f75_626c_6500);
         Self {
             rng,
+            disk_rng: StdRng::seed_from_u64(seed),
             services: 0,
             drained: BTreeSet::new(),
             left: BTreeSet::new(),
@@ -112,7 +116,10 @@ impl FaultInjector {
             20 => world.suspend(one),
             21 | 22 => world.resume(one),
             23 => world.set_disk_full(one, true),
-            24 | 25 => world.set_disk_full(one, false),
+            24 | 25 => {
+                world.set_disk_full(one, false);
+                world.set_disk_speed(other, random_speed(&mut self.disk_rng));
+            }
             26 => {
                 let difference = Duration::from_secs(1) * self.rng.random_range(0..100_000);
                 world.set_clock(one, difference, self.rng.random());

@@ -25,6 +25,7 @@
 //! | `manager`, `worker` | the two parts of a node |
 //! | `check` | [`Violation`] of an invariant; [`Unsettled`]: a difference from the desired state |
 //! | `fault_injector` | [`FaultInjector`]: random faults |
+//! | `manager_faults` | [`half_fail_managers`]: faults during which the managers must keep working |
 #![forbid(unsafe_code)]
 
 mod check;
@@ -32,6 +33,7 @@ mod config;
 mod fault_injector;
 mod identity_faults;
 mod manager;
+mod manager_faults;
 mod message;
 mod node;
 mod node_index;
@@ -44,6 +46,8 @@ mod world;
 pub use check::{Unsettled, Violation};
 pub use config::{Config, Mutation, Processes};
 pub use fault_injector::FaultInjector;
+pub use manager::DiskSpeed;
+pub use manager_faults::half_fail_managers;
 pub use node_index::NodeIndex;
 pub use request_id::RequestId;
 pub use sim_network::Link;

@@ -12,7 +12,7 @@ use swarm_state::leader::{AbsentMembers, Liveness, Member, Move};
 use swarm_state::object::Epoch;
 use swarm_state::{QuarantinedAddress, TaskId, Timestamp};
 
-use crate::manager::{Manager, ManagerDisk, Time};
+use crate::manager::{DiskSpeed, Manager, ManagerDisk, Time};
 use crate::message::{Incarnation, Message};
 use crate::node_index::{GOSSIP_PORT, MANAGER_PORT};
 use crate::worker::{Worker, WorkerDisk};
@@ -33,6 +33,7 @@ pub(crate) struct Node {
     /// The generation of the last run in the gossip, also on disk.
     generation: u64,
     is_disk_full: bool,
+    disk_speed: DiskSpeed,
     /// How far the node's clock is ahead of the others, in milliseconds.
     pub(crate) clock_millis: i64,
     /// How often the node became a manager after it had joined.
@@ -81,6 +82,7 @@ impl Node {
             manager_disk: None,
             generation: 0,
             is_disk_full: false,
+            disk_speed: DiskSpeed::Fast,
             clock_millis: 0,
             promotions: 0,
             suspended: None,
@@ -134,6 +136,7 @@ impl Node {
             generation: self.generation,
         });
         self.set_disk_full(self.is_disk_full);
+        self.set_disk_speed(self.disk_speed);
     }
 
     /// Starts a manager on a running node.
@@ -148,6 +151,7 @@ impl Node {
             self.epochs.manager = self.epochs.known;
             running.manager = Some(Manager::new(self.index, disk, config, time.now, seed));
             self.set_disk_full(self.is_disk_full);
+            self.set_disk_speed(self.disk_speed);
         }
     }
 
@@ -168,6 +172,17 @@ impl Node {
             if let Some(manager) = &mut running.manager {
                 manager.set_disk_full(is_full);
             }
+        }
+    }
+
+    pub(crate) const fn disk_speed(&self) -> DiskSpeed {
+        self.disk_speed
+    }
+
+    pub(crate) fn set_disk_speed(&mut self, speed: DiskSpeed) {
+        self.disk_speed = speed;
+        if let Some(manager) = self.running.as_mut().and_then(|it| it.manager.as_mut()) {
+            manager.set_disk_speed(speed);
         }
     }
 

@@ -7,6 +7,7 @@ mod state;
 mod table;
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use overlay_gossip::Phase;
 use swarm_state::object::TaskState;
@@ -50,6 +51,13 @@ pub enum Violation {
         second: NodeIndex,
         term: u64,
     },
+    /// A quorum of the managers works, but a command is not applied in time.
+    #[error("{node} has not committed a command within {limit:?}")]
+    NoCommit { node: NodeIndex, limit: Duration },
+    #[error("{node} still leads, although it cannot write and the others can")]
+    LeaderCannotWrite { node: NodeIndex },
+    #[error("slow disks have caused {elections} elections")]
+    LeadershipBounces { elections: u64 },
     #[error("the state of task {task} decreases from {from} to {to}")]
     TaskStateDecreased {
         task: TaskId,

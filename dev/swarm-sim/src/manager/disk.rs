@@ -1,5 +1,5 @@
-//! The disk of a manager. Writes take time; a power failure loses unfinished ones, and a full disk
-//! finishes none.
+//! The disk of a manager. Writes take time; a power failure loses unfinished ones, and a full or
+//! hanging disk finishes none.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -15,6 +15,17 @@ use swarm_state::{Command, Operation, State, Timestamp};
 
 use super::Manager;
 use crate::{Mutation, NodeIndex};
+
+/// How long a disk needs for a write.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum DiskSpeed {
+    /// A few milliseconds.
+    Fast,
+    /// This time. Requests that arrive during a write share the next one.
+    Slow(Duration),
+    /// No write is finished until the speed changes.
+    Hanging,
+}
 
 /// The content of a manager's disk.
 #[derive(Clone, Debug)]
@@ -109,23 +120,33 @@ impl Manager {
         self.is_disk_full = is_full;
     }
 
+    pub(crate) const fn set_disk_speed(&mut self, speed: DiskSpeed) {
+        self.disk_speed = speed;
+    }
+
     /// The time at which the next write is finished.
     pub(super) fn write_timeout(&self) -> Option<Instant> {
-        if self.is_disk_full && self.mutation != Some(Mutation::FullDiskIgnored) {
+        let is_full = self.is_disk_full && self.mutation != Some(Mutation::FullDiskIgnored);
+        if is_full || self.disk_speed == DiskSpeed::Hanging {
             return None;
         }
         self.writes.front().map(|(at, _)| *at)
     }
 
     pub(super) fn begin_write(&mut self, now: Instant, persist: Persist) {
-        let takes = Duration::from_micros(self.rng.random_range(500..5_000));
+        let end = match self.disk_speed {
+            DiskSpeed::Slow(takes) => self.writes.front().map_or(now, |(at, _)| *at) + takes,
+            DiskSpeed::Fast | DiskSpeed::Hanging => {
+                now + Duration::from_micros(self.rng.random_range(500..5_000))
+            }
+        };
         let behind = self.writes.back().map_or(now, |(at, _)| *at);
         if self.mutation == Some(Mutation::ConfirmsBeforeWriting) {
             let _ = self
                 .raft
                 .handle_input(now, Input::Persisted { id: persist.id });
         }
-        self.writes.push_back((behind.max(now + takes), persist));
+        self.writes.push_back((behind.max(end), persist));
     }
 
     pub(super) fn finish_writes(&mut self, now: Instant) {

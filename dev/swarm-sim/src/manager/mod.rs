@@ -4,6 +4,7 @@
 mod disk;
 mod leadership;
 mod mutations;
+mod raft_mutations;
 mod requests;
 mod sessions;
 
@@ -27,6 +28,7 @@ use swarm_state::{
 use crate::message::{Frame, LeaderMessage};
 use crate::request_id::{ReadId, RequestId};
 use crate::{Config, Mutation, NodeIndex};
+pub use disk::DiskSpeed;
 pub(crate) use disk::ManagerDisk;
 use leadership::Leadership;
 pub(crate) use requests::{Request, RequestFailure};
@@ -44,6 +46,9 @@ pub(crate) struct Manager {
     /// Unfinished writes, with the time of their completion.
     writes: VecDeque<(Instant, Persist)>,
     is_disk_full: bool,
+    disk_speed: DiskSpeed,
+    /// Whether the last probe is not applied yet.
+    awaits_probe: bool,
     /// Whether it was removed from the Raft group, has lost its log, or could not join.
     is_excluded: bool,
     /// When a new member gives up unless it has a vote.
@@ -103,6 +108,8 @@ enum Purpose {
     Read(ReadId),
     /// Removes the member that a node was before its request.
     ReplaceMember(RequestId),
+    /// Shows that this manager can commit.
+    Probe,
     /// Removes a demoted manager, then [`Purpose::UnsetManager`].
     Remove(NodeId),
     UnsetManager,
@@ -141,6 +148,8 @@ impl Manager {
             disk,
             writes: VecDeque::new(),
             is_disk_full: false,
+            disk_speed: DiskSpeed::Fast,
+            awaits_probe: false,
             is_excluded: false,
             state: State::new(),
             address_book: AddressBook::default(),
@@ -216,6 +225,7 @@ impl Manager {
                 return Some(output);
             }
             match self.raft.poll_output() {
+                Some(Output::Transmit(transmit)) if self.withholds(&transmit) => {}
                 Some(Output::Transmit(transmit)) => return Some(ManagerOutput::Raft(transmit)),
                 Some(Output::Event(event)) => self.handle_event(time, &event),
                 Some(Output::Action(action)) => self.handle_action(time, action),
@@ -374,6 +384,7 @@ impl Manager {
             Purpose::UnsetManager => self
                 .leader
                 .handle_input(time.now, LeaderInput::RemovalFinished),
+            Purpose::Probe => self.awaits_probe = false,
             Purpose::Barrier | Purpose::Statuses(..) | Purpose::Read(_) => {}
         }
     }
@@ -388,7 +399,7 @@ impl Manager {
                 self.leader
                     .handle_input(time.now, LeaderInput::RemovalFinished);
             }
-            Purpose::Read(_) => {}
+            Purpose::Read(_) | Purpose::Probe => {}
             Purpose::Register(node, session) | Purpose::Statuses(node, session) => {
                 self.close(time.now, node, session);
             }

@@ -80,6 +80,21 @@ impl Manager {
         let _ = self.raft.handle_input(now, Input::Read { id });
     }
 
+    /// Proposes a command without an effect, through the leader.
+    pub(crate) fn send_probe(&mut self, time: Time) {
+        self.awaits_probe = true;
+        let id = self.proposal(Purpose::Probe);
+        let entry = Operation::Tick {}.at(time.at).to_entry();
+        let command = entry.unwrap_or_default().into();
+        let _ = self
+            .raft
+            .handle_input(time.now, Input::Forward { id, command });
+    }
+
+    pub(crate) const fn awaits_probe(&self) -> bool {
+        self.awaits_probe
+    }
+
     /// Completes the reads whose entries are applied.
     pub(super) fn complete_reads(&mut self) {
         let applied = self.raft.applied();

@@ -64,6 +64,18 @@ impl Manager {
         self.leader.handle_input(time.now, Input::Message(session));
 
         match frame.body {
+            // With slow disks, the registration takes longer than a worker waits for a silent
+            // leader.
+            WorkerMessage::Heartbeat if !connection.registered => {
+                let heartbeat = Frame {
+                    session: number,
+                    sequence: connection.next_sent,
+                    body: LeaderMessage::Heartbeat,
+                };
+                connection.next_sent += 1;
+                self.out
+                    .push_back(ManagerOutput::Send(connection.worker, heartbeat));
+            }
             WorkerMessage::Register(_) | WorkerMessage::Heartbeat => {}
             WorkerMessage::Released(_) if self.mutation == Some(Mutation::AcksIgnored) => {}
             WorkerMessage::Released(release_seq) => {

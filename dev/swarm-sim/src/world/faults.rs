@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::World;
 use crate::message::Message;
-use crate::{Link, NodeIndex, Processes};
+use crate::{DiskSpeed, Link, NodeIndex, Processes};
 
 impl World {
     /// Cuts the power of a node. It loses its memory, its processes and unfinished writes.
@@ -112,6 +112,7 @@ impl World {
         self.heal_network();
         for node in self.nodes() {
             self.set_disk_full(node, false);
+            self.set_disk_speed(node, DiskSpeed::Fast);
             self.resume(node);
             self.power_on(node);
         }

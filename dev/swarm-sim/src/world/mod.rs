@@ -4,6 +4,7 @@ mod addresses;
 mod clients;
 mod clones;
 mod deliver;
+mod disks;
 mod epochs;
 mod event_loop;
 mod faults;

@@ -6,6 +6,7 @@ mod daemons;
 mod handovers;
 mod identity;
 mod liveness;
+mod manager_faults;
 mod mutations;
 mod random_faults;
 mod replay;

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use swarm_sim::{Config, Failure, FaultInjector, Processes, World};
+use swarm_sim::{Config, Failure, FaultInjector, Processes, World, half_fail_managers};
 
 #[test]
 fn clusters_recover_from_random_faults() {
@@ -67,6 +67,9 @@ fn run_with_faults(world: &mut World, time: Duration) -> Result<(), Failure> {
         world.run_for(Duration::from_secs(1))?;
     }
     FaultInjector::new(seed).run(world, time)?;
+    world.settle(Duration::from_secs(120))?;
+
+    half_fail_managers(world)?;
     world.settle(Duration::from_secs(120))?;
     Ok(())
 }
