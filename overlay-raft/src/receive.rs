@@ -124,7 +124,7 @@ impl Consensus {
         self.record_leader_message(&message);
         self.record_vote(&message);
 
-        if self.would_disturb_election(&message) {
+        if self.would_split_votes(&message) {
             return Ok(());
         }
         if message.get_msg_type() == MessageType::MsgTimeoutNow && !self.can_campaign() {

@@ -118,7 +118,9 @@ impl Consensus {
             return;
         }
 
-        if self.waits.last_write >= u64::from(self.config.election_ticks) / 2 {
+        // An election must not wait for such a test.
+        let has_leader = self.engine.raft.leader_id != raft::INVALID_ID;
+        if has_leader && self.waits.last_write >= u64::from(self.config.election_ticks) / 2 {
             self.persist_hard_state();
         } else {
             self.persist_commit();

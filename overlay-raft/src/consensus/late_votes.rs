@@ -64,8 +64,27 @@ impl Consensus {
         }
     }
 
-    /// Whether the message would end an election for which this member still writes its vote.
-    pub(crate) fn would_disturb_election(&self, message: &Message) -> bool {
-        message.get_msg_type() == MessageType::MsgRequestPreVote && self.is_pending(self.vote_write)
+    /// Whether the message asks for a pre-vote that would lead to a second candidate. Its sender
+    /// asks again if there is no leader by then.
+    pub(crate) fn would_split_votes(&self, message: &Message) -> bool {
+        if message.get_msg_type() != MessageType::MsgRequestPreVote {
+            return false;
+        }
+
+        // The answers to all who ask during a slow write would leave together after it.
+        let is_slow = self.is_persisting() && self.delays().disk >= SLOW_WRITE_TICKS;
+        if is_slow || self.is_pending(self.vote_write) {
+            return true;
+        }
+
+        // Of two equal members that ask at the same time, the one with the lower id goes on.
+        let engine = &self.engine.raft;
+        let log = &engine.raft_log;
+        let asks_too = engine.state == StateRole::PreCandidate && self.last_campaign == self.ticks;
+        let is_equal = (message.log_term, message.index) == (log.last_term(), log.last_index());
+        asks_too && is_equal && message.term == engine.term + 1 && engine.id < message.from
     }
 }
+
+/// Shorter writes can end in the tick after their start.
+const SLOW_WRITE_TICKS: u64 = 2;

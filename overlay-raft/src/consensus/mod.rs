@@ -101,6 +101,8 @@ pub struct Consensus {
     pub(crate) waits: Waits,
     transfer: Option<Transfer>,
     candidacy: Option<Candidacy>,
+    /// The tick in which this member has last started an election.
+    last_campaign: u64,
     timer: ElectionTimer,
     next_tick: Instant,
     pub(crate) ticks: u64,
@@ -193,6 +195,7 @@ impl Consensus {
             waits: Waits::default(),
             transfer: None,
             candidacy: None,
+            last_campaign: 0,
             queued_commands: Vec::new(),
             queued_changes: VecDeque::new(),
             pending_proposals: BTreeMap::new(),
@@ -303,9 +306,10 @@ impl Consensus {
         if self.is_leader() || self.can_campaign() {
             let has_started_election =
                 self.start_early_election() || self.timer.tick(&mut self.engine);
-            self.stats.elections += u64::from(has_started_election);
-            #[cfg(feature = "tracing")]
             if has_started_election {
+                self.stats.elections += 1;
+                self.last_campaign = self.ticks;
+                #[cfg(feature = "tracing")]
                 crate::trace::election_started(self.config.id, self.engine.raft.term);
             }
         } else if self.pending_writes.is_empty() {

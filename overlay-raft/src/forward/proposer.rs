@@ -104,14 +104,11 @@ impl Consensus {
     pub(crate) fn repeat_forwards(&mut self) {
         let timeout = self.config.proposal_ticks() + self.slow_disk_ticks();
         let now = self.ticks;
-        let is_expired = |_: &u64, pending: &mut Pending| now - pending.since >= timeout;
 
-        let unsent: Vec<_> = self.outbox.unsent.extract_if(.., is_expired).collect();
-        for (_, pending) in unsent {
+        while let Some(pending) = pop_expired(&mut self.outbox.unsent, now, timeout) {
             self.fail_forward(&pending, ProposeError::NotLeader { leader: None });
         }
-        let sent: Vec<_> = self.outbox.sent.extract_if(.., is_expired).collect();
-        for (_, pending) in sent {
+        while let Some(pending) = pop_expired(&mut self.outbox.sent, now, timeout) {
             self.fail_forward(&pending, ProposeError::Timeout);
         }
 
@@ -231,6 +228,12 @@ impl Consensus {
             self.fail_proposal(id, error);
         }
     }
+}
+
+/// The proposal with the lowest number is the oldest.
+fn pop_expired(pending: &mut BTreeMap<u64, Pending>, now: u64, timeout: u64) -> Option<Pending> {
+    let oldest = pending.first_entry()?;
+    (now - oldest.get().since >= timeout).then(|| oldest.remove())
 }
 
 /// New members that one member adds at the same time.
