@@ -21,11 +21,7 @@ fn changes_of_roles_need_no_pause_between_them() {
     // The leader transfers its leadership while the second request arrives.
     run(format!("node demote {first} {second}"));
     run(format!("node rm --force {first}"));
-    wait_until("one manager is left", TIMEOUT, || {
-        let format = "{{.Swarm.ControlAvailable}}";
-        let info = cluster.docker_args(1, &["info", "--format", format]);
-        info.expect_success().trim() == "false"
-    });
+    wait_until("one manager is left", TIMEOUT, || !is_manager(&cluster, 1));
 
     // The last manager can go when its successor has joined the Raft group.
     wait_until("the worker is ready", TIMEOUT, || {
@@ -37,4 +33,14 @@ fn changes_of_roles_need_no_pause_between_them() {
     });
     run(format!("node promote {second}"));
     run(format!("node demote {third}"));
+    wait_until("the managers have changed places", TIMEOUT, || {
+        let is_done = is_manager(&cluster, 1) && !is_manager(&cluster, 2);
+        is_done && !is_manager(&cluster, 0)
+    });
+}
+
+fn is_manager(cluster: &Cluster, node: usize) -> bool {
+    let format = "{{.Swarm.ControlAvailable}}";
+    let info = cluster.docker_args(node, &["info", "--format", format]);
+    info.expect_success().trim() == "true"
 }
