@@ -107,6 +107,8 @@ pub(crate) enum Message {
     Relayed(NodeIndex, Relayed),
     /// From a node to itself: the next echo is due.
     Echo(Echo),
+    /// Between managers: the sender reaches the host of this node.
+    HostReached(NodeId),
 }
 
 impl Message {
@@ -120,6 +122,7 @@ impl Message {
             Self::DialReply { payload, .. } => ("reply", String::new(), payload),
             Self::DialFailed { failure, .. } => ("failed", format!("{failure:?}"), &[]),
             Self::Relayed(worker, message) => ("relayed", format!("{worker} {message:?}"), &[]),
+            Self::HostReached(node) => ("reached", node.to_string(), &[]),
             Self::Echo(echo) => ("echo", echo.peer.to_string(), &[]),
             Self::FromWorker(frame) => ("to leader", format!("{frame:?}"), &[]),
             Self::FromLeader(frame) => ("to worker", format!("{frame:?}"), &[]),

@@ -104,6 +104,7 @@ impl World {
             | Message::DialFailed { .. }
             | Message::Relayed(..)
             | Message::Echo(_)
+            | Message::HostReached(_)
             | Message::FromWorker(_)
             | Message::FromLeader(_) => {}
         }
@@ -118,6 +119,7 @@ impl World {
             | Message::FromWorker(_)
             | Message::FromLeader(_) => self.deliver_to_swarm(from, to, message),
             Message::Relayed(worker, message) => self.relay(from, to, worker, message),
+            Message::HostReached(node) => self.handle_host_report(to, node),
             Message::Echo(echo) => self.send_echo(echo),
             Message::Dial {
                 stream,

@@ -81,6 +81,22 @@ impl World {
             running.liveness.handle_answer(now, echo.peer, answer);
         }
         self.update_verdicts(node);
+
+        while let Some(running) = self.running_mut(node)
+            && let Some(report) = running.liveness.poll_report()
+        {
+            if let Some(to) = self.node_with_id(report.to) {
+                self.send_datagram(node, to, &Message::HostReached(report.reached));
+            }
+        }
+    }
+
+    pub(super) fn handle_host_report(&mut self, node: NodeIndex, reached: NodeId) {
+        let now = self.now;
+        if let Some(running) = self.running_mut(node) {
+            running.liveness.handle_report(now, reached);
+        }
+        self.update_verdicts(node);
     }
 
     /// Passes the assignment and the gossip of a node to its failure detector.
@@ -146,7 +162,7 @@ impl World {
         }
         let former = std::mem::replace(&mut running.absent, absent.clone());
 
-        for id in absent.dead.union(&absent.unseen) {
+        for id in absent.dead.union(&absent.unreachable) {
             if former.gets_traffic(*id)
                 && let Some(peer) = self.node_with_id(*id)
                 && self.is_living(node, peer)

@@ -88,6 +88,24 @@ fn a_node_that_reaches_only_a_follower_gets_new_tasks() -> Result<(), Failure> {
     Ok(())
 }
 
+/// In a large swarm, the gossip declares such a node dead again and again.
+#[test]
+fn a_node_that_reaches_no_other_node_than_a_follower_stays_ready() -> Result<(), Failure> {
+    let mut world = swarm(3, 16)?;
+    let follower = NodeIndex((world.leader().unwrap().0 + 2) % 3);
+
+    for node in (12..16).map(NodeIndex) {
+        for other in world.nodes().filter(|it| *it != node && *it != follower) {
+            world.cut(node, other);
+        }
+        world.run_while_connected(node, secs(8))?;
+
+        world.heal_network();
+        world.settle(secs(30))?;
+    }
+    Ok(())
+}
+
 #[test]
 fn random_faults_find_tasks_that_are_replaced_early() {
     let found = first_violation(Mutation::DeadDaemonLosesTasks);

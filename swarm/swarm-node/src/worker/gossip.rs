@@ -10,9 +10,12 @@ use std::{
 };
 
 use overlay_gossip::{Config, Event, Key, NetworkId, NodeName, Phase, Profile, tokio::Agent};
-use swarm_state::Assignment;
+use swarm_state::{Assignment, NodeId};
 use tokio::{
-    sync::{mpsc::UnboundedReceiver, watch},
+    sync::{
+        mpsc::{self, UnboundedReceiver},
+        watch,
+    },
     time::{sleep, timeout},
 };
 
@@ -31,6 +34,8 @@ const CHANGE_DEBOUNCE: Duration = Duration::from_millis(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the tables of the first node that was found, and for the endpoints of adopted tasks.
 const TABLE_SYNC_TIME: Duration = Duration::from_millis(300);
+/// Further reports of other managers are dropped; they are repeated.
+const MAX_WAITING_REPORTS: usize = 1024;
 
 /// Waits for an assignment, then runs the agent until the worker stops.
 pub(super) async fn run(worker: Arc<Worker>) {
@@ -57,10 +62,11 @@ pub(super) async fn run(worker: Arc<Worker>) {
     worker.cluster.gossip.send_replace(Some(agent.clone()));
     join_down_peers(&agent, &first);
 
+    let (report_sender, reports) = mpsc::channel(MAX_WAITING_REPORTS);
     tokio::join!(
         follow_assignment(&worker, &agent, assignments),
-        handle_events(&worker, &first, events),
-        liveness::run(&worker, &agent),
+        handle_events(&worker, &first, events, report_sender),
+        liveness::run(&worker, &agent, reports),
         saved_endpoints::expire(&worker, &agent),
         worker.confirmations.send_queries(&agent),
         worker.confirmations.answer_queries(&agent, &worker.network),
@@ -211,6 +217,7 @@ async fn handle_events(
     worker: &Worker,
     assignment: &Assignment,
     mut events: UnboundedReceiver<Event>,
+    reports: mpsc::Sender<NodeId>,
 ) {
     let has_peers = assignment
         .nodes
@@ -232,7 +239,10 @@ async fn handle_events(
 
     while let Some(event) = events.recv().await {
         if let Event::Message { payload } = event {
-            worker.confirmations.handle_message(&payload);
+            match liveness::parse_report(&payload) {
+                Some(node) => drop(reports.try_send(node)),
+                None => worker.confirmations.handle_message(&payload),
+            }
         } else if let Event::NameProbed { from } = event {
             worker.duplicates.record(assignment.node, from.ip());
         }

@@ -5,17 +5,30 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use overlay_gossip::tokio::Agent;
+use serde::{Deserialize, Serialize};
 use swarm_state::{
     NodeId,
-    leader::{AbsentMembers, HostAnswer, Liveness},
+    leader::{AbsentMembers, HostAnswer, HostReport, Liveness},
 };
-use tokio::time::sleep;
+use tokio::{sync::mpsc, time::sleep};
 
 use super::{endpoint_io::until, session::members, shared::Worker};
 use crate::clock;
 
+/// A [`HostReport`] as a message of the gossip.
+#[derive(Deserialize, Serialize)]
+struct ReportMessage {
+    reached: NodeId,
+}
+
+/// The node in the report of another manager; `None` for other messages.
+pub(super) fn parse_report(payload: &[u8]) -> Option<NodeId> {
+    let message: ReportMessage = serde_json::from_slice(payload).ok()?;
+    Some(message.reached)
+}
+
 /// Keeps the verdicts on the other nodes up to date, until the worker stops.
-pub(super) async fn run(worker: &Worker, agent: &Agent) {
+pub(super) async fn run(worker: &Worker, agent: &Agent, mut reports: mpsc::Receiver<NodeId>) {
     let mut assignments = worker.cluster.assignment.subscribe();
     let mut gossip = agent.changed();
     let mut known_members = Arc::default();
@@ -32,6 +45,10 @@ pub(super) async fn run(worker: &Worker, agent: &Agent) {
                 liveness.handle_answer(clock::instant(), node, answer);
                 false
             }
+            Some(node) = reports.recv() => {
+                liveness.handle_report(clock::instant(), node);
+                false
+            }
             () = until(liveness.poll_timeout()) => false,
         };
 
@@ -43,6 +60,18 @@ pub(super) async fn run(worker: &Worker, agent: &Agent) {
             checks.push(async move { (node, check_host(worker, node).await) });
         }
         publish(worker, liveness.absent_members());
+
+        while let Some(report) = liveness.poll_report() {
+            send_report(agent, report).await;
+        }
+    }
+}
+
+async fn send_report(agent: &Agent, HostReport { to, reached }: HostReport) {
+    if let Ok(to) = to.as_str().parse()
+        && let Ok(message) = serde_json::to_vec(&ReportMessage { reached })
+    {
+        let _ = agent.send_message(to, message.into()).await; // the next check repeats it
     }
 }
 

@@ -10,10 +10,13 @@
 //! is [`AbsentMembers`]: the node selects its endpoints by it, and the leader marks nodes as down
 //! by that of its own node.
 //!
+//! Managers tell each other which of these hosts they reach ([`Liveness::poll_report`]), so that the
+//! leader does not give up a node that is only cut off from it.
+//!
 //! The driver checks each host that [`Liveness::poll_check`] returns, and answers with
 //! [`Liveness::handle_answer`]. It polls again after each input and at [`Liveness::poll_timeout`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::Member;
@@ -26,6 +29,9 @@ pub struct Liveness {
     peers: BTreeMap<NodeId, Peer>,
     /// The hosts that the driver checks now.
     checking: BTreeSet<NodeId>,
+    /// The other managers; none if this node is a worker.
+    managers: Vec<NodeId>,
+    reports: VecDeque<HostReport>,
 }
 
 /// The nodes whose daemons the gossip does not reach. All others are up.
@@ -35,9 +41,9 @@ pub struct AbsentMembers {
     pub away: BTreeSet<NodeId>,
     /// They have failed: their hosts are silent, or the leader has given them up.
     pub dead: BTreeSet<NodeId>,
-    /// Their hosts are silent, and the gossip has not seen them since its start. After a power
-    /// failure of all nodes, they may still be booting.
-    pub unseen: BTreeSet<NodeId>,
+    /// Their hosts are silent, but may not have failed: another manager reaches them, or the gossip
+    /// has not seen them since its start, and they may still be booting.
+    pub unreachable: BTreeSet<NodeId>,
     /// They have announced their end.
     pub left: BTreeSet<NodeId>,
 }
@@ -54,12 +60,23 @@ pub enum HostAnswer {
     Silence,
 }
 
+/// A message to another manager. It may be lost.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct HostReport {
+    /// The receiver, which passes it to [`Liveness::handle_report`].
+    pub to: NodeId,
+    /// The node whose host has just answered.
+    pub reached: NodeId,
+}
+
 #[derive(Debug)]
 struct Peer {
     daemon: Daemon,
     /// Whether the leader has marked the node as down.
     is_down: bool,
     is_silent: bool,
+    /// The last report of another manager that reaches the host, while it is recent.
+    reported: Option<Instant>,
     next_check: Instant,
 }
 
@@ -75,7 +92,9 @@ enum Daemon {
 impl AbsentMembers {
     /// Whether the tasks and attachments of a node get new connections.
     pub fn gets_traffic(&self, node: NodeId) -> bool {
-        !self.dead.contains(&node) && !self.unseen.contains(&node) && !self.left.contains(&node)
+        !self.dead.contains(&node)
+            && !self.unreachable.contains(&node)
+            && !self.left.contains(&node)
     }
 }
 
@@ -84,6 +103,13 @@ impl Liveness {
     pub fn set_nodes(&mut self, now: Instant, assignment: &Assignment, members: &[Member]) {
         let members: BTreeMap<NodeId, &Member> = members.iter().map(|it| (it.node, it)).collect();
         let mut former = std::mem::take(&mut self.peers);
+
+        let managers = assignment.managers.iter().map(|(id, _)| *id);
+        self.managers = managers.collect();
+        if !self.managers.contains(&assignment.node) {
+            self.managers.clear();
+        }
+        self.managers.retain(|id| *id != assignment.node);
 
         let others = assignment.nodes.iter();
         for node in others.filter(|node| node.id != assignment.node) {
@@ -124,13 +150,33 @@ impl Liveness {
             HostAnswer::Silence => peer.is_silent = true,
         }
 
-        // The verdict on a suspect is near, and needs a recent answer.
-        let interval = if peer.is_silent && peer.daemon != Daemon::Suspected {
+        peer.reported.take_if(|at| *at + REPORT_LIFETIME <= now);
+        if !peer.is_silent {
+            for &to in self.managers.iter().filter(|id| **id != node) {
+                self.reports.push_back(HostReport { to, reached: node });
+            }
+        }
+
+        // A verdict that is still open needs a recent answer.
+        let is_open = peer.daemon == Daemon::Suspected || peer.reported.is_some();
+        let interval = if peer.is_silent && !is_open {
             SILENT_CHECK_INTERVAL
         } else {
             CHECK_INTERVAL
         };
         peer.next_check = now + interval;
+    }
+
+    /// The next message to send. Call it until it returns `None`.
+    pub fn poll_report(&mut self) -> Option<HostReport> {
+        self.reports.pop_front()
+    }
+
+    /// Another manager reaches the host of this node.
+    pub fn handle_report(&mut self, now: Instant, reached: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&reached) {
+            peer.reported = Some(now);
+        }
     }
 
     /// The time of the next check. `None` while all daemons are alive.
@@ -143,11 +189,12 @@ impl Liveness {
         let mut absent = AbsentMembers::default();
         for (node, peer) in &self.peers {
             let has_failed = peer.is_silent || peer.is_down;
+            let is_cut_off = peer.reported.is_some() && !peer.is_down;
             let nodes = match peer.daemon {
                 Daemon::Suspected => continue,
                 Daemon::Left => &mut absent.left,
-                Daemon::Dead if has_failed => &mut absent.dead,
-                Daemon::Unseen if has_failed => &mut absent.unseen,
+                Daemon::Dead if has_failed && !is_cut_off => &mut absent.dead,
+                Daemon::Dead | Daemon::Unseen if has_failed => &mut absent.unreachable,
                 Daemon::Dead | Daemon::Unseen => &mut absent.away,
             };
             nodes.insert(*node);
@@ -182,6 +229,7 @@ impl Peer {
             daemon,
             is_down: false,
             is_silent: false,
+            reported: None,
             next_check,
         }
     }
@@ -195,6 +243,8 @@ impl Peer {
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause between two checks of a silent host.
 const SILENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which another manager's report counts: five of its checks.
+const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 /// Time for the gossip to find a node. Otherwise each start would check all hosts.
 const JOIN_TIME: Duration = Duration::from_millis(250);
 /// Checks at the same time. It limits the packets and sockets of a node after a large partition.

@@ -47,7 +47,7 @@ pub use admission::{Admission, Claim, Move};
 pub use endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
 };
-pub use liveness::{AbsentMembers, HostAnswer, Liveness};
+pub use liveness::{AbsentMembers, HostAnswer, HostReport, Liveness};
 pub use local_tasks::{EarlierTasks, LocalTasks};
 pub(crate) use readiness::UNPUBLISHED_PORT_TIMEOUT;
 pub use role_change::{ManagerState, RoleChange};

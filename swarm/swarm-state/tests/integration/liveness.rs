@@ -59,6 +59,20 @@ fn a_silent_node_that_the_gossip_has_never_seen_gets_no_traffic_but_is_not_dead(
 }
 
 #[test]
+fn a_silent_node_is_not_dead_while_another_manager_reaches_it() {
+    let (assignment, peer) = two_nodes();
+    let (mut liveness, now) = (Liveness::default(), Instant::now());
+    liveness.set_nodes(now, &assignment, &[dead(peer)]);
+
+    liveness.handle_report(now, peer);
+    liveness.handle_answer(now, peer, HostAnswer::Silence);
+    assert_eq!(liveness.absent_members().unreachable, [peer].into());
+
+    liveness.handle_answer(now + Duration::from_secs(1), peer, HostAnswer::Silence);
+    assert_eq!(liveness.absent_members().dead, [peer].into());
+}
+
+#[test]
 fn at_most_256_hosts_are_checked_at_once() {
     let (mut assignment, _) = two_nodes();
     let template = assignment.nodes[0].clone();
