@@ -363,16 +363,20 @@ impl WorkerSession {
         }
     }
 
-    /// Gives up a manager that does not answer. It is tried again after all others.
+    /// Gives up a manager that does not answer.
     fn lose_manager(&mut self, now: Instant, manager: SocketAddr) {
+        self.disconnect(now, None);
+        if self.lost_manager.is_some() {
+            return;
+        }
+        self.lost_manager = Some(manager);
+
+        // The lost leader is tried last. Later losses must not move the turn: an address can be in
+        // the list twice, and the managers after it would never be tried.
         let managers = self.reachable_managers();
         if let Some(position) = managers.iter().position(|it| *it == manager) {
             self.attempts = position + 1;
         }
-
-        // A manager that has not answered at all must not replace the lost leader.
-        self.lost_manager.get_or_insert(manager);
-        self.disconnect(now, None);
     }
 
     /// The way to the leader that a manager has named.

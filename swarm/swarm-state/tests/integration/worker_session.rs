@@ -159,6 +159,22 @@ fn a_leader_that_has_fallen_silent_is_not_dialled_again_unless_this_node_was_pau
     }
 }
 
+#[test]
+fn all_managers_are_tried_although_a_silent_one_is_known_twice() {
+    let mut test = SessionTest::new(1);
+    let known = vec![addr(0), addr(1), addr(0), addr(2)];
+    test.session = WorkerSession::new(test.now, known.clone(), None);
+
+    for manager in known {
+        assert_eq!(test.dial(), Some(manager));
+        test.handle(WorkerInput::Connected);
+        for _ in 0..8 {
+            test.now += Duration::from_millis(500);
+            test.reports();
+        }
+    }
+}
+
 struct SessionTest {
     session: WorkerSession,
     assignment: Assignment,
