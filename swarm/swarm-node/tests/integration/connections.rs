@@ -411,10 +411,11 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
         json!({"Ports": [{"Protocol": "tcp", "TargetPort": STREAM_PORT, "PublishedPort": 9000}]});
     let server = on(server, "master");
     let client = on(internal_service("client", network.as_str(), 1), "node01");
-    for service in [server, client] {
-        cluster.wait_for_tasks(0, service, 1);
-    }
 
+    // The test opens the published port only afterwards, so the server counts as running 10 s late.
+    wait_until("both tasks run", Duration::from_secs(30), || {
+        cluster.running(0, server) == 1 && cluster.running(0, client) == 1
+    });
     serve_ticks(&cluster.task_namespace(0, server));
 
     let overlay = cluster.read(0, |state| {
