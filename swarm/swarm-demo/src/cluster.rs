@@ -92,6 +92,17 @@ impl Cluster {
         swarm_node::runtime::remove_task_files(&node.node.data_dir());
         Ok(())
     }
+
+    /// Unplugs the nodes whose first process has ended. This process keeps their network namespaces,
+    /// so their kernels would go on answering like those of living hosts.
+    pub(crate) fn unplug_ended_nodes(&mut self) {
+        for node in &mut self.nodes {
+            if !node.is_running() {
+                // This fails for a node that is unplugged already.
+                let _ = self.lab.remove_host(&node.node.name);
+            }
+        }
+    }
 }
 
 impl RunningNode {

@@ -120,10 +120,14 @@ impl KillRequests {
         UnixListener::bind(dir.join(KILL_SOCKET)).map(Self)
     }
 
-    /// Kills the requested nodes. Never returns.
+    /// Kills the requested nodes, and unplugs those that something else has killed. Never returns.
     pub(crate) async fn serve(&self, cluster: &mut Cluster) {
         loop {
-            let Ok((mut stream, _)) = self.0.accept().await else {
+            let Ok(accepted) = timeout(NODE_CHECK_INTERVAL, self.0.accept()).await else {
+                cluster.unplug_ended_nodes();
+                continue;
+            };
+            let Ok((mut stream, _)) = accepted else {
                 sleep(Duration::from_millis(100)).await; // too many open files
                 continue;
             };
@@ -253,4 +257,5 @@ const ID_FILE: &str = "process";
 const KILL_SOCKET: &str = "kill.sock";
 const KILLED: &str = "killed";
 const MAX_REQUEST_LEN: u64 = 256;
+const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -288,7 +288,11 @@ fn a_reboot_frees_the_addresses_and_containers_start_again(podman: &str) {
     start(&hosts.host2, "forgotten", "--network app --ip 10.7.0.13");
     hosts.expect_published(&["web1", "web2"]);
 
+    // Unlike a real machine, this one has another MAC address after a reboot.
+    let flush_arp_cache = "busybox ip neigh flush dev eth1";
+
     hosts.host2.reboot();
+    hosts.client.sh(flush_arp_cache);
     hosts.host2.start_daemon();
     hosts.host2.sh("podman start web2");
     expect(&hosts.host1, "web1", "web2", "web2 answers 10.7.0.11");
@@ -303,6 +307,7 @@ fn a_reboot_frees_the_addresses_and_containers_start_again(podman: &str) {
         .eventually("podman run --rm --network app --ip 10.7.0.13 busybox true");
 
     hosts.host1.reboot();
+    hosts.client.sh(flush_arp_cache);
     hosts.host1.start_daemon();
     hosts.host1.sh("podman start web1");
     expect(&hosts.host2, "web2", "web1", "web1 answers 10.7.0.12");

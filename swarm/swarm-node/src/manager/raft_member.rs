@@ -37,7 +37,7 @@ use crate::{
         control::{ControlReply, ControlRequest},
         messages::Hello,
     },
-    security::{DataKey, tls},
+    security::{DataKey, UnlockKey, tls},
 };
 
 /// Settings of a manager.
@@ -64,6 +64,8 @@ pub(crate) struct Manager {
     pub(crate) raft: Raft<ReplicatedState>,
     pub(crate) node: NodeId,
     pub(crate) data_key: DataKey,
+    /// The unlock key with which the data key was last saved by this process.
+    pub(crate) saved_unlock_key: watch::Sender<Option<UnlockKey>>,
     /// The epoch of the Raft group.
     pub(super) epoch: Epoch,
     pub(crate) duplicates: Duplicates,
@@ -129,6 +131,7 @@ impl Manager {
             raft,
             node: config.node,
             data_key: config.data_key,
+            saved_unlock_key: watch::Sender::new(None),
             epoch: config.epoch,
             duplicates: Duplicates::default(),
             address_book: Mutex::default(),

@@ -26,6 +26,8 @@ use crate::{
 
 /// Shortest time between two changes.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which a command waits for the disk.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -147,6 +149,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
                 "changed the lock of this manager"
             );
             present = Some(wanted);
+            manager.saved_unlock_key.send_replace(wanted);
         }
 
         if status.changed().await.is_err() {
@@ -154,6 +157,20 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
         }
         sleep(MIN_INTERVAL).await;
     }
+}
+
+/// If a command has replaced the unlock key `former`, waits until this manager's files use the new
+/// one. Otherwise a restart directly after `swarm update --autolock` would find them unlocked.
+pub(super) async fn wait_until_saved(manager: &Manager, former: Option<UnlockKey>) {
+    if unlock_key(manager) == former {
+        return;
+    }
+
+    let mut saved = manager.saved_unlock_key.subscribe();
+    let is_saved = saved.wait_for(|saved| *saved == unlock_key(manager));
+
+    // The command has taken effect in any case, and `maintain` logs its failures.
+    let _ = tokio::time::timeout(SAVE_TIMEOUT, is_saved).await;
 }
 
 fn change_lock(
@@ -171,7 +188,7 @@ fn change_lock(
 }
 
 /// The swarm's unlock key; `None` if managers are not locked.
-fn unlock_key(manager: &Manager) -> Option<UnlockKey> {
+pub(super) fn unlock_key(manager: &Manager) -> Option<UnlockKey> {
     manager.read(|state| state.cluster()?.unlock_key.as_ref()?.try_into().ok())
 }
 

@@ -550,7 +550,11 @@ impl Node {
     pub async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
         let manager = self.manager()?;
         self.wait_for_temporary_states(&manager, &operation).await?;
-        manager.propose(operation).await
+
+        let unlock_key = autolock::unlock_key(&manager);
+        let reply = manager.propose(operation).await?;
+        autolock::wait_until_saved(&manager, unlock_key).await;
+        Ok(reply)
     }
 
     fn manager(&self) -> Result<Arc<Manager>, RequestError> {

@@ -32,8 +32,14 @@ pub(super) async fn run(worker: &Worker, agent: &Agent, mut reports: mpsc::Recei
     let mut assignments = worker.cluster.assignment.subscribe();
     let mut gossip = agent.changed();
     let mut known_members = Arc::default();
-    let mut liveness = Liveness::default();
+    let mut liveness = Liveness::resume(clock::instant(), worker.network.nodes_without_traffic());
     let mut checks = FuturesUnordered::new();
+
+    // The data plane has these verdicts already. Only differences from them are published.
+    worker
+        .cluster
+        .absent
+        .send_replace(liveness.absent_members());
 
     assignments.mark_changed();
     loop {

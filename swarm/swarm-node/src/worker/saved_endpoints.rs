@@ -15,11 +15,19 @@ use std::{
 
 use overlay_gossip::tokio::Agent;
 use serde::{Deserialize, Serialize};
-use swarm_state::{NetworkId, NodeId, TaskId};
+use swarm_state::{NetworkId, NodeId, TaskId, leader::AbsentMembers};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{network::NodeNetwork, saved::pause_after, session::members, shared::Worker};
 use crate::clock;
+
+/// The content of the file.
+#[derive(Debug, Deserialize, Serialize)]
+struct Saved {
+    endpoints: Vec<SavedEndpoint>,
+    /// Otherwise their endpoints would get connections until the next daemon has checked them.
+    silent_nodes: BTreeSet<NodeId>,
+}
 
 /// An endpoint of any node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -36,12 +44,17 @@ pub(super) struct SavedEndpoint {
 /// If the file is missing or damaged, the data plane waits for the gossip.
 pub(super) fn restore(data_dir: &Path, network: &NodeNetwork) {
     let bytes = fs::read(file(data_dir)).unwrap_or_default();
-    let Ok(mut endpoints) = serde_json::from_slice::<Vec<SavedEndpoint>>(&bytes) else {
+    let Ok(mut saved) = serde_json::from_slice::<Saved>(&bytes) else {
         return;
     };
 
-    endpoints.retain(|endpoint| !network.has_lost(endpoint));
-    network.set_saved_endpoints(endpoints);
+    network.set_absent_members(&AbsentMembers {
+        unreachable: saved.silent_nodes,
+        ..AbsentMembers::default()
+    });
+
+    saved.endpoints.retain(|it| !network.has_lost(it));
+    network.set_saved_endpoints(saved.endpoints);
     network.data_plane.serve();
 }
 
@@ -83,8 +96,13 @@ pub(super) fn save(data_dir: &Path, network: &NodeNetwork) {
         return;
     }
 
+    let saved = Saved {
+        endpoints: network.endpoints_to_save(),
+        silent_nodes: network.nodes_without_traffic(),
+    };
+
     // With an old file, the next daemon would answer that existing names do not exist.
-    if let Err(error) = write(&file(data_dir), &network.endpoints_to_save()) {
+    if let Err(error) = write(&file(data_dir), &saved) {
         tracing::debug!(%error, "cannot save the endpoints for the next start");
         delete(data_dir);
     }
@@ -95,9 +113,9 @@ pub(super) fn delete(data_dir: &Path) {
 }
 
 /// Without fsync: after a power cut, this node has no connections to protect.
-fn write(file: &Path, endpoints: &[SavedEndpoint]) -> io::Result<()> {
+fn write(file: &Path, saved: &Saved) -> io::Result<()> {
     let draft = file.with_extension("draft");
-    fs::write(&draft, serde_json::to_vec(endpoints)?)?;
+    fs::write(&draft, serde_json::to_vec(saved)?)?;
     fs::rename(&draft, file)
 }
 

@@ -90,6 +90,12 @@ enum Daemon {
 }
 
 impl AbsentMembers {
+    /// The nodes whose tasks and attachments get no new connections.
+    pub fn without_traffic(&self) -> BTreeSet<NodeId> {
+        let nodes = [&self.dead, &self.unreachable, &self.left];
+        nodes.into_iter().flatten().copied().collect()
+    }
+
     /// Whether the tasks and attachments of a node get new connections.
     pub fn gets_traffic(&self, node: NodeId) -> bool {
         !self.dead.contains(&node)
@@ -99,6 +105,18 @@ impl AbsentMembers {
 }
 
 impl Liveness {
+    /// Continues after a restart of this daemon. The nodes that its predecessor has found silent
+    /// get no traffic until they answer.
+    pub fn resume(now: Instant, silent: impl IntoIterator<Item = NodeId>) -> Self {
+        let mut liveness = Self::default();
+        for node in silent {
+            let mut peer = Peer::new(now, Daemon::Unseen);
+            peer.is_silent = true;
+            liveness.peers.insert(node, peer);
+        }
+        liveness
+    }
+
     /// Sets the nodes of the swarm and the members of the gossip.
     pub fn set_nodes(&mut self, now: Instant, assignment: &Assignment, members: &[Member]) {
         let members: BTreeMap<NodeId, &Member> = members.iter().map(|it| (it.node, it)).collect();

@@ -29,6 +29,21 @@ fn a_host_is_checked_from_the_suspicion_on_and_fails_only_with_its_daemon() {
 }
 
 #[test]
+fn a_restart_does_not_give_a_silent_host_its_traffic_back() {
+    let (assignment, peer) = two_nodes();
+    let now = Instant::now();
+    let mut liveness = Liveness::resume(now, [peer]);
+
+    for members in [&[][..], &[dead(peer)]] {
+        liveness.set_nodes(now, &assignment, members);
+        assert!(!liveness.absent_members().gets_traffic(peer));
+    }
+
+    liveness.handle_answer(now, peer, HostAnswer::Echo);
+    assert!(liveness.absent_members().gets_traffic(peer));
+}
+
+#[test]
 fn only_an_echo_brings_a_silent_host_back() {
     let (assignment, peer) = two_nodes();
     let (mut liveness, mut now) = (Liveness::default(), Instant::now());

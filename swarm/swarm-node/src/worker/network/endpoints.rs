@@ -48,7 +48,7 @@ pub(super) struct Endpoints {
     pub(super) tables: BTreeMap<NetworkId, TableDiff>,
     /// What the earlier daemon knew, and no record has replaced yet.
     saved: BTreeMap<(TaskId, NetworkId), SavedEndpoint>,
-    absent: AbsentMembers,
+    pub(super) absent: AbsentMembers,
 }
 
 /// A workload of any node in the assignment.

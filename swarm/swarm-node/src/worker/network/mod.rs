@@ -135,6 +135,11 @@ impl NodeNetwork {
         self.changes.send_replace(());
     }
 
+    /// The nodes that get no new connections.
+    pub(super) fn nodes_without_traffic(&self) -> BTreeSet<NodeId> {
+        self.described().endpoints.absent.without_traffic()
+    }
+
     /// Describes the endpoints that the earlier daemon knew. Records of the gossip replace them.
     pub(super) fn set_saved_endpoints(&self, saved: Vec<SavedEndpoint>) {
         let mut described = self.described();
