@@ -312,7 +312,9 @@ async fn start_node(
 
     let manager = match role {
         CertRole::Manager => {
-            Some(manager::join(config, &credentials, peer, &mut state, changes).await?)
+            // The membership is saved as a whole when the node is ready.
+            let joined = manager::join(config, &credentials, peer, &mut state, changes, |_| Ok(()));
+            Some(joined.await?)
         }
         CertRole::Worker => None,
     };

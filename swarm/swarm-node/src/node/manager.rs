@@ -289,25 +289,29 @@ fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
 
 /// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error this
 /// node is not a member of the group.
+///
+/// `save_member` gets the state with the new Raft id before the group hears of that id.
 pub(super) async fn join(
     config: &NodeConfig,
     credentials: &Credentials,
     peer: SocketAddr,
     state: &mut StateFile,
     changes: broadcast::Sender<Change>,
+    save_member: impl FnOnce(&StateFile) -> Result<(), RequestError>,
 ) -> Result<Arc<Manager>, RequestError> {
     // A failed attempt may have left a log.
     let _ = fs::remove_dir_all(raft_dir(&config.data_dir));
 
-    let joined = try_join(config, credentials, peer, state, changes).await;
+    let joined = try_join(config, credentials, peer, state, changes, save_member).await;
     if joined.is_err() {
+        state.raft_id = None;
         leave_raft(credentials, peer).await;
     }
     joined
 }
 
 /// Undoes [`join`].
-pub(super) async fn abandon(manager: &Manager, credentials: &Credentials, peer: SocketAddr) {
+async fn abandon(manager: &Manager, credentials: &Credentials, peer: SocketAddr) {
     // The manager stops last, because its removal may need its vote.
     leave_raft(credentials, peer).await;
     manager.stop().await;
@@ -326,6 +330,7 @@ async fn try_join(
     peer: SocketAddr,
     state: &mut StateFile,
     changes: broadcast::Sender<Change>,
+    save_member: impl FnOnce(&StateFile) -> Result<(), RequestError>,
 ) -> Result<Arc<Manager>, RequestError> {
     // The greeting tells this node the epoch of the group that it joins.
     let greeted = credentials.dial(peer, &Hello::Greet).await;
@@ -345,10 +350,17 @@ async fn try_join(
     );
     let manager = started.map_err(internal)?;
 
+    state.raft_id = Some(member.id.get());
+    if let Err(error) = save_member(state) {
+        manager.stop().await;
+        return Err(error);
+    }
+
     if let Err(error) = join_raft(&manager, credentials, peer, member).await {
         let is_voter = manager.raft.status().borrow().voters.contains(&member.id);
         if !is_voter {
-            manager.stop().await;
+            // This view may be old: the group may count this vote already.
+            abandon(&manager, credentials, peer).await;
             return Err(error);
         }
 
@@ -357,7 +369,6 @@ async fn try_join(
         manager.spawn(announce_address(Arc::clone(&manager), member));
     }
 
-    state.raft_id = Some(member.id.get());
     Ok(manager)
 }
 

@@ -76,21 +76,24 @@ pub(super) async fn change(
             .collect();
     }
 
+    // The node keeps running in its former role until the new one is on disk.
     let is_promotion = node.manager.is_none();
     let manager = if is_promotion {
-        Some(manager::join(config, &credentials, peer, &mut state, changes).await?)
+        // The role is saved before the group can need this node's vote. After a crash, a node that
+        // took itself for a worker would delete its log, and the group could lose its quorum.
+        let save_member = |state: &StateFile| save(data_dir, &credentials, state);
+        let joined =
+            manager::join(config, &credentials, peer, &mut state, changes, save_member).await;
+        if joined.is_err() {
+            // If this fails too, the next start finds that its member is not in the group.
+            let _ = state.save(data_dir);
+        }
+        Some(joined?)
     } else {
         state.raft_id = None;
+        save(data_dir, &credentials, &state)?;
         None
     };
-
-    // The node keeps running in its former role until the new one is on disk.
-    if let Err(error) = save(data_dir, &credentials, &state) {
-        if let Some(manager) = manager {
-            manager::abandon(&manager, &credentials, peer).await;
-        }
-        return Err(error);
-    }
 
     node.stop().await;
     if !is_promotion {

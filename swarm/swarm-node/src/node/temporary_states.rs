@@ -9,7 +9,7 @@ use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind, State, spec
 use tokio::time::{sleep, timeout};
 
 use super::{ManagerHealth, Node};
-use crate::manager::Manager;
+use crate::manager::{Manager, MemberContext};
 
 /// Time for a node to join or leave the Raft group. Afterwards, the state refuses the request.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,7 +29,7 @@ impl Node {
 
         if let Some(node) = manager.read(|state| demoted_node(state, operation))
             && !wait_until(REACHABILITY_TIMEOUT, || {
-                has_quorum_without(&self.managers(), node)
+                has_quorum_without(&self.voters(manager), node)
             })
             .await
         {
@@ -40,6 +40,21 @@ impl Node {
             ));
         }
         Ok(())
+    }
+
+    /// The managers that count for the quorum. One that is still joining has no vote.
+    fn voters(&self, manager: &Manager) -> BTreeMap<NodeId, ManagerHealth> {
+        let status = manager.raft.status().borrow().clone();
+        let voters: Vec<NodeId> = status
+            .voters
+            .iter()
+            .filter_map(|id| MemberContext::from_bytes(status.members.get(id)?))
+            .map(|member| member.node)
+            .collect();
+
+        let mut managers = self.managers();
+        managers.retain(|node, _| voters.contains(node));
+        managers
     }
 }
 
