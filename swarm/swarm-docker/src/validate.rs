@@ -236,17 +236,20 @@ mod tests {
                 "invalid DNS server address \"dns.test\"",
             ),
         ] {
-            let result = check_service(&serde_json::from_value(change.clone()).unwrap());
-            let message = result.map_or_else(|error| error.message, |()| String::new());
-            let expected = if text.is_empty() {
-                String::new()
-            } else {
-                format!("{PREFIX}{text}")
-            };
-            assert!(
-                message.starts_with(&expected) && message.is_empty() == text.is_empty(),
-                "{change}: {message}"
-            );
+            expect_error(&change, text);
+        }
+    }
+
+    /// An empty text means that the service is valid.
+    fn expect_error(service: &Value, text: &str) {
+        let result = check_service(&serde_json::from_value(service.clone()).unwrap());
+        let message = result.map_or_else(|error| error.message, |()| String::new());
+
+        if text.is_empty() {
+            assert_eq!(message, "", "{service}");
+        } else {
+            let expected = format!("{PREFIX}{text}");
+            assert!(message.starts_with(&expected), "{service}: {message}");
         }
     }
 
