@@ -1,6 +1,7 @@
 //! Members that are connected over TCP, in one process and in several.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -9,14 +10,14 @@ use std::time::Duration;
 use overlay_raft::tokio::{Raft, Start, TcpTransport, start};
 use overlay_raft::{ApplyError, Config, MemberId, RestoreError, StateMachine};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 #[tokio::test]
 async fn a_restarted_member_gets_what_it_has_missed() {
     let dir = tempfile::tempdir().unwrap();
-    let first = Member::start(1, dir.path(), 0).await;
-    let second = Member::start(2, dir.path(), 0).await;
+    let first = Member::start(1, dir.path());
+    let second = Member::start(2, dir.path());
     first
         .raft
         .status()
@@ -37,10 +38,10 @@ async fn a_restarted_member_gets_what_it_has_missed() {
         .wait_for(|status| status.voters.len() == 2)
         .await
         .unwrap();
-    let port = second.shutdown().await;
+    let listener = second.shutdown().await;
     let leader = first.raft.clone();
     let proposal = tokio::spawn(async move { leader.propose(b"b".to_vec()).await });
-    let second = Member::start(2, dir.path(), port).await;
+    let second = Member::run(2, dir.path(), listener, Start::Resume);
     let index = proposal.await.unwrap().unwrap().index;
     second.raft.wait_applied(index).await;
     assert_eq!(second.raft.with(|lines| lines.0.clone()), ["a", "b"]);
@@ -49,7 +50,7 @@ async fn a_restarted_member_gets_what_it_has_missed() {
 #[tokio::test]
 async fn a_new_member_gets_a_large_snapshot() {
     let dir = tempfile::tempdir().unwrap();
-    let first = Member::start(1, dir.path(), 0).await;
+    let first = Member::start(1, dir.path());
     first
         .raft
         .status()
@@ -59,7 +60,7 @@ async fn a_new_member_gets_a_large_snapshot() {
     for _ in 0..5 {
         first.raft.propose(vec![b'a'; 1 << 20]).await.unwrap();
     }
-    let second = Member::start(2, dir.path(), 0).await;
+    let second = Member::start(2, dir.path());
     first
         .raft
         .add_member(id(2), second.addr.clone())
@@ -78,7 +79,7 @@ async fn a_new_member_gets_a_large_snapshot() {
 #[tokio::test]
 async fn a_connection_with_an_invalid_length_is_closed() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Member::start(1, dir.path(), 0).await;
+    let member = Member::start(1, dir.path());
     let mut stream = TcpStream::connect(str::from_utf8(&member.addr).unwrap())
         .await
         .unwrap();
@@ -133,47 +134,49 @@ fn the_processes_of_the_example_survive_the_loss_of_their_leader() {
 struct Member {
     raft: Raft<Lines>,
     addr: Vec<u8>,
+    /// Keeps the port during a restart. Another socket could get it otherwise.
+    listener: TcpListener,
     transport: JoinHandle<()>,
 }
 
 impl Member {
-    async fn start(n: u64, dir: &Path, port: u16) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
-        let addr = listener.local_addr().unwrap().to_string().into_bytes();
+    /// Member 1 begins a cluster, and the others wait to be added.
+    fn start(n: u64, dir: &Path) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let how = match n {
-            _ if port > 0 => Start::Resume,
             1 => Start::Bootstrap {
-                context: addr.clone(),
+                context: context(&listener),
             },
             _ => Start::Join,
         };
-        let (raft, outgoing) = start(
-            Config::new(id(n)),
-            &dir.join(n.to_string()),
-            how,
-            Lines::default(),
-        )
-        .unwrap();
-        let transport = tokio::spawn(TcpTransport::new(listener).run(raft.clone(), outgoing));
+        Self::run(n, dir, listener, how)
+    }
+
+    fn run(n: u64, dir: &Path, listener: TcpListener, how: Start) -> Self {
+        let dir = dir.join(n.to_string());
+        let (raft, outgoing) = start(Config::new(id(n)), &dir, how, Lines::default()).unwrap();
+
+        listener.set_nonblocking(true).unwrap();
+        let copy = tokio::net::TcpListener::from_std(listener.try_clone().unwrap()).unwrap();
+        let transport = tokio::spawn(TcpTransport::new(copy).run(raft.clone(), outgoing));
+
         Self {
             raft,
-            addr,
+            addr: context(&listener),
+            listener,
             transport,
         }
     }
 
-    /// Returns the port.
-    async fn shutdown(self) -> u16 {
+    async fn shutdown(self) -> TcpListener {
         self.raft.shutdown().await;
         self.transport.await.unwrap();
-        str::from_utf8(&self.addr)
-            .unwrap()
-            .rsplit_once(':')
-            .unwrap()
-            .1
-            .parse()
-            .unwrap()
+        self.listener
     }
+}
+
+fn context(listener: &TcpListener) -> Vec<u8> {
+    listener.local_addr().unwrap().to_string().into_bytes()
 }
 
 #[derive(Default)]
