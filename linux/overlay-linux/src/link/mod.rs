@@ -44,6 +44,7 @@ pub use observed::{
     Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, OrphanMacvlan,
 };
 pub use op::{Change, Op};
+pub use overlay_core::MacAddr;
 pub use ownership::{LinkGroup, Ownership};
 pub use plan::plan;
 pub use query::{Interface, ResolvedRoute};

@@ -1,12 +1,13 @@
-//! A plan: the operations of one transaction.
+//! A plan: operations in the order in which the kernel gets them.
 
 use std::fmt;
 
 use super::program::{EncodedElement, Program};
 use super::ruleset::{BaseChain, Policy, Set, TableKey};
 
-/// The operations that change the observed state into the desired one. The kernel applies all of
-/// them or none.
+/// The operations that change the observed state into the desired one. The kernel applies all
+/// changes of tables, chains, rules and sets, or none. Tables that were dormant or have lost their
+/// protection are activated afterwards.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub(super) ops: Vec<Op>,
@@ -23,6 +24,15 @@ impl Batch {
     /// The operations in order. `Display` describes them.
     pub fn ops(&self) -> &[Op] {
         &self.ops
+    }
+
+    /// The operations of each transaction: the changes, then the activations. The kernel refuses a
+    /// transaction that changes the flags of a table and also adds, changes or deletes one of its
+    /// base chains.
+    pub(super) fn transactions(&self) -> impl Iterator<Item = &[Op]> {
+        let is_activation = |op: &Op| matches!(op.action, Action::ActivateTable { .. });
+        self.ops
+            .chunk_by(move |one, next| is_activation(one) == is_activation(next))
     }
 }
 

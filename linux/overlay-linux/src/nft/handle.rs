@@ -207,38 +207,42 @@ impl Nft {
         })
     }
 
-    /// Applies a plan as one transaction.
+    /// Applies a plan: all its changes, or none.
     ///
     /// # Errors
     /// [`NftError::Busy`] if rules were changed since the observation; [`NftError::Rejected`] names
     /// the first operation that the kernel rejected.
     pub fn apply(&mut self, batch: &Batch) -> Result<(), NftError> {
-        if batch.is_empty() {
-            self.known_generation = batch.generation;
-            return Ok(());
-        }
-
         // After a failure it is unknown what the kernel has.
         self.known_generation = None;
 
-        let Transaction { bytes, ops } = self.transaction(batch)?;
-        self.socket
-            .set_send_buffer(bytes.len() + SEND_BUFFER_OVERHEAD)
-            .map_err(|error| NftError::new(APPLY, error))?;
-        self.socket
-            .send(&bytes)
-            .map_err(|error| NftError::new(APPLY, error))?;
-        self.read_result(&ops)?;
+        let mut generation = batch.generation;
+        for ops in batch.transactions() {
+            self.commit(ops, generation)?;
 
-        #[cfg(feature = "tracing")]
-        for op in batch.ops() {
-            tracing::debug!(%op, "nf_tables changed");
+            // Each transaction increases the generation by one. The kernel skips 0.
+            generation = generation.map(|it| it.wrapping_add(1).max(1));
         }
 
-        // Each transaction increases the generation by one. The kernel skips 0.
-        self.known_generation = batch
-            .generation
-            .map(|generation| generation.wrapping_add(1).max(1));
+        self.known_generation = generation;
+        Ok(())
+    }
+
+    /// Applies operations as one transaction, if the rules still have this generation.
+    fn commit(&mut self, ops: &[Op], generation: Option<u32>) -> Result<(), NftError> {
+        let transaction = self.transaction(ops, generation)?;
+        self.socket
+            .set_send_buffer(transaction.bytes.len() + SEND_BUFFER_OVERHEAD)
+            .map_err(|error| NftError::new(APPLY, error))?;
+        self.socket
+            .send(&transaction.bytes)
+            .map_err(|error| NftError::new(APPLY, error))?;
+        self.read_result(&transaction.ops)?;
+
+        #[cfg(feature = "tracing")]
+        for op in ops {
+            tracing::debug!(%op, "nf_tables changed");
+        }
         Ok(())
     }
 
@@ -280,14 +284,18 @@ impl Nft {
         }
     }
 
-    fn transaction<'b>(&mut self, batch: &'b Batch) -> Result<Transaction<'b>, NftError> {
+    fn transaction<'b>(
+        &mut self,
+        batch: &'b [Op],
+        generation: Option<u32>,
+    ) -> Result<Transaction<'b>, NftError> {
         let mut bytes = Vec::new();
         let mut ops = BTreeMap::new();
         let batch_header = netfilter_header(0, SUBSYSTEM);
 
         // With a generation, the kernel rejects the transaction if the rules have changed since.
         let mut begin = Attributes::default();
-        if let Some(generation) = batch.generation {
+        if let Some(generation) = generation {
             begin.put_u32(NFNL_BATCH_GENID, generation);
         }
         let body = [&batch_header, begin.finish().unwrap_or_default()];
@@ -295,11 +303,11 @@ impl Nft {
         put_request(&mut bytes, NFNL_MSG_BATCH_BEGIN, 0, sequence, &body);
 
         let mut set_id = 0;
-        for (index, op) in batch.ops.iter().enumerate() {
+        for (index, op) in batch.iter().enumerate() {
             let mut requests = op.requests(&mut set_id);
 
             // The kernel always reports errors. One acknowledgement is enough to show success.
-            let is_last_op = index + 1 == batch.ops.len();
+            let is_last_op = index + 1 == batch.len();
             if is_last_op && let Some(last) = requests.last_mut() {
                 last.flags |= NLM_F_ACK;
             }

@@ -79,7 +79,7 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
             let action = Action::ActivateTable {
                 protected: current.persistent,
             };
-            stages.tables.push(Op::new(key, action));
+            stages.activate.push(Op::new(key, action));
         }
 
         let table_plan = TablePlan {
@@ -182,6 +182,8 @@ struct Stages {
     create: Vec<Op>,
     add_elements: Vec<Op>,
     add_rules: Vec<Op>,
+    /// Last, so that no packet meets the outdated rules of a dormant table.
+    activate: Vec<Op>,
 }
 
 impl Stages {
@@ -193,6 +195,7 @@ impl Stages {
             create,
             add_elements,
             add_rules,
+            activate,
         } = self;
         [
             tables,
@@ -201,6 +204,7 @@ impl Stages {
             create,
             add_elements,
             add_rules,
+            activate,
         ]
         .concat()
     }

@@ -22,6 +22,7 @@ fn changes_by_other_programs_are_undone() {
             "add chain ip vips pre { policy drop; }",
             "flush table ip vips; delete chain ip vips pre",
             "add table ip vips { flags dormant; }",
+            "flush table ip vips; delete chain ip vips pre|add table ip vips { flags dormant; }",
             "flush table ip vips|delete set ip vips services",
             "delete table ip vips",
             "flush ruleset",
@@ -70,6 +71,30 @@ fn protected_tables_survive_a_flush_and_their_socket() {
         drop(next);
         nft.clear().unwrap();
         assert_eq!(list(), "");
+    });
+}
+
+#[test(namespaces, programs("nft"))]
+fn a_restarted_program_adds_and_deletes_base_chains_of_its_protected_tables() {
+    in_namespace(|_| {
+        for chains in [&["first"][..], &["first", "second"], &["second"]] {
+            let mut tables = Ruleset::default();
+            for name in chains {
+                let chain = Chain::base(BaseChain::filter(Hook::Input, 0));
+                tables.table(TableKey::ip("guard")).chain(*name, chain);
+            }
+
+            let mut restarted = Nft::open().unwrap().with_protection();
+            restarted.reconcile(&tables).unwrap();
+            assert!(restarted.is_unchanged().unwrap());
+            if chains == ["first"] && !list().contains("flags owner") {
+                cannot_run("needs persistent tables of Linux 6.9");
+            }
+
+            run_nft("flush ruleset");
+            let repairs = restarted.reconcile(&tables).unwrap().ops;
+            assert_eq!(repairs, Vec::<String>::new(), "{chains:?}");
+        }
     });
 }
 
