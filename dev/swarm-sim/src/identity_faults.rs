@@ -14,6 +14,10 @@ pub(crate) fn swap_addresses(world: &mut World, rng: &mut StdRng) {
     nodes.shuffle(rng);
     nodes.truncate(rng.random_range(2..=3));
 
+    // A swarm heals only if a node gets an address that the others know, or keeps its own. Before
+    // `swarm init` or `swarm join` has returned, a node knows no peers, and they may not know it.
+    nodes.retain(|node| world.has_completed_join(*node));
+
     if rng.random() {
         for node in &nodes {
             world.power_off(*node);

@@ -124,6 +124,13 @@ impl Manager {
         self.disk_speed = speed;
     }
 
+    /// Lets the writes that a slow disk has accepted end now.
+    pub(crate) fn hurry_writes(&mut self, now: Instant) {
+        for (end, _) in &mut self.writes {
+            *end = now.min(*end);
+        }
+    }
+
     /// The time at which the next write is finished.
     pub(super) fn write_timeout(&self) -> Option<Instant> {
         let is_full = self.is_disk_full && self.mutation != Some(Mutation::FullDiskIgnored);

@@ -178,6 +178,22 @@ impl Manager {
         self.raft.is_leader()
     }
 
+    /// Its view of the Raft group, for the trace.
+    pub(crate) fn describe(&self) -> String {
+        let status = self.raft.status();
+        format!(
+            "member {} is {:?} in term {}, has applied {} of {}; members {:?}, voters {:?}; {:?}",
+            status.id,
+            status.role,
+            status.term,
+            status.applied,
+            status.commit,
+            status.members.keys(),
+            status.voters,
+            self.raft.health(),
+        )
+    }
+
     /// This manager as a member of the Raft group.
     pub(crate) fn member_state(&self, assignment: &Assignment) -> ManagerState {
         if self.is_excluded || assignment.excludes_member(&self.state, self.disk.member.get()) {

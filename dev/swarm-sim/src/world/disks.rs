@@ -9,9 +9,19 @@ use crate::{DiskSpeed, NodeIndex};
 impl World {
     /// Changes the time that the disk of a node needs for a write to the Raft log.
     pub fn set_disk_speed(&mut self, node: NodeIndex, speed: DiskSpeed) {
-        if self.node(node).disk_speed() != speed {
-            self.note(format!("the disk of {node} is {speed:?}"));
-            self.node_mut(node).set_disk_speed(speed);
+        if self.node(node).disk_speed() == speed {
+            return;
+        }
+        self.note(format!("the disk of {node} is {speed:?}"));
+        self.node_mut(node).set_disk_speed(speed);
+
+        // Otherwise the disk would stay slow for up to two writes, while the checks take it for
+        // fast.
+        let now = self.now;
+        if speed == DiskSpeed::Fast
+            && let Some(manager) = self.manager_mut(node)
+        {
+            manager.hurry_writes(now);
         }
     }
 
@@ -70,6 +80,7 @@ impl World {
 
     /// Ends the run with this violation, unless there was an earlier one.
     pub(crate) fn violate(&mut self, violation: Violation) -> Result<(), Failure> {
+        self.note_managers();
         self.check(Err(violation));
         self.failed()
     }

@@ -201,6 +201,7 @@ impl World {
 
             match self.unsettled() {
                 Some(what) if self.now >= start + limit => {
+                    self.note_managers();
                     return Err(Failure::Unsettled {
                         seed: self.seed(),
                         at: self.elapsed(),
@@ -305,6 +306,16 @@ impl World {
     pub fn note(&mut self, text: String) {
         let at = self.elapsed();
         self.trace.line(at, &text);
+    }
+
+    /// Adds each manager's view of the Raft group to the trace.
+    fn note_managers(&mut self) {
+        for node in self.nodes() {
+            if let Some(manager) = self.node(node).manager() {
+                let view = manager.describe();
+                self.note(format!("{node} at {}: {view}", self.node(node).ip()));
+            }
+        }
     }
 
     /// The time by the clocks of a node.

@@ -98,11 +98,13 @@ impl World {
     /// become one. Only such a node can [`leave`](Self::leave).
     pub fn can_leave(&self, node: NodeIndex) -> bool {
         let is_worker = node.0 >= self.config.managers && !self.promoted.contains(&node);
-        let has_joined = self
-            .node(node)
-            .worker()
-            .is_some_and(|worker| worker.assignment().is_some());
-        is_worker && has_joined && !self.node(node).is_suspended()
+        is_worker && self.has_completed_join(node) && !self.node(node).is_suspended()
+    }
+
+    /// Whether a node runs and has got its first assignment.
+    pub(crate) fn has_completed_join(&self, node: NodeIndex) -> bool {
+        let worker = self.node(node).worker();
+        worker.is_some_and(|worker| worker.assignment().is_some())
     }
 
     /// Removes a node that is down from the swarm. It learns this when it starts.
