@@ -80,6 +80,8 @@ pub enum Mutation {
     LocalClockInApply,
     /// A demoted manager stays in the Raft group.
     DemotionsIgnored,
+    /// A manager deletes its log when any assignment calls it a worker, also an old one.
+    DemotionNotConfirmed,
     /// Nodes register with their first address after a change.
     OldAddressReported,
     /// Nodes that were removed from the swarm are not informed.

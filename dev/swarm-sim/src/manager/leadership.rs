@@ -75,6 +75,9 @@ impl Manager {
         while let Some(output) = self.poll_leader(time) {
             match output {
                 Output::ListAbsentMembers => {
+                    let members = self.raft_members();
+                    self.leader
+                        .handle_input(time.now, Input::RaftMembers(members));
                     self.leader
                         .handle_input(time.now, Input::AbsentMembers(absent.clone()));
                 }
@@ -96,7 +99,7 @@ impl Manager {
     }
 
     /// Whether all entries that earlier leaders committed are applied.
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         let ready_at = self
             .leadership
             .as_ref()

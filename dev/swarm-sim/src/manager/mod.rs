@@ -34,8 +34,7 @@ use leadership::Leadership;
 pub(crate) use requests::{Request, RequestFailure};
 use sessions::Connection;
 
-/// Time for a new manager to get its vote, as in `swarm-node`. Then the node starts again as
-/// another member.
+/// Time for a new manager to get its vote, as in `swarm-node`. Then it is stranded.
 const JOIN_RAFT_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
@@ -49,10 +48,12 @@ pub(crate) struct Manager {
     disk_speed: DiskSpeed,
     /// Whether the last probe is not applied yet.
     awaits_probe: bool,
-    /// Whether it was removed from the Raft group, has lost its log, or could not join.
+    /// Whether it was removed from the Raft group or has lost its log.
     is_excluded: bool,
-    /// When a new member gives up unless it has a vote.
+    /// The end of the time for a new member to get its vote.
     join_deadline: Option<Instant>,
+    /// Whether it has had no vote at that time.
+    is_late: bool,
     state: State,
     pub(crate) address_book: AddressBook,
     leader: Leader,
@@ -144,6 +145,7 @@ impl Manager {
         Self {
             me,
             join_deadline,
+            is_late: false,
             raft,
             disk,
             writes: VecDeque::new(),
@@ -200,9 +202,15 @@ impl Manager {
             ManagerState::Excluded
         } else if self.leads() {
             ManagerState::Leader
+        } else if self.is_late && !self.has_vote() {
+            ManagerState::Stranded
         } else {
             ManagerState::Follower
         }
+    }
+
+    fn has_vote(&self) -> bool {
+        self.raft.status().voters.contains(&self.disk.member)
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
@@ -224,7 +232,7 @@ impl Manager {
             .take_if(|deadline| *deadline <= now)
             .is_some()
         {
-            self.is_excluded |= !self.raft.status().voters.contains(&self.disk.member);
+            self.is_late = !self.has_vote();
         }
         if self.raft.poll_timeout().is_some_and(|at| at <= now) {
             self.raft.handle_timeout(now);

@@ -1,5 +1,6 @@
 //! Requests of users and of nodes that join.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use overlay_raft::{Input, MemberChange, MemberId};
@@ -197,6 +198,13 @@ impl Manager {
             Purpose::ReplaceMember(id)
         };
         self.change_members(now, change, purpose);
+    }
+
+    /// The nodes in the Raft group, with and without a vote.
+    pub(crate) fn raft_members(&self) -> BTreeSet<NodeId> {
+        let members = self.raft.status().members.into_keys();
+        let nodes = members.filter_map(NodeIndex::of_member);
+        nodes.map(NodeIndex::node_id).collect()
     }
 
     fn members_of(&self, node: NodeIndex) -> Vec<MemberId> {

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use rand::Rng;
 use swarm_state::Operation;
-use swarm_state::leader::RoleChange;
+use swarm_state::leader::{ManagerState, RoleChange};
 use swarm_state::spec::{Availability, NodeRole};
 
 use super::{Failure, RequestId, World};
-use crate::NodeIndex;
 use crate::manager::{Manager, ManagerDisk, Request};
+use crate::{Mutation, NodeIndex};
 
 impl World {
     /// Starts all nodes except the late ones. The first one creates a swarm, the others join it.
@@ -165,10 +165,8 @@ impl World {
         }
 
         let manager = running.manager.as_ref();
-        match RoleChange::next(
-            assignment,
-            manager.map(|manager| manager.member_state(assignment)),
-        ) {
+        let state = manager.map(|manager| manager.member_state(assignment));
+        match RoleChange::next(assignment, state) {
             None => return false,
             Some(RoleChange::Promote) => {
                 let member = self.node_mut(node).next_member();
@@ -186,6 +184,10 @@ impl World {
                     .is_some_and(|(to, manager)| manager.hand_over(time.now, to));
             }
             Some(RoleChange::Demote) => {
+                if state != Some(ManagerState::Excluded) && !self.is_exclusion_confirmed(node) {
+                    return false;
+                }
+
                 self.note(format!("{node} becomes a worker"));
                 if let Some(running) = self.running_mut(node) {
                     running.manager = None;
@@ -194,6 +196,20 @@ impl World {
             }
         }
         true
+    }
+
+    /// Whether a leader with the newest state confirms that a node is not in the Raft group. A real
+    /// node learns this when it renews its certificate.
+    fn is_exclusion_confirmed(&self, node: NodeIndex) -> bool {
+        if self.config.mutation == Some(Mutation::DemotionNotConfirmed) {
+            return true;
+        }
+
+        let leader = self.leader().and_then(|leader| self.node(leader).manager());
+        leader.is_some_and(|leader| {
+            let is_current = leader.is_ready() && leader.state().index() >= self.states.newest();
+            is_current && !leader.raft_members().contains(&node.node_id())
+        })
     }
 }
 

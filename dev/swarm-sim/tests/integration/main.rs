@@ -10,5 +10,6 @@ mod manager_faults;
 mod mutations;
 mod random_faults;
 mod replay;
+mod roles;
 mod scenarios;
 mod withdrawn_records;

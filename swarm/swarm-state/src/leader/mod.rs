@@ -35,7 +35,7 @@ mod skipped_steps;
 mod task_supervisor;
 mod worker_session;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -79,6 +79,8 @@ pub struct Leader {
     absent_members: Option<AbsentMembers>,
     /// Nodes to report to the gossip.
     lost_connections: VecDeque<NodeId>,
+    /// The nodes in the Raft group, with and without a vote.
+    raft_members: BTreeSet<NodeId>,
     /// The last manager that had to be removed, and the time before which this is not repeated.
     last_removal: Option<(NodeId, Instant)>,
     skipped_steps: SkippedSteps,
@@ -95,6 +97,9 @@ pub struct Leader {
 pub enum Input {
     /// Answers [`Output::ListAbsentMembers`].
     AbsentMembers(AbsentMembers),
+    /// The nodes in the Raft group, with and without a vote. The driver passes them before each
+    /// [`Input::AbsentMembers`].
+    RaftMembers(BTreeSet<NodeId>),
     /// Answers [`Output::Propose`]: the result of the applied operation.
     Applied(ReplyValue),
     /// Answers [`Output::RemoveManager`], also if it has failed.
@@ -158,6 +163,7 @@ impl Leader {
             release_acks: BTreeMap::new(),
             absent_members: None,
             lost_connections: VecDeque::new(),
+            raft_members: BTreeSet::new(),
             last_removal: None,
             skipped_steps: SkippedSteps::default(),
             awaits_answer: false,
@@ -180,6 +186,7 @@ impl Leader {
 
         self.absent_members = None;
         self.lost_connections.clear();
+        self.raft_members.clear();
         self.last_removal = None;
         self.skipped_steps = SkippedSteps::default();
         self.awaits_answer = false;
@@ -199,6 +206,7 @@ impl Leader {
                 self.awaits_answer = false;
                 self.absent_members = Some(members);
             }
+            Input::RaftMembers(nodes) => self.raft_members = nodes,
             Input::Applied(value) => {
                 self.awaits_answer = false;
                 self.skipped_steps.applied(&value);
@@ -292,6 +300,7 @@ impl Leader {
         }
 
         if let Some(node) = self.demoted_manager(now, state) {
+            self.raft_members.remove(&node);
             self.last_removal = Some((node, now + POLL_INTERVAL));
             return Some(Output::RemoveManager(node));
         }
@@ -344,17 +353,22 @@ impl Leader {
             return None;
         }
 
-        let mut demoted = state
-            .nodes()
-            .values()
-            .filter(|node| node.spec.role == NodeRole::Worker && node.manager.is_some())
-            .map(|node| node.id)
-            .filter(|id| *id != self.node);
+        // A new member is in the group before the state lists it as a manager. Meanwhile, the node
+        // can be demoted or removed.
+        let listed = state.nodes().values().filter(|node| node.manager.is_some());
+        let members = self.raft_members.iter().copied();
+        let is_wanted = |id: NodeId| {
+            let node = state.node(id);
+            node.is_some_and(|node| node.spec.role == NodeRole::Manager)
+        };
+        let demoted = members
+            .chain(listed.map(|node| node.id))
+            .filter(|id| *id != self.node && !is_wanted(*id));
 
         // Try them in turn, because one of them may have to stay until another one is removed.
         let last = self.last_removal.map(|(last, _)| last);
-        let after_last = demoted.clone().find(|id| Some(*id) > last);
-        after_last.or_else(|| demoted.next())
+        let after_last = demoted.clone().filter(|id| Some(*id) > last).min();
+        after_last.or_else(|| demoted.min())
     }
 }
 

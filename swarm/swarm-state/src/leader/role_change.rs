@@ -11,7 +11,9 @@ pub enum RoleChange {
     /// Transfer the leadership to another manager: the leader cannot be removed from the Raft
     /// group.
     TransferLeadership,
-    /// Stop the manager and delete its log.
+    /// Stop the manager and delete its log. Unless it is [excluded](ManagerState::Excluded), the
+    /// leader must first confirm that the node is not in the Raft group: an assignment can be old,
+    /// and a new member can get its vote before the state lists it as a manager.
     Demote,
 }
 
@@ -22,6 +24,8 @@ pub enum ManagerState {
     Follower,
     /// It leads.
     Leader,
+    /// It has not got a vote in the time for a join. It may have been removed without being told.
+    Stranded,
     /// It can never take part again: it was removed from the group, or its log is lost. The node
     /// can become another member.
     Excluded,
@@ -34,8 +38,10 @@ impl RoleChange {
         match (manager, assignment.desired_role, assignment.role) {
             (None, NodeRole::Manager, _) => Some(Self::Promote),
             (Some(ManagerState::Leader), NodeRole::Worker, _) => Some(Self::TransferLeadership),
-            // An excluded member has to go before the node can join as a new one.
-            (Some(ManagerState::Excluded), NodeRole::Manager, _) => Some(Self::Demote),
+            // Such a member has to go before the node can join as a new one.
+            (Some(ManagerState::Excluded | ManagerState::Stranded), NodeRole::Manager, _) => {
+                Some(Self::Demote)
+            }
             // The observed role changes when the leader has removed the member from the group.
             (Some(_), NodeRole::Worker, NodeRole::Worker) => Some(Self::Demote),
             _ => None,

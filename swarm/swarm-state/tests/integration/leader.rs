@@ -73,6 +73,30 @@ fn failed_proposals_do_not_extend_the_time_of_silent_nodes() {
 }
 
 #[test]
+fn a_member_that_the_state_does_not_list_is_removed_unless_it_should_be_a_manager() {
+    let mut test = LeaderTest::new(3);
+    let [worker, promoted] = [1, 2].map(|number| test.world.nodes[number]);
+    let removed = NodeId::from_random([0xee; 16]);
+
+    let node = test.world.state.node(promoted).unwrap();
+    let promotion = Operation::UpdateNode {
+        id: promoted,
+        version: node.meta.version,
+        spec: NodeSpec {
+            role: NodeRole::Manager,
+            ..node.spec.clone()
+        },
+    };
+    test.world.ok(promotion);
+
+    test.handle(Input::RaftMembers([worker, promoted, removed].into()));
+    test.run(1000);
+
+    test.removals.sort();
+    assert_eq!(test.removals, [worker.min(removed), worker.max(removed)]);
+}
+
+#[test]
 fn a_pause_of_the_leader_is_no_silence_of_the_nodes() {
     let mut test = LeaderTest::new(2);
     test.open_session(test.world.nodes[1]);
