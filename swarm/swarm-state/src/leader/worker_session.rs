@@ -35,7 +35,7 @@ pub struct WorkerSession {
     last_contact: Instant,
     /// The last node that was tried although it is no known manager.
     last_searched: Option<IpAddr>,
-    /// Known managers that were tried since then.
+    /// Known managers that were tried since then, or since the last message of a leader.
     attempts_since_search: usize,
     /// The next attempt, if the last one has determined it.
     next_route: Option<Route>,
@@ -226,6 +226,7 @@ impl WorkerSession {
             WorkerInput::Received => {
                 self.last_contact = now;
                 self.lost_manager = None;
+                self.attempts_since_search = 0;
                 connection.route.named_by = None;
                 if let Some(established) = &mut connection.established {
                     established.last_received = now;

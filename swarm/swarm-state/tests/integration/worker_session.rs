@@ -175,6 +175,25 @@ fn all_managers_are_tried_although_a_silent_one_is_known_twice() {
     }
 }
 
+#[test]
+fn all_managers_are_tried_before_other_nodes_after_each_loss_of_the_leader() {
+    let mut test = SessionTest::new(5);
+    test.assignment.nodes[0].addr = Some(addr(9).ip());
+    test.session.set_assignment(&test.assignment);
+
+    for _ in 0..2 {
+        for manager in 0..5 {
+            assert_eq!(test.dial(), Some(addr(manager)));
+            if manager == 4 {
+                test.handle(WorkerInput::Connected);
+                test.handle(WorkerInput::Received);
+            }
+            test.handle(WorkerInput::Closed);
+            test.now += Duration::from_secs(2);
+        }
+    }
+}
+
 struct SessionTest {
     session: WorkerSession,
     assignment: Assignment,
