@@ -295,6 +295,11 @@ impl Node {
         }
     }
 
+    /// Whether the next daemon will find a trace of the task's program. No daemon runs.
+    pub(crate) fn has_run(&self, task: TaskId) -> bool {
+        self.worker_disk.has_run(task)
+    }
+
     pub(crate) fn manager(&self) -> Option<&Manager> {
         self.running.as_ref()?.manager.as_ref()
     }
@@ -367,6 +372,11 @@ impl RunningNode {
             .collect();
         for addr in addrs {
             gossip.join(now, addr);
+        }
+
+        // An assignment that was saved at another address may still be in use there.
+        if !assignment.is_for(self.worker.ip) {
+            return Vec::new();
         }
 
         let ids = assignment.networks.iter();

@@ -146,6 +146,12 @@ impl StateCheck {
         self.used_addresses.retain(|_, (user, _)| *user != node);
     }
 
+    /// Whether the log says that the start of a task has begun.
+    pub(crate) fn knows_start(&self, task: TaskId) -> bool {
+        let known = self.tasks.get(&task);
+        known.is_some_and(|state| state.is_none_or(|state| state >= TaskState::Starting))
+    }
+
     /// The last entry that a manager has applied.
     pub(crate) const fn newest(&self) -> u64 {
         self.newest.0

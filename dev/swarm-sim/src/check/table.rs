@@ -12,9 +12,8 @@ use crate::NodeIndex;
 #[derive(Debug, Default)]
 pub(crate) struct TableCheck {
     seen: BTreeMap<(NodeIndex, NetworkId), BTreeMap<String, Seen>>,
-    /// Tasks that a power failure has ended. Such a task starts again if the node's saved assignment
-    /// does not say that it has started.
-    interrupted: BTreeSet<String>,
+    forgotten_starts: BTreeSet<String>,
+    forgotten_stops: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +47,7 @@ impl TableCheck {
                 continue;
             };
 
-            let may_start_again = self.interrupted.contains(&record.key);
+            let may_start_again = self.forgotten_starts.contains(&record.key);
             if may_start_again && record.version > last.version {
                 continue;
             }
@@ -64,7 +63,10 @@ impl TableCheck {
                     phase: record.phase,
                 });
             }
-            if last.phase > record.phase {
+
+            let may_serve_again =
+                last.phase == Phase::Draining && self.forgotten_stops.contains(&record.key);
+            if last.phase > record.phase && !may_serve_again {
                 return Err(Violation::PhaseDecreased {
                     node,
                     network,
@@ -95,9 +97,18 @@ impl TableCheck {
         self.seen.remove(&(node, network.clone()));
     }
 
-    /// A power failure ends this task.
-    pub(crate) fn interrupt(&mut self, task: TaskId) {
-        self.interrupted.insert(task.to_string());
+    /// A daemon has ended before the managers learnt that it had started this task, and the host
+    /// has neither a process nor an exit code of it. Nobody can tell it from a new task, so it may
+    /// start again.
+    pub(crate) fn forget_start(&mut self, task: TaskId) {
+        self.forgotten_starts.insert(task.to_string());
+    }
+
+    /// A daemon has ended that could not save that this task has to stop. The next one must keep
+    /// its tasks in service without a leader, so the task may get connections until the leader
+    /// repeats the order.
+    pub(crate) fn forget_stop(&mut self, task: TaskId) {
+        self.forgotten_stops.insert(task.to_string());
     }
 
     /// The node was powered off.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use overlay_gossip::Phase;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use swarm_state::leader::{EarlierTasks, LocalTasks, Move, WorkerSession};
+use swarm_state::leader::{AssignmentSource, EarlierTasks, LocalTasks, Move, WorkerSession};
 use swarm_state::object::{NetworkAttachment, TaskStatus};
 use swarm_state::{Assignment, NetworkId, TaskId};
 
@@ -69,6 +69,8 @@ pub(crate) struct Worker {
 
 #[derive(Debug)]
 pub(crate) enum WorkerOutput {
+    /// Answered by [`Worker::handle_connected`], unless the manager is out of reach.
+    Dial(IpAddr),
     Send(IpAddr, Frame<WorkerMessage>),
     /// The same to a manager that has to relay it.
     SendThrough(IpAddr, Frame<WorkerMessage>),
@@ -101,6 +103,11 @@ pub(crate) enum WorkerOutput {
 impl WorkerDisk {
     pub(crate) fn processes(&self) -> impl Iterator<Item = TaskId> {
         self.processes.keys().copied()
+    }
+
+    /// Whether a daemon that starts with this disk finds a trace of the task's program.
+    pub(crate) fn has_run(&self, task: TaskId) -> bool {
+        self.processes.contains_key(&task) || self.exit_codes.contains_key(&task)
     }
 
     /// Ends all processes.
@@ -148,7 +155,7 @@ impl Worker {
         worker.reap_processes(time.now);
         worker.tasks = worker.disk.local_tasks();
         if let Some(saved) = worker.disk.assignment.clone() {
-            worker.assign(time, saved);
+            worker.assign(time, saved, AssignmentSource::Saved);
         }
         worker
     }
@@ -179,7 +186,7 @@ impl Worker {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let mut session = self.session.poll_timeout();
+        let mut session = self.dial_deadline().or(self.session.poll_timeout());
         if self.has_left {
             session = None;
         }

@@ -2,10 +2,10 @@
 //! [`swarm_state::leader::WorkerSession`].
 
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use swarm_state::Timestamp;
-use swarm_state::leader::{Claim, Member, Report, Reports, WorkerInput};
+use swarm_state::leader::{AssignmentSource, Claim, Member, Report, Reports, WorkerInput};
 
 use super::{Worker, WorkerOutput};
 use crate::Mutation;
@@ -17,6 +17,8 @@ use crate::message::{Frame, LeaderMessage, WorkerMessage};
 pub(super) struct Connection {
     manager: IpAddr,
     number: u64,
+    /// When the attempt to connect fails; `None` once the manager has answered.
+    dial_deadline: Option<Instant>,
     next_sent: u64,
     next_received: u64,
 }
@@ -28,15 +30,21 @@ impl Worker {
             return;
         }
 
+        if self.dial_deadline().is_some_and(|deadline| deadline <= now) {
+            self.session.handle_input(now, WorkerInput::Closed);
+        }
+
         if let Some(manager) = self.session.poll_dial(now).map(|addr| addr.ip()) {
+            let timeout = self.session.dial_timeout(now).unwrap_or(DIAL_TIMEOUT);
             self.sessions += 1;
             self.connection = Some(Connection {
                 manager,
                 number: self.sessions,
+                dial_deadline: Some(now + timeout),
                 next_sent: 0,
                 next_received: 0,
             });
-            self.session.handle_input(now, WorkerInput::Connected);
+            self.out.push_back(WorkerOutput::Dial(manager));
         }
 
         let reports = Reports {
@@ -60,6 +68,21 @@ impl Worker {
         for message in messages {
             self.send(message);
         }
+    }
+
+    /// The manager has answered [`WorkerOutput::Dial`].
+    pub(crate) fn handle_connected(&mut self, now: Instant) {
+        if let Some(connection) = &mut self.connection {
+            connection.dial_deadline = None;
+            self.session.handle_input(now, WorkerInput::Connected);
+            self.maintain_session(now);
+        }
+    }
+
+    /// The end of the present attempt to connect.
+    pub(super) fn dial_deadline(&self) -> Option<Instant> {
+        self.session.manager()?;
+        self.connection.as_ref()?.dial_deadline
     }
 
     /// Sets the members of the gossip.
@@ -107,7 +130,7 @@ impl Worker {
             && let Some(assignment) = update.apply(self.assignment())
         {
             self.session.set_assignment(&assignment);
-            self.assign(Time { now, at }, assignment);
+            self.assign(Time { now, at }, assignment, AssignmentSource::Leader);
             self.maintain_session(now);
         }
     }
@@ -150,7 +173,7 @@ impl Worker {
     }
 
     fn send(&mut self, mut body: WorkerMessage) {
-        if self.session.manager().is_none() {
+        if self.session.manager().is_none() || self.dial_deadline().is_some() {
             return;
         }
         let Some(connection) = &mut self.connection else {
@@ -181,3 +204,6 @@ impl Worker {
         });
     }
 }
+
+/// As in `swarm-node`.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use overlay_gossip::Phase;
 use rand::Rng;
 use swarm_state::leader::{
-    Condition, EarlierTasks, EndpointPhase, LocalTasks, NodeNetwork, TaskAction, TaskHistory,
-    TaskInput, TaskOutput, TaskSupervisor,
+    AssignmentSource, Condition, EarlierTasks, EndpointPhase, LocalTasks, NodeNetwork, TaskAction,
+    TaskHistory, TaskInput, TaskOutput, TaskSupervisor,
 };
 use swarm_state::object::{
     ContainerStatus, NetworkAttachment, Task, TaskExit, TaskPort, TaskState, TaskStatus,
@@ -52,7 +52,6 @@ impl WorkerDisk {
         LocalTasks::new(EarlierTasks {
             adopted: self.processes.keys().copied().collect(),
             ended: self.exit_codes.keys().copied().collect(),
-            has_saved_assignment: self.assignment.is_some(),
         })
     }
 }
@@ -79,13 +78,44 @@ impl Worker {
     }
 
     /// Replaces the assignment.
-    pub(super) fn assign(&mut self, time: Time, assignment: Assignment) {
+    pub(super) fn assign(&mut self, time: Time, assignment: Assignment, source: AssignmentSource) {
         if !self.is_disk_full {
             self.disk.assignment = Some(assignment.clone());
         }
 
         // This starts the gossip, before any task is published.
         self.out.push_back(WorkerOutput::Assigned);
+        if assignment.is_for(self.ip) {
+            self.supervise(time, &assignment, source);
+        }
+
+        self.assignment = Some(assignment);
+        self.drive_tasks(time);
+    }
+
+    /// The tasks that have to stop, although the saved assignment lets them run.
+    pub(crate) fn unsaved_stops(&self) -> Vec<TaskId> {
+        let must_run = |assignment: Option<&Assignment>, id| {
+            let assigned = assignment.and_then(|it| it.task(id));
+            assigned.is_some_and(|it| it.task.desired_state <= TaskState::Running)
+        };
+
+        self.processes()
+            .filter(|id| must_run(self.disk.assignment.as_ref(), *id))
+            .filter(|id| !must_run(self.assignment(), *id))
+            .collect()
+    }
+
+    /// The tasks whose start has begun.
+    pub(crate) fn started(&self) -> impl Iterator<Item = TaskId> {
+        self.statuses
+            .iter()
+            .filter(|(_, status)| status.state >= TaskState::Starting)
+            .map(|(id, _)| *id)
+    }
+
+    /// Passes an assignment to the supervisors, and creates those of new tasks.
+    fn supervise(&mut self, time: Time, assignment: &Assignment, source: AssignmentSource) {
         let ingress = assignment.networks.iter().find(|network| network.ingress);
         let node = NodeNetwork {
             has_gossip: true,
@@ -100,7 +130,10 @@ impl Worker {
             }
         }
 
-        for id in self.tasks.set_assignment(&assignment, &mut self.statuses) {
+        for id in self
+            .tasks
+            .set_assignment(assignment, source, &mut self.statuses)
+        {
             let assigned = assignment.task(id).cloned();
             let task = SupervisedTask {
                 supervisor: TaskSupervisor::new(assigned, time.now, self.history(id), node),
@@ -109,9 +142,6 @@ impl Worker {
             };
             self.supervised.insert(id, task);
         }
-
-        self.assignment = Some(assignment);
-        self.drive_tasks(time);
     }
 
     /// The next time at which something happens to a task.

@@ -39,6 +39,16 @@ impl World {
         host.filter(|host| host.index() < self.nodes.len())
     }
 
+    /// Whether a manager at this address answers the handshake of a connection, which takes no time.
+    pub(super) fn reaches_manager(&self, from: NodeIndex, ip: IpAddr) -> bool {
+        let Some(to) = self.host_at(ip) else {
+            return false;
+        };
+
+        let is_cut = self.net.is_cut(from, to) || self.net.is_cut(to, from);
+        self.node(to).manager().is_some() && !self.node(to).is_suspended() && !is_cut
+    }
+
     /// The present addresses of the managers, as a user knows them.
     pub(super) fn manager_addresses(&self) -> Vec<SocketAddr> {
         let managers = self.managers().into_iter();

@@ -79,6 +79,13 @@ impl World {
             let node = clone.original;
             match output {
                 WorkerOutput::TaskListens { task } => self.states.handovers.task_listens(task),
+                WorkerOutput::Dial(ip) => {
+                    if self.reaches_manager(node, ip)
+                        && let Some(clone) = &mut self.clone
+                    {
+                        clone.worker.handle_connected(self.now);
+                    }
+                }
                 WorkerOutput::Send(..) | WorkerOutput::SendThrough(..) => {
                     self.handle_worker_output(node, output);
                 }

@@ -144,6 +144,14 @@ impl World {
 
     pub(super) fn handle_worker_output(&mut self, node: NodeIndex, output: WorkerOutput) {
         match output {
+            WorkerOutput::Dial(ip) => {
+                let now = self.now;
+                if self.reaches_manager(node, ip)
+                    && let Some(running) = self.running_mut(node)
+                {
+                    running.worker.handle_connected(now);
+                }
+            }
             WorkerOutput::Send(ip, frame) => {
                 if let Some(to) = self.host_at(ip) {
                     self.send(node, to, Message::FromWorker(frame));

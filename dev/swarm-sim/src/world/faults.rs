@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::World;
 use crate::message::Message;
+use crate::node::Node;
 use crate::{DiskSpeed, Link, NodeIndex, Processes};
 
 impl World {
@@ -12,13 +13,9 @@ impl World {
         if self.node(node).is_up() {
             self.note(format!("{node} is powered off"));
         }
-        for task in self.node(node).processes() {
-            self.tables.interrupt(task);
-        }
 
-        self.node_mut(node).power_off();
+        self.lose_memory(node, Node::power_off);
         self.states.stopped(node);
-        self.tables.stopped(node);
     }
 
     /// Starts a node from its disks.
@@ -135,9 +132,30 @@ impl World {
             }
         }
 
-        self.node_mut(node).end_daemon();
+        self.lose_memory(node, Node::end_daemon);
         self.states.daemon_ended(node);
+    }
+
+    /// Ends a daemon, and tells the check of the tables what its successor cannot know.
+    fn lose_memory(&mut self, node: NodeIndex, end: fn(&mut Node)) {
+        let mut started = self.node(node).processes();
+        let mut unsaved_stops = Vec::new();
+        if let Some(worker) = self.node(node).worker() {
+            started.extend(worker.started());
+            unsaved_stops = worker.unsaved_stops();
+        }
+
+        end(self.node_mut(node));
         self.tables.stopped(node);
+
+        for task in started {
+            if !self.node(node).has_run(task) && !self.states.knows_start(task) {
+                self.tables.forget_start(task);
+            }
+        }
+        for task in unsaved_stops {
+            self.tables.forget_stop(task);
+        }
     }
 
     /// Drops everything from one node to another one, not in the other direction.

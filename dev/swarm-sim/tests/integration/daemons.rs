@@ -3,31 +3,15 @@
 use std::time::Duration;
 
 use serde_json::json;
-use swarm_sim::{Config, Failure, Mutation, Violation, World};
-use swarm_state::{NetworkId, Operation, TaskId};
+use swarm_sim::{Config, Failure, Mutation, NodeIndex, Violation, World};
+use swarm_state::spec::Availability;
+use swarm_state::{NetworkId, Operation};
 
-const fn secs(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
-
-/// A settled swarm with a service in its own network.
-fn swarm(config: Config) -> Result<World, Failure> {
-    let mut world = World::new(config);
-    world.start();
-    world.settle(secs(30))?;
-    let network = world.create_network("net");
-    world.create_service("web", 6, &[network]);
-    world.settle(secs(30))?;
-    Ok(world)
-}
-
-fn tasks(world: &World) -> Vec<TaskId> {
-    world.state().unwrap().tasks().keys().copied().collect()
-}
+use crate::common::{secs, swarm, tasks, with_managers};
 
 /// Whether all tasks continue although a daemon stops for longer than three heartbeat periods.
 fn tasks_survive_a_restart(config: Config) -> Result<bool, Failure> {
-    let mut world = swarm(config)?;
+    let mut world = swarm(config, 6)?;
     let cluster = world.state().unwrap().cluster().unwrap();
     let mut spec = serde_json::to_value(&cluster.spec).unwrap();
     spec["Dispatcher"]["HeartbeatPeriod"] = 4_000_000_000_u64.into();
@@ -70,7 +54,7 @@ fn a_leader_that_ignores_announced_restarts_is_detected() -> Result<(), Failure>
 #[test]
 fn a_crashed_daemon_that_starts_within_a_second_keeps_its_tasks() -> Result<(), Failure> {
     for seed in 0..4 {
-        let mut world = swarm(Config::new(seed, 4))?;
+        let mut world = swarm(Config::new(seed, 4), 6)?;
         let (node, before) = (world.busiest().unwrap(), tasks(&world));
         world.crash_daemon(node);
         world.run_for(secs(1))?;
@@ -82,12 +66,32 @@ fn a_crashed_daemon_that_starts_within_a_second_keeps_its_tasks() -> Result<(), 
 }
 
 #[test]
+fn an_outdated_saved_assignment_starts_no_task() -> Result<(), Failure> {
+    let mut world = swarm(Config::new(0, 2), 0)?;
+    let (leader, node) = (NodeIndex(0), NodeIndex(1));
+    world.set_availability(leader, Availability::Drain);
+
+    // The disk keeps an assignment in which the task is new. Its start fails.
+    world.scale("web", 1);
+    world.run_for(Duration::from_millis(15))?;
+    world.set_disk_full(node, true);
+    world.run_for(secs(1))?;
+    assert!(world.trace().text().contains("n2: web.1 is failed"));
+
+    world.cut(node, leader);
+    world.crash_daemon(node);
+    world.set_disk_full(node, false);
+    world.power_on(node);
+    world.run_for(secs(2))?;
+
+    assert!(!world.trace().text().contains("n2: web.1 is running"));
+    Ok(())
+}
+
+#[test]
 fn nodes_with_new_addresses_keep_their_tasks() -> Result<(), Failure> {
     for seed in 0..4 {
-        let mut world = swarm(Config {
-            managers: 3,
-            ..Config::new(seed, 5)
-        })?;
+        let mut world = swarm(with_managers(3, seed, 5), 6)?;
         let before = tasks(&world);
         for node in world.nodes() {
             world.change_address(node);
@@ -102,7 +106,7 @@ fn nodes_with_new_addresses_keep_their_tasks() -> Result<(), Failure> {
 fn tasks_of_a_node_that_leaves_are_replaced_at_once_and_the_node_can_be_removed()
 -> Result<(), Failure> {
     for seed in 0..4 {
-        let mut world = swarm(Config::new(seed, 4))?;
+        let mut world = swarm(Config::new(seed, 4), 6)?;
         let node = world.busiest().unwrap();
         world.leave(node)?;
         let known = world.state().unwrap().node(node.node_id()).unwrap();
@@ -120,7 +124,7 @@ fn tasks_of_a_node_that_leaves_are_replaced_at_once_and_the_node_can_be_removed(
 
 /// The tasks of a crashed daemon are replaced while their processes still run.
 fn replace_tasks_of_a_crashed_daemon(config: Config) -> Result<(), Failure> {
-    let mut world = swarm(config)?;
+    let mut world = swarm(config, 6)?;
     let node = world.busiest().unwrap();
     world.crash_daemon(node);
     world.run_until(secs(20), |world| world.running("web") == 6)?;

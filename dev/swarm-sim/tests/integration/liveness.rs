@@ -1,16 +1,15 @@
 //! A dead daemon is not a dead host, and a node that reaches any manager stays in the swarm.
 
-use std::time::Duration;
-
 use swarm_sim::{Config, Failure, FaultInjector, Mutation, NodeIndex, Violation, World};
-use swarm_state::TaskId;
 use swarm_state::spec::NodeState;
+
+use crate::common::{secs, swarm, tasks, with_managers};
 
 #[test]
 fn a_daemon_that_is_away_for_10_s_keeps_its_tasks_and_its_traffic() -> Result<(), Failure> {
     let faults = [World::suspend, World::crash_daemon, World::stop_daemon];
     for (managers, nodes) in [(1, 2), (1, 4), (3, 4)] {
-        let mut world = swarm(managers, nodes)?;
+        let mut world = swarm(with_managers(managers, 1, nodes), 6)?;
         let before = tasks(&world);
 
         for fault in faults {
@@ -30,7 +29,7 @@ fn a_daemon_that_is_away_for_10_s_keeps_its_tasks_and_its_traffic() -> Result<()
 
 #[test]
 fn a_daemon_that_stays_away_loses_its_tasks_and_its_traffic() -> Result<(), Failure> {
-    let mut world = swarm(1, 4)?;
+    let mut world = swarm(with_managers(1, 1, 4), 6)?;
     let node = NodeIndex(3);
 
     world.crash_daemon(node);
@@ -43,7 +42,7 @@ fn a_daemon_that_stays_away_loses_its_tasks_and_its_traffic() -> Result<(), Fail
 
 #[test]
 fn a_silent_host_loses_its_traffic_without_a_leader() -> Result<(), Failure> {
-    let mut world = swarm(1, 4)?;
+    let mut world = swarm(with_managers(1, 1, 4), 6)?;
     world.crash_daemon(NodeIndex(0));
     world.run_for(secs(20))?;
 
@@ -57,7 +56,7 @@ fn a_silent_host_loses_its_traffic_without_a_leader() -> Result<(), Failure> {
 #[test]
 fn a_host_that_falls_silent_after_its_daemon_is_given_up_within_a_second() -> Result<(), Failure> {
     for fault in [World::suspend, World::stop_daemon] {
-        let mut world = swarm(1, 4)?;
+        let mut world = swarm(with_managers(1, 1, 4), 6)?;
         let node = NodeIndex(3);
         fault(&mut world, node);
         world.run_for(secs(5))?;
@@ -74,7 +73,7 @@ fn a_host_that_falls_silent_after_its_daemon_is_given_up_within_a_second() -> Re
 #[test]
 fn a_node_that_reaches_only_a_follower_gets_new_tasks() -> Result<(), Failure> {
     for is_manager in [false, true] {
-        let mut world = swarm(3, 4)?;
+        let mut world = swarm(with_managers(3, 1, 4), 6)?;
         let leader = world.leader().unwrap();
         let node = NodeIndex(if is_manager { (leader.0 + 1) % 3 } else { 3 });
 
@@ -91,7 +90,7 @@ fn a_node_that_reaches_only_a_follower_gets_new_tasks() -> Result<(), Failure> {
 /// In a large swarm, the gossip declares such a node dead again and again.
 #[test]
 fn a_node_that_reaches_no_other_node_than_a_follower_stays_ready() -> Result<(), Failure> {
-    let mut world = swarm(3, 16)?;
+    let mut world = swarm(with_managers(3, 1, 16), 6)?;
     let follower = NodeIndex((world.leader().unwrap().0 + 2) % 3);
 
     for node in (12..16).map(NodeIndex) {
@@ -99,6 +98,23 @@ fn a_node_that_reaches_no_other_node_than_a_follower_stays_ready() -> Result<(),
             world.cut(node, other);
         }
         world.run_while_connected(node, secs(8))?;
+
+        world.heal_network();
+        world.settle(secs(30))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_node_finds_the_only_one_of_seven_managers_that_it_reaches() -> Result<(), Failure> {
+    let mut world = swarm(with_managers(7, 1, 8), 6)?;
+    let node = NodeIndex(7);
+
+    for follower in (0..7).map(NodeIndex) {
+        for other in world.nodes().filter(|it| *it != node && *it != follower) {
+            world.cut(node, other);
+        }
+        world.run_while_connected(node, secs(16))?;
 
         world.heal_network();
         world.settle(secs(30))?;
@@ -150,25 +166,6 @@ fn first_violation(mutation: Mutation) -> Violation {
     panic!("{mutation:?} is not detected");
 }
 
-/// A settled swarm with six tasks.
-fn swarm(managers: u8, nodes: u8) -> Result<World, Failure> {
-    let mut world = World::new(Config {
-        managers,
-        ..Config::new(1, nodes)
-    });
-    world.start();
-    world.settle(secs(30))?;
-
-    let network = world.create_network("net");
-    world.create_service("web", 6, &[network]);
-    world.settle(secs(30))?;
-    Ok(world)
-}
-
-fn tasks(world: &World) -> Vec<TaskId> {
-    world.state().unwrap().tasks().keys().copied().collect()
-}
-
 /// The number of other nodes that send new connections to this one.
 fn senders(world: &World, node: NodeIndex) -> usize {
     let others = world.nodes().filter(|other| *other != node);
@@ -178,8 +175,4 @@ fn senders(world: &World, node: NodeIndex) -> usize {
 fn is_down(world: &World, node: NodeIndex) -> bool {
     let known = world.state().unwrap().node(node.node_id()).unwrap();
     known.status.state == NodeState::Down
-}
-
-const fn secs(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
+mod common;
 mod daemons;
 mod handovers;
 mod identity;

@@ -4,28 +4,7 @@ use std::time::Duration;
 
 use swarm_sim::{Config, Failure, Link, NodeIndex, Processes, World};
 
-const fn secs(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
-
-/// A settled swarm with a service in its own network.
-fn swarm(config: Config, replicas: u64) -> Result<World, Failure> {
-    let mut world = World::new(config);
-    world.start();
-    world.settle(secs(30))?; // otherwise the first nodes get all tasks
-    let network = world.create_network("net");
-    world.create_service("web", replicas, &[network]);
-    world.settle(secs(30))?;
-    assert_eq!(world.running("web"), usize::try_from(replicas).unwrap());
-    Ok(world)
-}
-
-fn with_managers(managers: u8, seed: u64, nodes: u8) -> Config {
-    Config {
-        managers,
-        ..Config::new(seed, nodes)
-    }
-}
+use crate::common::{secs, swarm, with_managers};
 
 #[test]
 fn all_nodes_join_and_a_service_runs() -> Result<(), Failure> {

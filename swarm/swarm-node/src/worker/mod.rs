@@ -106,7 +106,7 @@ pub(crate) fn start(
 
     let worker = Arc::new(Worker {
         runtime: config.node.task_runtime(),
-        cluster: ClusterView::new(assignment),
+        cluster: ClusterView::new(assignment.clone()),
         managers: ManagerAccess::new(managers, credentials),
         reports: Reports::default(),
         network,
@@ -125,7 +125,11 @@ pub(crate) fn start(
     saved_endpoints::restore(&worker.config.node.data_dir, &worker.network);
 
     worker.spawn(gossip::run(Arc::clone(&worker)));
-    worker.spawn(task_supervisor::run(Arc::clone(&worker), adopted));
+    worker.spawn(task_supervisor::run(
+        Arc::clone(&worker),
+        assignment,
+        adopted,
+    ));
     worker.spawn(host_routes::run(Arc::clone(&worker)));
     worker.spawn(release_acks::run(Arc::clone(&worker)));
     worker.spawn(session::run(Arc::clone(&worker)));

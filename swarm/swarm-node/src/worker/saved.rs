@@ -80,7 +80,7 @@ fn write_assignment(file: &Path, assignment: &Assignment) -> io::Result<()> {
     durable_file::create(&draft, &serde_json::to_vec(assignment)?, 0o600)?;
 
     // The new name need not be on disk yet: after a power cut, the former assignment is good
-    // enough.
+    // enough, because it starts no task.
     fs::rename(&draft, file)
 }
 

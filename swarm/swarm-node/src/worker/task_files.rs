@@ -1,13 +1,12 @@
 //! The secrets and configs of a task, as files.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use swarm_state::{
     AssignedTask, Assignment,
     spec::{ContainerSpec, Extra, FileTarget, TemplateData, is_template},
 };
-use tokio::time::timeout;
 
 use super::{launch_spec::with_placeholders, shared::Worker};
 use crate::runtime::{LaunchSpec, TaskFile};
@@ -21,7 +20,7 @@ struct Source<'a> {
 }
 
 /// An error is the reason why the task is rejected.
-pub(super) async fn task_files(
+pub(super) fn task_files(
     worker: &Worker,
     assigned: &AssignedTask,
     launch: &LaunchSpec,
@@ -33,7 +32,10 @@ pub(super) async fn task_files(
         return Ok(Vec::new());
     }
 
-    let assignment = assignment_with_secrets(worker, container).await?;
+    let assignment = worker
+        .cluster
+        .assignment()
+        .ok_or("the node has no assignment")?;
     let sources = sources(&assignment, container)?;
     let data = template_data(&sources, launch);
 
@@ -62,25 +64,6 @@ pub(super) async fn task_files(
         files.insert(path, file);
     }
     Ok(files.into_values().collect())
-}
-
-/// The saved assignment has no secrets, so a restarted daemon waits for that of the leader.
-async fn assignment_with_secrets(
-    worker: &Worker,
-    container: &ContainerSpec,
-) -> Result<Arc<Assignment>, String> {
-    let mut assignments = worker.cluster.assignment.subscribe();
-    let is_complete = |it: &Option<Arc<Assignment>>| {
-        it.as_ref()
-            .is_some_and(|assignment| sources(assignment, container).is_ok())
-    };
-
-    if !is_complete(&assignments.borrow()) {
-        worker.leader.session().await;
-        let _ = timeout(ASSIGNMENT_TIMEOUT, assignments.wait_for(is_complete)).await;
-    }
-    let assignment = worker.cluster.assignment();
-    assignment.ok_or_else(|| "the node has no assignment".to_owned())
 }
 
 fn sources<'a>(
@@ -162,6 +145,3 @@ fn template_data(sources: &[Source<'_>], launch: &LaunchSpec) -> TemplateData {
     }
     data
 }
-
-/// Time from the start of a session to its first assignment.
-const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -48,7 +48,7 @@ pub(super) async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<
     {
         return Err(error.to_string());
     }
-    launch.files = task_files(worker, assigned, &launch).await?;
+    launch.files = task_files(worker, assigned, &launch)?;
 
     let (progress, texts) = watch::channel(String::new());
     let on_progress = move |text| drop(progress.send_replace(text));

@@ -6,8 +6,8 @@ use std::{
 };
 
 use swarm_state::{
-    AssignedTask, TaskId,
-    leader::{EarlierTasks, LocalTasks},
+    AssignedTask, Assignment, TaskId,
+    leader::{AssignmentSource, EarlierTasks, LocalTasks},
 };
 use tokio::{sync::watch, task::JoinSet};
 
@@ -44,15 +44,18 @@ pub(super) fn adopt(
     adopted
 }
 
-/// Starts a supervisor for each assigned task, until the worker stops.
-pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, AdoptedTask>) {
+/// Starts a supervisor for each assigned task, until the worker stops. `saved` is the assignment
+/// with which the worker has begun.
+pub(super) async fn run(
+    worker: Arc<Worker>,
+    saved: Option<Arc<Assignment>>,
+    mut adopted: BTreeMap<TaskId, AdoptedTask>,
+) {
     let mut assignments = worker.cluster.assignment.subscribe();
-    let saved = assignments.borrow().clone();
     let ended = worker.runtime.ended();
     let mut tasks = LocalTasks::new(EarlierTasks {
         adopted: adopted.keys().copied().collect(),
         ended: ended.iter().filter_map(|id| id.parse().ok()).collect(),
-        has_saved_assignment: saved.is_some_and(|saved| worker.owns(&saved)),
     });
     let mut senders: BTreeMap<TaskId, watch::Sender<Option<AssignedTask>>> = BTreeMap::new();
     let mut drivers = JoinSet::new();
@@ -68,6 +71,10 @@ pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, Adopt
                 let Some(assignment) = assignment.filter(|it| worker.owns(it)) else {
                     continue;
                 };
+                let source = match &saved {
+                    Some(saved) if Arc::ptr_eq(saved, &assignment) => AssignmentSource::Saved,
+                    _ => AssignmentSource::Leader,
+                };
 
                 for (id, sender) in &senders {
                     send_if_changed(sender, assignment.task(*id));
@@ -76,7 +83,7 @@ pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, Adopt
                 let mut new = BTreeSet::new();
                 worker.reports.tasks.send_if_modified(|statuses| {
                     let before = statuses.len();
-                    new = tasks.set_assignment(&assignment, statuses);
+                    new = tasks.set_assignment(&assignment, source, statuses);
                     statuses.len() != before
                 });
                 for id in new {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::object::{TaskState, TaskStatus};
+use crate::object::{Task, TaskState, TaskStatus};
 use crate::{Assignment, TaskId};
 
 /// The tasks of one node, from the start of its daemon.
@@ -23,8 +23,16 @@ pub struct EarlierTasks {
     pub adopted: BTreeSet<TaskId>,
     /// The ended tasks that the runtime still has, the oldest first.
     pub ended: Vec<TaskId>,
-    /// Whether the first assignment will be one that an earlier daemon has saved.
-    pub has_saved_assignment: bool,
+}
+
+/// Where an assignment comes from.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum AssignmentSource {
+    /// The leader has sent it to this daemon.
+    Leader,
+    /// An earlier daemon has saved it. It may be outdated, so it neither starts a task nor ends one
+    /// that it does not contain.
+    Saved,
 }
 
 impl LocalTasks {
@@ -44,31 +52,34 @@ impl LocalTasks {
     pub fn set_assignment(
         &mut self,
         assignment: &Assignment,
+        source: AssignmentSource,
         statuses: &mut BTreeMap<TaskId, TaskStatus>,
     ) -> BTreeSet<TaskId> {
         statuses.retain(|id, status| {
             assignment.task(*id).is_some() || status.state <= TaskState::Running
         });
 
+        // A task that has a status but no supervisor has ended. One that is new according to a saved
+        // assignment may have run since, and another task may have its slot and its address now.
+        let mut new: BTreeSet<TaskId> = assignment
+            .tasks
+            .iter()
+            .map(|assigned| &assigned.task)
+            .filter(|task| source == AssignmentSource::Leader || self.has_started(task))
+            .map(|task| task.id)
+            .filter(|id| !self.supervised.contains(id) && !statuses.contains_key(id))
+            .collect();
+
         // Those that are still assigned get a supervisor, which reports their end first.
         let ended_earlier = self.earlier.ended.drain(..);
         self.ended
             .extend(ended_earlier.filter(|id| assignment.task(*id).is_none()));
 
-        // A task that has a status but no supervisor has ended.
-        let mut new: BTreeSet<TaskId> = assignment
-            .tasks
-            .iter()
-            .map(|assigned| assigned.task.id)
-            .filter(|id| !self.supervised.contains(id) && !statuses.contains_key(id))
-            .collect();
-
         // An adopted task that is not assigned gets a supervisor too, which stops it. A saved
         // assignment does not decide this, because the task may be newer.
-        if !self.earlier.has_saved_assignment {
+        if source == AssignmentSource::Leader {
             new.append(&mut self.earlier.adopted);
         }
-        self.earlier.has_saved_assignment = false;
         self.earlier.adopted.retain(|id| !new.contains(id));
 
         self.supervised.extend(&new);
@@ -87,6 +98,12 @@ impl LocalTasks {
             return None;
         }
         self.ended.pop_front()
+    }
+
+    fn has_started(&self, task: &Task) -> bool {
+        task.status.state >= TaskState::Starting
+            || self.earlier.adopted.contains(&task.id)
+            || self.earlier.ended.contains(&task.id)
     }
 }
 

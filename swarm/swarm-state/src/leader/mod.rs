@@ -48,7 +48,7 @@ pub use endpoint_supervisor::{
     Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
 };
 pub use liveness::{AbsentMembers, HostAnswer, HostReport, Liveness};
-pub use local_tasks::{EarlierTasks, LocalTasks};
+pub use local_tasks::{AssignmentSource, EarlierTasks, LocalTasks};
 pub(crate) use readiness::UNPUBLISHED_PORT_TIMEOUT;
 pub use role_change::{ManagerState, RoleChange};
 use session::Session;
