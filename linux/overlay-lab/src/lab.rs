@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership};
+use overlay_linux::link::{Desired, Link, LinkName, MacAddr, Netlink, NetnsLink, Ownership};
 use overlay_linux::netns::NetNs;
 use overlay_linux::userns;
 
@@ -33,6 +33,8 @@ pub struct Lab {
     switch: Arc<NetNs>,
     ports: BTreeMap<String, Port>,
     next_port: u32,
+    /// The MAC address of each host that was ever added.
+    macs: BTreeMap<String, MacAddr>,
 }
 
 /// The link between the switch and a host.
@@ -70,12 +72,14 @@ impl Lab {
             switch: Arc::new(switch),
             ports: BTreeMap::new(),
             next_port: 0,
+            macs: BTreeMap::new(),
         };
         lab.apply()?;
         Ok(lab)
     }
 
-    /// Adds a host with the interface `eth1`.
+    /// Adds a host with the interface `eth1`. With the name of a removed host, it gets that one's MAC
+    /// address, like a computer that boots again.
     ///
     /// # Errors
     ///
@@ -85,6 +89,7 @@ impl Lab {
 
         let mut interface = NetnsLink::new(Arc::clone(host.netns()), interface_name(INTERFACE)?);
         interface.addresses = addresses.iter().copied().collect();
+        interface.mac = Some(*self.macs.entry(name.to_owned()).or_insert_with(random_mac));
         self.connect(name, interface)?;
         Ok(host)
     }
@@ -253,6 +258,12 @@ pub(crate) fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<(), LabE
         });
     }
     Ok(())
+}
+
+/// A locally administered unicast address.
+fn random_mac() -> MacAddr {
+    let [a, b, c, d, e]: [u8; 5] = rand::random();
+    MacAddr::new([0x02, a, b, c, d, e])
 }
 
 /// The interface of each host.

@@ -53,6 +53,25 @@ fn hosts_reach_each_other() {
     connect(&client, &server);
 }
 
+#[test(namespaces, programs("ip"))]
+fn a_host_that_is_added_again_keeps_its_mac_address() {
+    let mac_of = |host: &Host| {
+        let mut ip = Command::new("ip");
+        ip.args(["-brief", "link", "show", "eth1"]);
+        let output = host.run(|| ip.output()).unwrap().unwrap();
+        let line = String::from_utf8(output.stdout).unwrap();
+        line.split_whitespace().nth(2).unwrap().to_owned()
+    };
+    let (mut lab, server, client) = two_hosts();
+    let before = mac_of(&server);
+
+    lab.remove_host("host1").unwrap();
+    let rebooted = lab.add_host("host1", server.addresses()).unwrap();
+
+    assert_eq!(mac_of(&rebooted), before);
+    assert_ne!(mac_of(&client), before);
+}
+
 #[test(namespaces)]
 fn disconnected_hosts_are_silent_until_they_are_connected_again() {
     let (mut lab, server, client) = two_hosts();
