@@ -5,6 +5,7 @@
 extern crate test_harness;
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, ExitCode, Output, Stdio};
 use std::time::Duration;
@@ -56,16 +57,37 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
 
 #[test(root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
 fn no_acknowledged_write_is_lost_in_a_fault() {
-    // `forced_cluster` is missing: it sometimes fails for a reason that is not known yet. See
-    // docs/benchmarks/managers.md.
-    let faults = "kill,pause,disconnect,receive_nothing,partial_partition,full_disk,hanging_disk,\
-        slow_disks,power_cut,power_cut_of_all,swapped_addresses,clone";
-    let report = report(&format!("faults --count 12 --only {faults}"));
+    let report = report("faults --count 13");
 
     let rows = report["rows"].as_array().unwrap().iter();
     let recoveries = rows.filter(|row| row["what"].as_str().unwrap().ends_with("/recovery"));
-    assert_eq!(recoveries.count(), 12);
+    assert_eq!(recoveries.count(), 13);
     assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
+}
+
+#[test(root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
+fn a_trial_that_fails_is_counted_and_the_next_one_runs() {
+    // With this `cp`, the clone has no disk.
+    let [temp, programs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    symlink("/bin/true", programs.path().join("cp")).unwrap();
+    let path = std::env::var("PATH").unwrap();
+
+    let output = swarm_bench("faults --count 2 --only clone,kill --json", temp.path())
+        .env("PATH", format!("{}:{path}", programs.path().display()))
+        .output()
+        .unwrap();
+
+    assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+    assert!(stderr(&output).contains("clone, Leader: NOT RECOVERED"));
+    assert_no_files(temp.path());
+
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let value = |name| row(&report, name)["max"].as_f64().unwrap();
+    assert_eq!(value("faults"), 2.0);
+    assert_eq!(value("unrecovered_faults"), 1.0);
+    assert_eq!(value("lost_writes"), 0.0);
+    assert!(value("acknowledged_writes") > 0.0);
+    assert!(value("kill/recovery") > 0.0);
 }
 
 /// After SIGKILL a single datagram can be lost: the one that the daemon was forwarding.

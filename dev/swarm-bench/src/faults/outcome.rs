@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use swarm_client::clock;
 use swarm_demo::wait_until;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::fault::{Fault, Trial};
 use super::swarm::{RECOVERY_TIMEOUT, Swarm};
@@ -23,8 +23,25 @@ pub(super) struct Outcome {
     failed_requests: usize,
     replaced_tasks: usize,
     power_cut: Option<PowerCut>,
+}
+
+/// The writes of all trials, also of those from which the swarm did not recover.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    pub(super) acknowledged: usize,
+    /// Acknowledged writes for which not every manager could be asked.
+    pub(super) unchecked: usize,
     /// Acknowledged writes that are missing.
     pub(super) lost: BTreeSet<String>,
+}
+
+/// How the swarm came back from a fault.
+struct Recovery {
+    /// From the end of the fault until all managers answered.
+    time: Duration,
+    /// For a power cut, the time until the task of the victim ran elsewhere.
+    moved: Option<Duration>,
+    replaced_tasks: usize,
 }
 
 /// Times from a power cut.
@@ -35,43 +52,48 @@ struct PowerCut {
 }
 
 impl Outcome {
-    /// Causes a fault in a healthy swarm under load, and waits until the swarm has recovered.
-    pub(super) async fn measure(swarm: &mut Swarm, trial: Trial) -> Result<Self, BenchError> {
-        let tasks_before = swarm.settle().await?;
+    /// Causes a fault in a healthy swarm under load, and waits until the swarm is healthy again.
+    pub(super) async fn measure(
+        swarm: &mut Swarm,
+        trial: Trial,
+        writes: &mut Writes,
+    ) -> Result<Self, BenchError> {
         let entries = trial.entries(swarm);
         let requests = swarm.start_requests(&entries)?;
         let writers = Writers::start(trial.writable(swarm), trial);
         sleep(BEFORE_FAULT).await;
 
         let began = UNIX_EPOCH + Duration::from_millis(clock::unix_millis());
-        let moved = trial.run(swarm).await?;
-        let ended = clock::now();
+        let recovery = in_time(recover_from(trial, swarm, &writers, &mut writes.lost)).await;
 
-        // A manager that answers must have all writes, also while others are still being added.
-        let mut lost = missing_writes(swarm, || writers.acknowledged()).await?;
-        let recovery = ended.elapsed();
-        let tasks_after = swarm.wait_for_service().await?;
-
+        // The managers may answer although the swarm has not recovered.
         let written = writers.stop().await;
-        lost.extend(missing_writes(swarm, || written.acknowledged.clone()).await?);
-        writers::remove_all(&swarm.witness().client()).await?;
+        let checked = find_lost(swarm, || written.acknowledged.clone(), &mut writes.lost).await;
+        writes.acknowledged += written.acknowledged.len();
+        if checked.is_err() {
+            writes.unchecked += written.acknowledged.len();
+        }
+
+        let recovery = recovery?;
+        checked?;
+        in_time(writers::remove_all(&swarm.witness().client())).await?;
 
         let mut failed = requests.finish();
         failed.retain(|request| request.body.is_err());
         let last_failure = failed.iter().map(|request| request.started).max();
         let traffic = last_failure.and_then(|time| time.duration_since(began).ok());
 
+        in_time(swarm.settle()).await?;
         Ok(Self {
             no_writes: written.longest_pause,
-            recovery,
+            recovery: recovery.time,
             failed_writes: written.failed,
             failed_requests: failed.len(),
-            replaced_tasks: tasks_before.difference(&tasks_after).count(),
-            power_cut: moved.map(|tasks| PowerCut {
+            replaced_tasks: recovery.replaced_tasks,
+            power_cut: recovery.moved.map(|tasks| PowerCut {
                 traffic: traffic.unwrap_or_default(),
                 tasks,
             }),
-            lost,
         })
     }
 }
@@ -92,9 +114,6 @@ impl fmt::Display for Outcome {
                 f,
                 "; traffic moved in {traffic:.1?}, the task in {tasks:.1?}"
             )?;
-        }
-        if !self.lost.is_empty() {
-            write!(f, "; LOST WRITES: {:?}", self.lost)?;
         }
         Ok(())
     }
@@ -127,13 +146,45 @@ pub(super) fn rows(fault: Fault, outcomes: &[Outcome]) -> impl Iterator<Item = R
     rows.into_iter().flatten()
 }
 
-/// Waits until each manager answers. Returns the writes that were acknowledged before the question
-/// and are not in the answer.
-async fn missing_writes(
+/// Causes the fault, and waits until all managers and all tasks answer.
+async fn recover_from(
+    trial: Trial,
+    swarm: &mut Swarm,
+    writers: &Writers,
+    lost: &mut BTreeSet<String>,
+) -> Result<Recovery, BenchError> {
+    let moved = trial.run(swarm).await?;
+    let ended = clock::now();
+
+    // A manager that answers must have all writes, also while others are still being added.
+    find_lost(swarm, || writers.acknowledged(), lost).await?;
+    let time = ended.elapsed();
+
+    let tasks = swarm.wait_for_service().await?;
+    Ok(Recovery {
+        time,
+        moved,
+        replaced_tasks: swarm.tasks.difference(&tasks).count(),
+    })
+}
+
+/// Keeps a request that is never answered from stopping the benchmark.
+async fn in_time<T>(step: impl Future<Output = Result<T, BenchError>>) -> Result<T, BenchError> {
+    timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|_| {
+        Err(BenchError::Timeout {
+            action: "the recovery".to_owned(),
+            seconds: STEP_TIMEOUT.as_secs(),
+        })
+    })
+}
+
+/// Waits until each manager answers. Adds the writes to `lost` that were acknowledged before the
+/// question and are not in the answer.
+async fn find_lost(
     swarm: &Swarm,
     acknowledged: impl Fn() -> Vec<String>,
-) -> Result<BTreeSet<String>, BenchError> {
-    let mut lost = BTreeSet::new();
+    lost: &mut BTreeSet<String>,
+) -> Result<(), BenchError> {
     for manager in &swarm.managers {
         let (missing, _) = wait_until("all managers answer", RECOVERY_TIMEOUT, async || {
             let mut expected = acknowledged();
@@ -146,7 +197,9 @@ async fn missing_writes(
         .await?;
         lost.extend(missing);
     }
-    Ok(lost)
+    Ok(())
 }
 
 const BEFORE_FAULT: Duration = Duration::from_millis(300);
+/// Longer than the timeouts within a step, whose errors say more.
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);

@@ -25,6 +25,8 @@ pub(super) struct Swarm {
     /// The leader first, as of the last [`settle`](Self::settle).
     pub(super) managers: [Machine; 3],
     pub(super) worker: Machine,
+    /// The ids of the tasks, as of the last [`settle`](Self::settle).
+    pub(super) tasks: BTreeSet<String>,
     client: Host,
 }
 
@@ -37,7 +39,7 @@ pub(super) enum Role {
 }
 
 impl Swarm {
-    /// Starts the machines and lets them form a swarm.
+    /// Starts the machines in an empty directory, and waits until they are a healthy swarm.
     pub(super) async fn start(dir: &Path) -> Result<Self, BenchError> {
         let mut lab = Lab::new().map_err(DemoError::from)?;
         let client_address = IpNet::new_assert(IpAddr::V4(address(100)), PREFIX_LEN);
@@ -58,12 +60,15 @@ impl Swarm {
             join_swarm(&machine.client(), &first.client(), first.addr.into(), role).await?;
         }
 
-        Ok(Self {
+        let mut swarm = Self {
             lab,
             managers,
             worker,
+            tasks: BTreeSet::new(),
             client,
-        })
+        };
+        swarm.settle().await?;
+        Ok(swarm)
     }
 
     /// The lab and the machine with this role.
@@ -87,8 +92,8 @@ impl Swarm {
         self.managers.iter().chain([&self.worker])
     }
 
-    /// Waits until the swarm is healthy and each machine has a task. Returns the ids of the tasks.
-    pub(super) async fn settle(&mut self) -> Result<BTreeSet<String>, BenchError> {
+    /// Waits until the swarm is healthy and each machine has a task.
+    pub(super) async fn settle(&mut self) -> Result<(), BenchError> {
         let api = self.witness().client();
         let find_leader = async || healthy_leader(&get(&api, "/nodes").await?);
         wait_until("all nodes are ready", RECOVERY_TIMEOUT, find_leader).await?;
@@ -98,11 +103,11 @@ impl Swarm {
         if tasks.values().collect::<BTreeSet<_>>().len() != REPLICAS {
             replace_service(&api).await?;
         }
-        let tasks = self.wait_for_service().await?;
+        self.tasks = self.wait_for_service().await?;
 
         let (leader, _) = wait_until("there is a leader", RECOVERY_TIMEOUT, find_leader).await?;
         self.managers.sort_by_key(|manager| manager.name != leader);
-        Ok(tasks)
+        Ok(())
     }
 
     /// Waits until each machine leads to each task. Returns the ids of the tasks.
