@@ -26,6 +26,7 @@ mod one_socket;
 mod plugins;
 mod readme;
 mod recovery;
+mod rejoining;
 mod remote;
 mod role_changes;
 mod runtimes;

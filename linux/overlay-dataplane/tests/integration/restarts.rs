@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use overlay_dataplane::{DataPlane, NetNs, dns::SERVER_ADDR};
+use overlay_dataplane::{
+    DataPlane, Endpoint, Interface, NetNs, Protocol, Service, Workload, dns::SERVER_ADDR,
+};
 use test_harness::wait_until;
 
 use crate::{
@@ -139,6 +141,34 @@ fn no_socket_stays_when_its_workload_or_the_whole_network_is_removed() {
     assert!(!is_port_free(&last));
     remove(&cluster);
     assert!(is_port_free(&last));
+}
+
+#[test(namespaces)]
+fn the_first_pass_after_a_restart_can_publish_a_new_workload() {
+    let mut cluster = Cluster::new(1);
+    let service = Service::new("web").with_port(Protocol::Tcp, 8080, 80);
+    cluster.update_all(|state| state.set_service("web", service.clone()));
+    block_on(cluster.planes[0].stop());
+    take_over(&mut cluster);
+
+    let netns = Arc::new(NetNs::create().unwrap());
+    serve(&netns, "web");
+    let interface = Interface::new("ingress", ip("10.0.0.11"));
+    let mut workload = Workload::new(netns, [interface.clone()]);
+    workload.service = Some("web".into());
+    let mut endpoint = Endpoint::new("0", interface);
+    endpoint.service = Some("web".into());
+    cluster.planes[0].update(|state| {
+        state.set_workload("w11", workload).unwrap();
+        state.set_endpoint("w11", endpoint).unwrap();
+    });
+
+    cluster.planes[0].resume();
+    assert_eq!(cluster.sync(0).check(), Ok(()));
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+    remove(&cluster);
 }
 
 /// The data plane of the first host keeps its sockets.
