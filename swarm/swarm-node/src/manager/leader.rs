@@ -127,6 +127,10 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCom
     let answer = match output {
         Output::Propose(operation) => Input::Applied(propose(manager, operation).await?.value),
         Output::ListAbsentMembers => {
+            let members = manager.members().into_iter().map(|member| member.node);
+            let input = Input::RaftMembers(members.collect());
+            manager.decide(|leader| leader.handle_input(clock::instant(), input));
+
             let absent = manager.absent.get().map(|absent| absent.borrow().clone());
             Input::AbsentMembers(absent.unwrap_or_default())
         }

@@ -4,7 +4,7 @@ use std::{
     fmt,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use overlay_gossip::tokio::Agent;
@@ -80,6 +80,7 @@ pub(crate) struct Manager {
     pub(super) absent: OnceLock<watch::Receiver<AbsentMembers>>,
     credentials: watch::Sender<Credentials>,
     listener: ListenerHandle,
+    started: Instant,
     background_tasks: Mutex<JoinSet<()>>,
 }
 
@@ -97,6 +98,10 @@ pub(crate) enum LeaderReply {
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the reply of a leader after another one was elected.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a new manager to receive the log and its vote.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The writes that a slow disk adds to that time.
+const JOIN_WRITES: u32 = 8;
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for Manager {
@@ -141,6 +146,7 @@ impl Manager {
             absent: OnceLock::new(),
             credentials: watch::Sender::new(config.credentials),
             listener: config.listener.handle(),
+            started: clock::instant(),
             background_tasks: Mutex::new(JoinSet::new()),
         };
         Ok((Arc::new(manager), outgoing, config.listener))
@@ -218,9 +224,23 @@ impl Manager {
             ManagerState::Excluded
         } else if self.is_leader() {
             ManagerState::Leader
+        } else if !self.has_vote() && self.started.elapsed() > self.join_timeout() {
+            ManagerState::Stranded
         } else {
             ManagerState::Follower
         }
+    }
+
+    /// Whether its own log lists this manager as a voter. The group may count its vote earlier.
+    pub(crate) fn has_vote(&self) -> bool {
+        let receiver = self.raft.status();
+        let status = receiver.borrow();
+        status.voters.contains(&status.id)
+    }
+
+    /// Time for a new manager to receive the log and its vote, at the present speed of its disk.
+    pub(crate) fn join_timeout(&self) -> Duration {
+        JOIN_TIMEOUT + self.raft.health().write_time * JOIN_WRITES
     }
 
     /// Node ids and addresses of all managers, according to the Raft log.

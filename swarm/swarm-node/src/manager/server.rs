@@ -9,11 +9,7 @@ use std::{
 
 use ipnet::IpNet;
 use overlay_dataplane::host::gateway_candidates;
-use swarm_state::{
-    NewNode, NodeId, Operation, State, Timestamp,
-    object::{Cluster, Node},
-    spec::NodeRole,
-};
+use swarm_state::{NewNode, NodeId, Operation, State, Timestamp, object::Cluster, spec::NodeRole};
 
 use super::{control, fence, raft_member::Manager, raft_transport, relay, session};
 use crate::{
@@ -223,7 +219,7 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
         removed,
         demoted,
         in_raft_group,
-    } = manager.read(|state| Standing::of(node, state));
+    } = Standing::of(node, manager);
 
     let allowed = match hello {
         Hello::Session
@@ -231,7 +227,8 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
         | Hello::RenewCertificate(_)
         | Hello::Greet
         | Hello::Duplicate => true,
-        Hello::Raft => !removed && (!demoted || in_raft_group),
+        // The removal of a member can need its own vote.
+        Hello::Raft => in_raft_group || (!removed && !demoted),
         Hello::Control | Hello::SessionOf { .. } => !removed && !demoted,
         Hello::RootCa | Hello::Locate | Hello::IssueCertificate(_) => !removed,
     };
@@ -255,12 +252,30 @@ struct Standing {
 }
 
 impl Standing {
-    fn of(id: NodeId, state: &State) -> Self {
-        let node = state.node(id);
-        Self {
-            removed: state.was_removed(id),
-            demoted: node.is_some_and(|node| node.spec.role == NodeRole::Worker),
-            in_raft_group: node.is_some_and(|node| node.manager.is_some()),
+    fn of(id: NodeId, manager: &Manager) -> Self {
+        let mut standing = manager.read(|state| {
+            let node = state.node(id);
+            Self {
+                removed: state.was_removed(id),
+                demoted: node.is_some_and(|node| node.spec.role == NodeRole::Worker),
+                in_raft_group: node.is_some_and(|node| node.manager.is_some()),
+            }
+        });
+
+        // A new member is in the group before the state lists it as a manager.
+        if !standing.in_raft_group {
+            standing.in_raft_group = manager.members().iter().any(|member| member.node == id);
+        }
+        standing
+    }
+
+    /// The role in the next certificate. A demoted manager keeps its own until it has left the Raft
+    /// group: the last one has no successor, and all others would refuse it as a worker.
+    const fn role(&self) -> CertRole {
+        if self.demoted && !self.in_raft_group {
+            CertRole::Worker
+        } else {
+            CertRole::Manager
         }
     }
 }
@@ -346,9 +361,11 @@ async fn renew(
     let node = peer.node_id;
     let has_expired = peer.remaining(clock::system_now()).is_zero();
 
-    // In these two cases an outdated state could grant too much.
-    let standing = manager.read(|state| Standing::of(node, state));
-    let is_being_demoted = standing.demoted && standing.in_raft_group;
+    // In these two cases an outdated state could grant too much. It could also take too much: a
+    // manager deletes its log when it gets the certificate of a worker.
+    let standing = Standing::of(node, manager);
+    let is_manager = standing.in_raft_group || peer.role == CertRole::Manager;
+    let is_being_demoted = standing.demoted && is_manager;
     if (has_expired || is_being_demoted)
         && let Err(error) = manager.raft.read_barrier().await
     {
@@ -358,18 +375,14 @@ async fn renew(
     if manager.read(|state| state.was_removed(node)) {
         return IssueReply::Removed;
     }
-    let known = manager.read(|state| {
-        state
-            .node(node)
-            .map(|node| (role(node), node.renewed_certificate))
-    });
-    let Some((role, renewed)) = known else {
+    let Some(renewed) = manager.read(|state| Some(state.node(node)?.renewed_certificate)) else {
         return refuse(UNKNOWN_NODE);
     };
     if has_expired && clock::timestamp(peer.not_before) < renewed {
         return refuse("the certificate has expired, and the node has had a newer one");
     }
 
+    let role = Standing::of(node, manager).role();
     let valid_since = renewed_since(peer.not_before, clock::system_now());
     let issued = match sign(manager, node, role, &request.csr_pem) {
         Ok(issued) => issued,
@@ -391,16 +404,6 @@ fn renewed_since(not_before: SystemTime, now: SystemTime) -> Timestamp {
     clock::timestamp(not_before.min(now - MAX_CLOCK_SKEW - Duration::from_secs(1)))
 }
 
-/// The role in the next certificate. A demoted manager keeps its own until it has left the Raft
-/// group: the last one has no successor, and all others would refuse it as a worker.
-fn role(node: &Node) -> CertRole {
-    if node.manager.is_some() {
-        CertRole::Manager
-    } else {
-        node.spec.role.into()
-    }
-}
-
 const UNKNOWN_NODE: &str = "the node is not part of this cluster";
 
 /// Issues the next certificate of this manager without the others, which cannot be reached with an
@@ -410,10 +413,11 @@ pub(crate) fn renew_own_certificate(
     manager: &Manager,
     key: &NodeKey,
 ) -> Result<NodeIdentity, IssueError> {
-    let Some(role) = manager.read(|state| state.node(manager.node).map(role)) else {
+    if manager.read(|state| state.node(manager.node).is_none()) {
         return Err(IssueError::Refused(NO_CLUSTER.to_owned()));
-    };
+    }
 
+    let role = Standing::of(manager.node, manager).role();
     let issued = sign(manager, manager.node, role, &key.csr()?).map_err(IssueError::Refused)?;
     let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?;
     Ok(identity)

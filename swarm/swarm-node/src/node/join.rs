@@ -312,9 +312,7 @@ async fn start_node(
 
     let manager = match role {
         CertRole::Manager => {
-            // The membership is saved as a whole when the node is ready.
-            let joined = manager::join(config, &credentials, peer, &mut state, changes, |_| Ok(()));
-            Some(joined.await?)
+            Some(manager::join(config, &credentials, peer, &mut state, changes).await?)
         }
         CertRole::Worker => None,
     };

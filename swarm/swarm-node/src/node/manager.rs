@@ -3,17 +3,18 @@
 use std::{fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use overlay_raft::{
-    MemberId, RedbLog, ResumeError,
+    MemberId, RedbLog, ResumeError, Role,
     tokio::{Start, StartError},
 };
 use swarm_state::{
-    Change, NodeId, Operation, RequestError, RequestErrorKind, State, object::Epoch, spec::NodeRole,
+    Change, NodeId, Operation, RequestError, RequestErrorKind, State, leader::ManagerState,
+    object::Epoch, spec::NodeRole,
 };
 use tokio::{sync::broadcast, time::sleep};
 
 use super::{
     errors::{internal, unavailable},
-    state_file::{StateFile, identity_dir, raft_dir},
+    state_file::{StateFile, raft_dir},
 };
 use crate::{
     clock,
@@ -26,14 +27,10 @@ use crate::{
         control::{ControlReply, ControlRequest},
         messages::Hello,
     },
-    security::{DataKey, DataKeyError, store},
+    security::{DataKey, DataKeyError},
     worker,
 };
 
-/// Timeout for a new manager to receive the log and its vote.
-const JOIN_RAFT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The writes that a slow disk adds to that time.
-const JOIN_RAFT_WRITES: u32 = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_REQUESTS: usize = 20;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
@@ -223,9 +220,8 @@ fn continue_as_worker(
 
     // The private key is saved without encryption: the data key is deleted before the node becomes
     // a manager again.
-    store::save(&identity_dir(&config.data_dir), &credentials.identity).map_err(internal)?;
     state.raft_id = None;
-    state.save(&config.data_dir).map_err(internal)
+    state.save_with_identity(&config.data_dir, &credentials.identity)
 }
 
 /// Registers this manager's address if the Raft group or the state has another one, or none.
@@ -233,6 +229,11 @@ async fn announce_address(manager: Arc<Manager>, member: RaftMember) {
     // The Raft group comes first: a manager that the others cannot reach cannot propose.
     while has_outdated_address(&manager, member.addr) {
         announce_to_group(&manager, member).await;
+        sleep(ANNOUNCE_INTERVAL).await;
+    }
+
+    // After a crash during its join, this manager's state may not know of the promotion yet.
+    while manager.raft.read_barrier().await.is_err() {
         sleep(ANNOUNCE_INTERVAL).await;
     }
 
@@ -287,22 +288,23 @@ fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
     }
 }
 
-/// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error this
-/// node is not a member of the group.
+/// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error the
+/// group does not need this node's vote.
 ///
-/// `save_member` gets the state with the new Raft id before the group hears of that id.
+/// The certificate and the state with the new Raft id are saved before the group hears of that id.
+/// After a crash, a node that did not know of its vote would delete its log, and the group could
+/// lose its quorum.
 pub(super) async fn join(
     config: &NodeConfig,
     credentials: &Credentials,
     peer: SocketAddr,
     state: &mut StateFile,
     changes: broadcast::Sender<Change>,
-    save_member: impl FnOnce(&StateFile) -> Result<(), RequestError>,
 ) -> Result<Arc<Manager>, RequestError> {
     // A failed attempt may have left a log.
     let _ = fs::remove_dir_all(raft_dir(&config.data_dir));
 
-    let joined = try_join(config, credentials, peer, state, changes, save_member).await;
+    let joined = try_join(config, credentials, peer, state, changes).await;
     if joined.is_err() {
         state.raft_id = None;
         leave_raft(credentials, peer).await;
@@ -310,18 +312,12 @@ pub(super) async fn join(
     joined
 }
 
-/// Undoes [`join`].
-async fn abandon(manager: &Manager, credentials: &Credentials, peer: SocketAddr) {
-    // The manager stops last, because its removal may need its vote.
-    leave_raft(credentials, peer).await;
-    manager.stop().await;
-}
-
 /// Removes this node from the Raft group. A member that does not run would still count for the
-/// quorum.
-async fn leave_raft(credentials: &Credentials, peer: SocketAddr) {
+/// quorum. Returns whether the leader has confirmed it.
+pub(super) async fn leave_raft(credentials: &Credentials, peer: SocketAddr) -> bool {
     let node = credentials.identity.subject().node_id;
-    let _ = request(credentials, peer, &ControlRequest::LeaveRaft { node }).await;
+    let reply = request(credentials, peer, &ControlRequest::LeaveRaft { node }).await;
+    matches!(reply, Some(ControlReply::Done))
 }
 
 async fn try_join(
@@ -330,7 +326,6 @@ async fn try_join(
     peer: SocketAddr,
     state: &mut StateFile,
     changes: broadcast::Sender<Change>,
-    save_member: impl FnOnce(&StateFile) -> Result<(), RequestError>,
 ) -> Result<Arc<Manager>, RequestError> {
     // The greeting tells this node the epoch of the group that it joins.
     let greeted = credentials.dial(peer, &Hello::Greet).await;
@@ -351,16 +346,14 @@ async fn try_join(
     let manager = started.map_err(internal)?;
 
     state.raft_id = Some(member.id.get());
-    if let Err(error) = save_member(state) {
+    if let Err(error) = state.save_with_identity(&config.data_dir, &credentials.identity) {
         manager.stop().await;
         return Err(error);
     }
 
     if let Err(error) = join_raft(&manager, credentials, peer, member).await {
-        let is_voter = manager.raft.status().borrow().voters.contains(&member.id);
-        if !is_voter {
-            // This view may be old: the group may count this vote already.
-            abandon(&manager, credentials, peer).await;
+        if withdraw(&manager, credentials, peer).await {
+            manager.stop().await;
             return Err(error);
         }
 
@@ -370,6 +363,18 @@ async fn try_join(
     }
 
     Ok(manager)
+}
+
+/// Takes back a request to join. Returns whether the group can do without this manager.
+async fn withdraw(manager: &Manager, credentials: &Credentials, peer: SocketAddr) -> bool {
+    if manager.has_vote() {
+        return false;
+    }
+
+    // Once a member has acknowledged the log, the group may count its vote without telling it.
+    leave_raft(credentials, peer).await
+        || manager.state() == ManagerState::Excluded
+        || manager.raft.status().borrow().commit == 0
 }
 
 /// Adds this node to the Raft group. Returns when it has the log and a vote.
@@ -382,8 +387,10 @@ async fn join_raft(
     request_membership(credentials, peer, &member.join_request(manager.node)).await?;
 
     let time_is_up = async {
-        sleep(JOIN_RAFT_TIMEOUT).await;
-        sleep(manager.raft.health().write_time * JOIN_RAFT_WRITES).await;
+        let start = clock::instant();
+        while start.elapsed() < manager.join_timeout() {
+            sleep(REQUEST_INTERVAL).await;
+        }
     };
     tokio::select! {
         result = become_voter(manager, member) => result,
@@ -399,9 +406,13 @@ async fn become_voter(manager: &Manager, member: RaftMember) -> Result<(), Reque
 
     let mut status = manager.raft.status();
     status
-        .wait_for(|status| status.voters.contains(&status.id))
+        .wait_for(|status| status.voters.contains(&status.id) || status.role == Role::Removed)
         .await
         .map_err(|_| internal("the new manager has stopped"))?;
+
+    if !manager.has_vote() {
+        return Err(unavailable("this node was demoted while it joined"));
+    }
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Changes the role of a running node. Its tasks keep running.
 
-use std::{fs, path::Path};
+use std::{fs, net::SocketAddr};
 
 use swarm_state::{
     Assignment, Change, RequestError,
@@ -10,11 +10,11 @@ use tokio::sync::broadcast;
 
 use super::{
     active::{ActiveNode, reachable_successor},
-    errors::internal,
+    errors::{internal, unavailable},
     manager,
-    state_file::{StateFile, identity_dir, raft_dir},
+    state_file::{StateFile, raft_dir},
 };
-use crate::{config::NodeConfig, credentials::Credentials, manager::Manager, security::store};
+use crate::{config::NodeConfig, credentials::Credentials, manager::Manager, security::CertRole};
 
 /// `None` if the node has the desired role, or the managers have not prepared the change yet.
 pub(super) fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
@@ -68,6 +68,8 @@ pub(super) async fn change(
         .credentials()
         .with_identity(identity)
         .map_err(internal)?;
+    confirm(node, &credentials, peer).await?;
+
     if let Some(assignment) = node.worker.cluster.assignment() {
         state.managers = assignment
             .managers
@@ -79,11 +81,7 @@ pub(super) async fn change(
     // The node keeps running in its former role until the new one is on disk.
     let is_promotion = node.manager.is_none();
     let manager = if is_promotion {
-        // The role is saved before the group can need this node's vote. After a crash, a node that
-        // took itself for a worker would delete its log, and the group could lose its quorum.
-        let save_member = |state: &StateFile| save(data_dir, &credentials, state);
-        let joined =
-            manager::join(config, &credentials, peer, &mut state, changes, save_member).await;
+        let joined = manager::join(config, &credentials, peer, &mut state, changes).await;
         if joined.is_err() {
             // If this fails too, the next start finds that its member is not in the group.
             let _ = state.save(data_dir);
@@ -91,7 +89,7 @@ pub(super) async fn change(
         Some(joined?)
     } else {
         state.raft_id = None;
-        save(data_dir, &credentials, &state)?;
+        state.save_with_identity(data_dir, &credentials.identity)?;
         None
     };
 
@@ -102,7 +100,27 @@ pub(super) async fn change(
     ActiveNode::start(config, credentials, &state, manager).await
 }
 
-fn save(data_dir: &Path, credentials: &Credentials, state: &StateFile) -> Result<(), RequestError> {
-    store::save(&identity_dir(data_dir), &credentials.identity).map_err(internal)?;
-    state.save(data_dir).map_err(internal)
+/// Checks the change against the certificate that the manager at `peer` has just issued. The
+/// assignment that has caused the change can be old, and does not say whether the Raft group still
+/// needs this node's vote.
+async fn confirm(
+    node: &ActiveNode,
+    renewed: &Credentials,
+    peer: SocketAddr,
+) -> Result<(), RequestError> {
+    let assignment = node.worker.cluster.assignment();
+    let manager = node.manager.as_deref().zip(assignment.as_deref());
+    let state = manager.map(|(manager, assignment)| manager_state(manager, assignment));
+
+    let is_confirmed = match (state, renewed.identity.subject().role) {
+        (None, role) => role == CertRole::Manager,
+        // Only a node outside of the Raft group gets the certificate of a worker.
+        (Some(_), CertRole::Worker) | (Some(ManagerState::Excluded), _) => true,
+        (Some(ManagerState::Stranded), _) => manager::leave_raft(renewed, peer).await,
+        (Some(ManagerState::Follower | ManagerState::Leader), _) => false,
+    };
+    if !is_confirmed {
+        return Err(unavailable("the managers have not confirmed it yet"));
+    }
+    Ok(())
 }

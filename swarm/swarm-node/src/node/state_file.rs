@@ -25,8 +25,8 @@ use crate::{
     worker::attachments::Records,
 };
 
-/// Contents of `node.json`. The file is written when the node has joined: if it exists, the node
-/// continues its membership.
+/// Contents of `node.json`. The file is written when the node has joined, or before it asks for a
+/// vote in the Raft group: if it exists, the node continues its membership.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct StateFile {
     pub(super) addresses: NodeAddresses,
@@ -74,6 +74,16 @@ impl StateFile {
     pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
         let json = serde_json::to_vec(self).map_err(io::Error::other)?;
         durable_file::replace(&path(data_dir), &json, 0o644)
+    }
+
+    /// Saves the certificate and the unencrypted private key, and then this file.
+    pub(super) fn save_with_identity(
+        &self,
+        data_dir: &Path,
+        identity: &NodeIdentity,
+    ) -> Result<(), RequestError> {
+        store::save(&identity_dir(data_dir), identity).map_err(internal)?;
+        self.save(data_dir).map_err(internal)
     }
 
     /// Whether the file names a manager other than this node.
