@@ -67,22 +67,25 @@ fn a_crashed_daemon_that_starts_within_a_second_keeps_its_tasks() -> Result<(), 
 
 #[test]
 fn an_outdated_saved_assignment_starts_no_task() -> Result<(), Failure> {
-    let mut world = swarm(Config::new(0, 2), 0)?;
+    let mut config = Config::new(0, 2);
+    config.processes.prepare = secs(10);
+    let mut world = swarm(config, 0)?;
     let (leader, node) = (NodeIndex(0), NodeIndex(1));
     world.set_availability(leader, Availability::Drain);
 
     // The disk keeps an assignment in which the task is new. Its start fails.
     world.scale("web", 1);
-    world.run_for(Duration::from_millis(15))?;
+    world.run_for(Duration::from_millis(500))?;
     world.set_disk_full(node, true);
-    world.run_for(secs(1))?;
-    assert!(world.trace().text().contains("n2: web.1 is failed"));
+    world.run_until(secs(11), |world| {
+        world.trace().text().contains("n2: web.1 is failed")
+    })?;
 
     world.cut(node, leader);
     world.crash_daemon(node);
     world.set_disk_full(node, false);
     world.power_on(node);
-    world.run_for(secs(2))?;
+    world.run_for(secs(12))?;
 
     assert!(!world.trace().text().contains("n2: web.1 is running"));
     Ok(())
