@@ -31,6 +31,8 @@ pub struct TaskSupervisor {
     /// that has ended, but its endpoints must still be withdrawn from them.
     assigned: Option<AssignedTask>,
     desired_state: TaskState,
+    /// Whether an assignment has lacked the task.
+    was_unassigned: bool,
     stage: Stage,
     endpoints: EndpointSupervisor,
     container: Option<ContainerStatus>,
@@ -164,6 +166,7 @@ impl TaskSupervisor {
 
         let mut supervisor = Self {
             desired_state: desired_state(assigned.as_ref()),
+            was_unassigned: assigned.is_none(),
             assigned,
             stage: Stage::Preparing,
             endpoints,
@@ -205,6 +208,7 @@ impl TaskSupervisor {
     /// Sets the task as the latest assignment has it; `None` if it was removed from there.
     pub fn set_assigned(&mut self, now: Instant, assigned: Option<AssignedTask>) {
         self.desired_state = desired_state(assigned.as_ref());
+        self.was_unassigned |= assigned.is_none();
         if self.desired_state <= TaskState::Running && self.stage <= Stage::Running {
             self.endpoints
                 .set_endpoints(now, endpoints(assigned.as_ref()));
@@ -444,6 +448,12 @@ impl TaskSupervisor {
     fn follow_endpoints(&mut self) {
         while let Some(output) = self.endpoints.poll_output() {
             self.outputs.push_back(match output {
+                // The node may have left the task's networks, and any other phase would attach it
+                // again. No node counts the records of such a task.
+                EndpointOutput::Publish { networks, .. } if self.was_unassigned => {
+                    let phase = EndpointPhase::Gone;
+                    TaskOutput::Publish { phase, networks }
+                }
                 EndpointOutput::Publish { phase, networks } => {
                     TaskOutput::Publish { phase, networks }
                 }

@@ -132,6 +132,18 @@ fn a_program_that_ends_while_it_drains_has_not_failed() {
 }
 
 #[test]
+fn a_task_that_is_not_assigned_any_more_is_withdrawn_while_it_drains() {
+    let mut run = Run::new(TaskHistory::Adopted(ContainerStatus::default()), true);
+    run.supervisor.set_assigned(run.now, None);
+    run.outputs();
+
+    run.reach(Condition::DataPlaneEnabled);
+
+    let drains = ["Gone in front ingress", "Await(PeersConfirmed)"];
+    assert_eq!(run.outputs(), drains);
+}
+
+#[test]
 fn a_task_that_is_removed_during_its_start_withdraws_its_endpoints() {
     let mut run = Run::new(TaskHistory::Unknown, true);
     run.input(TaskInput::Prepared(Ok(())));
@@ -229,12 +241,14 @@ impl Run {
         Self { supervisor, now }
     }
 
-    /// A running task that was removed, and waits for the other nodes.
+    /// A running task that has to stop, and waits for the other nodes.
     fn draining() -> Self {
         let mut run = Self::new(TaskHistory::Adopted(ContainerStatus::default()), true);
         run.outputs();
 
-        run.supervisor.set_assigned(run.now, None);
+        let mut assigned = assigned_task();
+        assigned.task.desired_state = TaskState::Shutdown;
+        run.supervisor.set_assigned(run.now, Some(assigned));
         assert_eq!(run.outputs(), ["Await(DataPlaneEnabled)"]);
 
         run.reach(Condition::DataPlaneEnabled);
