@@ -22,15 +22,24 @@ impl State {
         let mut ports = inherit(model, new);
 
         // The new specification may listen on fewer ports. Only its first tasks wait for those.
-        let settled = serving.iter().find(|task| {
-            task.spec_version == new.spec_version
-                && self.now.since(task.meta.created_at) >= UNPUBLISHED_PORT_TIMEOUT
-        });
+        let settled = serving
+            .iter()
+            .find(|task| task.spec_version == new.spec_version && self.has_opened_ports(task));
         if let Some(settled) = settled {
             ports.retain(|port| settled.expected_ports.contains(port));
         }
 
         ports
+    }
+
+    /// Whether a running task has had the time to open its ports.
+    fn has_opened_ports(&self, task: &Task) -> bool {
+        // One without any port may be old and still have just started, as after a long pull.
+        let since = match task.running_since {
+            Some(running_since) if task.expected_ports.is_empty() => running_since,
+            _ => task.meta.created_at,
+        };
+        self.now.since(since) >= UNPUBLISHED_PORT_TIMEOUT
     }
 
     /// The serving task of the same slot, or else its last one.

@@ -126,6 +126,39 @@ fn new_tasks_inherit_the_ports_of_earlier_ones() {
 }
 
 #[test]
+fn a_task_that_has_just_started_after_a_long_pull_does_not_show_that_a_port_is_gone() {
+    let (mut world, service) = start_first(1, 2, &json!({}), "pause");
+    let old = running_ids(&world, service);
+    let listening = TaskStatus {
+        state: TaskState::Running,
+        listening: [TaskPort::tcp(9000)].into(),
+        ..TaskStatus::default()
+    };
+    for task in &old {
+        report(&mut world, *task, listening.clone());
+    }
+
+    world.update_service(service, |spec| image(spec, "new"));
+    world.plan();
+    let first = newest(&world, service).id;
+    world.now = world.now.plus(SECOND * 60);
+    world.report(first, TaskState::Running);
+
+    world.now = world.now.plus(SECOND * 10);
+    world.plan();
+    for task in old {
+        if !world.state.task(task).unwrap().should_run() {
+            world.report(task, TaskState::Shutdown);
+        }
+    }
+    world.plan();
+
+    let second = newest(&world, service);
+    assert_ne!(second.id, first);
+    assert_eq!(second.expected_ports, listening.listening);
+}
+
+#[test]
 fn a_task_leaves_its_node_when_its_successor_runs() {
     let evictions: [fn(&mut World, NodeId); 2] = [
         |world, node| world.set_availability(node, Availability::Drain),
