@@ -96,6 +96,12 @@ pub enum Input {
         /// `false` if it has made progress, or has nothing to do.
         is_stuck: bool,
     },
+    /// Whether too many actions wait for the state machine, if they are queued for another thread.
+    /// A follower then takes no entries and no snapshots, and the leader sends them again later.
+    StateMachineBacklog {
+        /// `false` as soon as there is room again.
+        is_full: bool,
+    },
     /// The reply to [`Action::TakeSnapshot`].
     SnapshotTaken {
         /// The index of the action.

@@ -132,6 +132,16 @@ impl Consensus {
             return Ok(());
         }
 
+        // The log is in memory until a snapshot, so it is not enough to stop applying. For the
+        // leader these messages are lost; its heartbeats are still answered.
+        let extends_log = matches!(
+            message.get_msg_type(),
+            MessageType::MsgAppend | MessageType::MsgSnapshot
+        );
+        if extends_log && self.is_apply_backlog_full {
+            return Ok(());
+        }
+
         self.skip_committed_entries(&mut message);
         self.engine
             .step(message)

@@ -99,6 +99,8 @@ pub struct Consensus {
     /// The last write with a new term or vote.
     pub(crate) vote_write: PersistId,
     pub(crate) waits: Waits,
+    /// The last [`Input::StateMachineBacklog`].
+    pub(crate) is_apply_backlog_full: bool,
     transfer: Option<Transfer>,
     candidacy: Option<Candidacy>,
     /// The tick in which this member has last started an election.
@@ -193,6 +195,7 @@ impl Consensus {
             membership_write: PersistId(0),
             vote_write: PersistId(0),
             waits: Waits::default(),
+            is_apply_backlog_full: false,
             transfer: None,
             candidacy: None,
             last_campaign: 0,
@@ -264,6 +267,7 @@ impl Consensus {
             Input::TransferLeadership { to } => self.begin_transfer(to),
             Input::StateMachineChecked { is_stuck: true } => self.waits.apply += 1,
             Input::StateMachineChecked { is_stuck: false } => self.waits.apply = 0,
+            Input::StateMachineBacklog { is_full } => self.is_apply_backlog_full = is_full,
             Input::Unreachable { member } => {
                 self.engine.report_unreachable(member.get());
                 if self.snapshots_sent.remove(&member).is_some() {
@@ -517,6 +521,7 @@ impl Consensus {
             | Input::Ended { .. }
             | Input::Join { .. }
             | Input::StateMachineChecked { .. }
+            | Input::StateMachineBacklog { .. }
             | Input::SetSnapshotInterval { .. }
             | Input::SnapshotTaken { .. } => {}
         }

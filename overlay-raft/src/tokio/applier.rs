@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 use std::iter;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -22,6 +22,8 @@ pub(super) struct Applier {
     status: watch::Sender<Status>,
     /// Counts the jobs that the thread has finished.
     finished: Arc<AtomicU64>,
+    /// The memory of the jobs that it has not finished.
+    backlog_len: Arc<AtomicUsize>,
     pushed: u64,
     last_check: JobCounts,
 }
@@ -73,6 +75,7 @@ struct Worker<S> {
     shared: Arc<Shared<S>>,
     publisher: Publisher,
     finished: Arc<AtomicU64>,
+    backlog_len: Arc<AtomicUsize>,
     results: async_mpsc::UnboundedSender<Result<Input, FatalError>>,
 }
 
@@ -82,11 +85,13 @@ impl Applier {
         let (result_sender, results) = async_mpsc::unbounded_channel();
         let status = publisher.status.clone();
         let finished = Arc::<AtomicU64>::default();
+        let backlog_len = Arc::<AtomicUsize>::default();
 
         let worker = Worker {
             shared,
             publisher,
             finished: Arc::clone(&finished),
+            backlog_len: Arc::clone(&backlog_len),
             results: result_sender,
         };
         let thread = std::thread::spawn(move || {
@@ -102,6 +107,7 @@ impl Applier {
             thread: Some(thread),
             status,
             finished,
+            backlog_len,
             pushed: 0,
             last_check: JobCounts::default(),
         }
@@ -110,8 +116,14 @@ impl Applier {
     pub(super) fn push(&mut self, job: Job) {
         if let Some(queue) = &self.queue {
             self.pushed += 1;
+            self.backlog_len.fetch_add(job.memory(), Ordering::Relaxed);
             let _ = queue.send(job); // fails only after an error, which is in `results`
         }
+    }
+
+    /// Whether the member should take no more entries.
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.backlog_len.load(Ordering::Relaxed) > MAX_BACKLOG_LEN
     }
 
     /// Whether the thread had work at the last call, and has finished none of it.
@@ -146,14 +158,32 @@ impl Applier {
     }
 }
 
+impl Job {
+    /// An estimate, in bytes.
+    fn memory(&self) -> usize {
+        let data_len = match self {
+            Self::Apply { command, .. } => command.len(),
+            Self::Restore(snapshot) => snapshot.data.len(),
+            Self::UpdateMembers { .. }
+            | Self::TakeSnapshot { .. }
+            | Self::CompleteSnapshot { .. }
+            | Self::ConfirmRead { .. }
+            | Self::Publish(_) => 0,
+        };
+        size_of::<Self>() + data_len
+    }
+}
+
 impl<S: StateMachine> Worker<S> {
     fn run(&self, jobs: &mpsc::Receiver<Job>) -> Result<(), FatalError> {
         while let Ok(first) = jobs.recv() {
             let mut done = Vec::new();
             let mut state_machine = self.shared.state_machine();
             for job in iter::once(first).chain(jobs.try_iter().take(MAX_BATCH)) {
+                let memory = job.memory();
                 done.extend(catch_panic(|| self.handle(&mut state_machine, job))??);
                 self.finished.fetch_add(1, Ordering::Relaxed);
+                self.backlog_len.fetch_sub(memory, Ordering::Relaxed);
             }
             drop(state_machine);
 
@@ -268,3 +298,6 @@ enum Done {
 
 /// Number of jobs after which readers get access to the state machine.
 const MAX_BATCH: usize = 256;
+/// Memory of waiting jobs above which a follower takes no entries. Those that it has by then are
+/// still added.
+const MAX_BACKLOG_LEN: usize = 16 << 20;

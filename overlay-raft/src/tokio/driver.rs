@@ -213,6 +213,9 @@ impl<S: StateMachine> Driver<S> {
             self.applier.push(Job::CompleteSnapshot { snapshot, reply });
         }
 
+        let is_full = self.applier.is_backlog_full();
+        self.input(Input::StateMachineBacklog { is_full });
+
         self.publish_status();
         Ok(())
     }

@@ -61,6 +61,28 @@ async fn a_leader_whose_state_machine_hangs_hands_over_and_says_so() {
 }
 
 #[tokio::test]
+async fn a_follower_whose_state_machine_hangs_takes_no_more_entries_and_catches_up_later() {
+    let members = cluster().await;
+    let (leader, follower) = (&members[0].raft, &members[2].raft);
+    leader.transfer_leadership(id(1)).await;
+
+    // This is twice the limit of the backlog.
+    members[2].fault.set(Some(Fault::ApplyHangs));
+    for _ in 0..64 {
+        leader.propose(vec![0; 512 << 10]).await.unwrap();
+    }
+
+    let mut status = leader.status();
+    let stalled = status.wait_for(|status| status.stalled.contains(&id(3)));
+    let is_stalled = timeout(Duration::from_secs(30), stalled).await.is_ok();
+    members[2].fault.set(None);
+    assert!(is_stalled);
+
+    follower.read_barrier().await.unwrap();
+    assert_eq!(follower.with(|counter| counter.count), 64);
+}
+
+#[tokio::test]
 async fn a_panic_or_a_write_error_stops_only_its_member() {
     for fault in [Fault::ApplyPanics, Fault::DiskPanics, Fault::DiskFails] {
         let members = cluster().await;
