@@ -164,6 +164,13 @@ impl DataPlane {
         self.reports.clone()
     }
 
+    /// Why sockets may not [stay open](Config::socket_hold_time) for the next data plane: the first
+    /// failure of their keeper since the start of this one.
+    #[must_use]
+    pub fn keeper_failure(&self) -> Option<String> {
+        self.shared.keeper_failure.reason()
+    }
+
     /// Whether the kernel of another host returns an echo through the tunnel within half a second.
     /// It does while its data plane is paused or has ended, but not after a reboot.
     ///

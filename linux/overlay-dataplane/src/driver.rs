@@ -27,7 +27,7 @@ use crate::{
     check_schedule::CheckSchedule,
     dns::DnsServers,
     echo::EchoRequest,
-    kept_sockets,
+    kept_sockets::{self, KeeperFailure},
     kernel_changes::KernelChanges,
     path_mtu,
     reconciler::Reconciler,
@@ -54,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
     keeper: SocketKeeper,
+    pub(crate) keeper_failure: KeeperFailure,
 }
 
 /// A request of the handle. The driver stops when the handle is dropped, too.
@@ -67,7 +68,8 @@ pub(crate) enum Request {
 
 impl Shared {
     pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
-        let keeper = kept_sockets::take_over(&config);
+        let keeper_failure = KeeperFailure::default();
+        let keeper = kept_sockets::take_over(&config, &keeper_failure);
         Self {
             config,
             state: RwLock::new(state),
@@ -78,6 +80,7 @@ impl Shared {
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::new(keeper.clone()),
             keeper,
+            keeper_failure,
         }
     }
 
@@ -209,7 +212,9 @@ impl Driver<'_> {
             if is_described {
                 self.shared.keeper.close_unclaimed();
             }
-            kept_sockets::log_failure(&self.shared.keeper);
+            if let Some(error) = self.shared.keeper.take_failure() {
+                self.shared.keeper_failure.record(&error);
+            }
         }
     }
 

@@ -1,36 +1,48 @@
 //! Keeps the sockets of DNS and of the user-space data plane open until the next data plane runs.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
 
 use overlay_linux::keeper::SocketKeeper;
 
 use crate::{Config, DataPlaneFailure};
 
+/// The keeper's first failure. Nothing repairs it before the next data plane.
+#[derive(Debug, Default)]
+pub(crate) struct KeeperFailure(OnceLock<String>);
+
+impl KeeperFailure {
+    pub(crate) fn record(&self, error: &io::Error) {
+        tracing::warn!(
+            %error,
+            "cannot keep sockets open; DNS queries and packets of encrypted networks may be lost during a restart"
+        );
+        self.0.get_or_init(|| error.to_string());
+    }
+
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.0.get().cloned()
+    }
+}
+
 /// Takes over the sockets of the last data plane. Without a keeper everything works, but requests
 /// fail during a restart.
-pub(crate) fn take_over(config: &Config) -> SocketKeeper {
+pub(crate) fn take_over(config: &Config, failure: &KeeperFailure) -> SocketKeeper {
     let Some(hold_time) = config.socket_hold_time else {
         // An earlier keeper would block the ports.
         let _ = close(&config.state_dir);
         return SocketKeeper::default();
     };
 
-    SocketKeeper::start(&file(&config.state_dir), hold_time).unwrap_or_else(|error| {
-        tracing::warn!(
-            %error,
-            "cannot start /bin/sh as the keeper of sockets; DNS queries and packets of encrypted networks will be lost during a restart"
-        );
+    let file = file(&config.state_dir);
+    SocketKeeper::start(&file, hold_time).unwrap_or_else(|error| {
+        let reason = format!("start /bin/sh and write {}: {error}", file.display());
+        failure.record(&io::Error::other(reason));
         SocketKeeper::default()
     })
-}
-
-pub(crate) fn log_failure(keeper: &SocketKeeper) {
-    if let Some(error) = keeper.take_failure() {
-        tracing::warn!(
-            %error,
-            "cannot keep sockets open; DNS queries and packets of encrypted networks may be lost during a restart"
-        );
-    }
 }
 
 /// Closes the sockets that a stopped data plane has left.

@@ -40,6 +40,7 @@ pub(crate) use self::driver::spawn;
 use crate::{
     FailedObject, Report, echo,
     ip_fields::IpFields,
+    presence,
     topology::{OverlayInterface, Topology},
     underlay::HostIpv6,
 };
@@ -53,7 +54,8 @@ pub(crate) struct Findings {
     pub(crate) socket_error: Option<String>,
 }
 
-/// Adds the rules that pass probes, acks and [echoes](echo) from the port of VXLAN to their socket.
+/// Adds the rules that pass probes, acks and [echoes](echo) from the port of VXLAN to their socket,
+/// and the one that shows this host's [`presence`].
 pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     if topology.peers.is_empty() {
         return;
@@ -72,6 +74,7 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
             .verdict(Verdict::Accept);
         chain.rules.push(steer);
     }
+    chain.rules.push(presence::rule(topology));
     ruleset.table(ip.table(TABLE)).chain("steer", chain);
 }
 

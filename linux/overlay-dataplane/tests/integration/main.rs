@@ -24,6 +24,7 @@ mod nat;
 mod networks;
 mod other_runtimes;
 mod path_mtu;
+mod presence;
 mod programs;
 mod published_ports;
 mod restarts;

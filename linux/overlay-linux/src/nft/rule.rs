@@ -357,4 +357,7 @@ pub enum Reject {
     PortUnreachable,
     /// ICMP administratively prohibited, of the packet's IP version.
     Prohibited,
+    /// ICMP destination unreachable with this code. The codes differ between the IP versions, so
+    /// the table must be of the family `ip` or `ip6`.
+    Unreachable(u8),
 }

@@ -372,6 +372,13 @@ impl ProgramBuilder<'_> {
             (Reject::PortUnreachable, Family::Ip6) => (NFT_REJECT_ICMP_UNREACH, 4),
             (Reject::Prohibited, Family::Ip) => (NFT_REJECT_ICMP_UNREACH, 13),
             (Reject::Prohibited, Family::Ip6) => (NFT_REJECT_ICMP_UNREACH, 1),
+            (Reject::Unreachable(code), Family::Ip | Family::Ip6) => {
+                (NFT_REJECT_ICMP_UNREACH, code)
+            }
+            (Reject::Unreachable(_), family) => {
+                let field = "an ICMP code".to_owned();
+                return Err(CompileError::Family { field, family });
+            }
             (Reject::PortUnreachable, _) => {
                 (NFT_REJECT_ICMPX_UNREACH, NFT_REJECT_ICMPX_PORT_UNREACH)
             }
