@@ -6,6 +6,9 @@
 //! have been off. The leader decides the remaining cases, see
 //! [`Leader::admit`](swarm_state::leader::Leader::admit). The verdict is stored, so that the copy
 //! does not take over while the original restarts.
+//!
+//! If the original's daemon is paused or has ended, its kernel answers. That is no verdict, because
+//! it is not authenticated, and the operator may have moved the directory: the copy only waits.
 
 use std::{
     fs, io,
@@ -16,6 +19,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use overlay_dataplane::wait_for_presence;
 use overlay_gossip::{Config, NameProbe, NodeName, Profile};
 use swarm_state::{Assignment, RequestError};
 use tokio::{
@@ -23,9 +27,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    Inner, Membership, Node, active::ActiveNode, errors::unavailable, state_file::StateFile,
-};
+use super::{Inner, Node, active::ActiveNode, errors::unavailable, state_file::StateFile};
 use crate::{
     clock,
     config::NodeConfig,
@@ -38,6 +40,9 @@ use crate::{
 
 /// Time for the original to answer. The first start of a node that has moved takes this longer.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time without an answer after which a kernel that has answered counts as gone. Its answers are
+/// limited to one per second, and can be lost.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which a datagram is sent again.
 const RESEND_INTERVAL: Duration = Duration::from_millis(150);
 /// Pause between two questions to the former address, and between two reports of a copy.
@@ -59,10 +64,24 @@ impl Node {
         if let (None, Some(former)) = (original, former)
             && let Some(saved) = worker::load_assignment(&config.data_dir, node)
             && !saved.is_for(state.addresses.control.advertised)
-            && runs_at(former, config, credentials, &saved).await
         {
-            save_verdict(&config.data_dir, former);
-            original = Some(former);
+            let waiting = describe_waiting(former);
+            let time_limit = if self.has_failed_with(&waiting) {
+                SILENCE_TIMEOUT
+            } else {
+                PROBE_TIMEOUT
+            };
+
+            let (has_network, has_daemon) = tokio::join!(
+                has_network_at_former_host(state, &saved, time_limit),
+                runs_at(former, config, credentials, &saved),
+            );
+            if has_daemon {
+                save_verdict(&config.data_dir, former);
+                original = Some(former);
+            } else if has_network {
+                return Err(unavailable(waiting));
+            }
         }
         let Some(original) = original else {
             return Ok(());
@@ -70,7 +89,7 @@ impl Node {
 
         // The start is tried again every second, but one task reports.
         let reason = describe(&config.data_dir, original).to_string();
-        if !matches!(self.membership(), Membership::Failed(known) if known == reason) {
+        if !self.has_failed_with(&reason) {
             tokio::spawn(report(Arc::downgrade(&self.inner), credentials.clone()));
         }
         Err(unavailable(reason))
@@ -127,6 +146,42 @@ fn describe(data_dir: &Path, original: IpAddr) -> Finding {
     )
 }
 
+fn describe_waiting(original: IpAddr) -> String {
+    format!(
+        "this host seems to be a clone of the node at {original}: it has a copy of that node's \
+         data directory, and that host still has the node's networks, although its daemon does \
+         not answer. Run \"docker swarm leave --force\" here, and join as a new node. If this host \
+         shall replace the original, turn that one off; the node then starts by itself"
+    )
+}
+
+/// Whether the kernel at the node's address in `saved` still has the node's networks, and so may
+/// run its tasks. Another host that has got this address does not answer.
+async fn has_network_at_former_host(
+    state: &StateFile,
+    saved: &Assignment,
+    time_limit: Duration,
+) -> bool {
+    let own = saved.nodes.iter().find(|node| node.id == saved.node);
+    let Some(former) = own.and_then(|node| node.data_path_addr.or(node.addr)) else {
+        return false;
+    };
+
+    // This host's own kernel answers if only the address of the control plane has changed.
+    let data_path = state.addresses.data_path;
+    if former == data_path.advertised || is_local(former).await {
+        return false;
+    }
+
+    let vtep = SocketAddr::new(former, saved.data_path_port);
+    let answer = wait_for_presence(saved.node.as_str(), data_path.local, vtep);
+    matches!(timeout(time_limit, answer).await, Ok(Ok(())))
+}
+
+async fn is_local(addr: IpAddr) -> bool {
+    UdpSocket::bind((addr, 0)).await.is_ok()
+}
+
 /// Returns the node's former address as soon as the node runs there, too. `None` if it has never
 /// moved, or has stopped.
 async fn watch_former_address(config: &NodeConfig, node: &Weak<ActiveNode>) -> Option<IpAddr> {
@@ -179,7 +234,7 @@ async fn runs_at(
     assignment: &Assignment,
 ) -> bool {
     // A host can have its former address again, and the manager listens at all addresses.
-    if UdpSocket::bind((addr, 0)).await.is_ok() {
+    if is_local(addr).await {
         return false;
     }
 

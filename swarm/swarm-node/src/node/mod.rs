@@ -207,14 +207,18 @@ impl Node {
 
     fn fail_to_resume(&self, reason: String) {
         // The attempt is repeated every second, so each reason is logged only once.
-        let is_logged = matches!(self.membership(), Membership::Failed(known) if known == reason);
-        if !is_logged {
+        if !self.has_failed_with(&reason) {
             tracing::error!(
                 reason,
                 "cannot continue the node's membership; trying again every second"
             );
         }
         self.set_membership(Membership::Failed(reason));
+    }
+
+    /// Whether the last attempt to start has failed for this reason.
+    fn has_failed_with(&self, reason: &str) -> bool {
+        matches!(self.membership(), Membership::Failed(known) if known == reason)
     }
 
     /// Starts the node from its data directory; `None` if it is in no swarm.

@@ -196,6 +196,34 @@ fn clones_of_a_worker_and_of_a_manager_are_refused_and_reported() {
 }
 
 #[test(namespaces)]
+fn a_clone_waits_while_the_host_of_the_original_runs_without_a_daemon() {
+    let mut cluster = Cluster::new(3);
+    cluster.init();
+    cluster.join(1, false);
+    let service = cluster.create_service(published_service(2));
+    cluster.wait_for_tasks(0, service, 2);
+
+    for original in [1, 0] {
+        cluster.stop_daemon(original);
+        copy_identity(&mut cluster, original, 2);
+        cluster.restart_daemon(2);
+        assert_eq!(
+            cluster.nodes[2].handle.local_status().state,
+            LocalState::Error
+        );
+        assert_eq!(cluster.links(2), ["eth1", "lo"]);
+
+        cluster.restart_daemon(original);
+        wait_until("both sides report the clone", TIMEOUT, || {
+            [original, 2]
+                .into_iter()
+                .all(|node| has_finding(&cluster, node, Cause::DuplicateNode))
+        });
+        cluster.leave(2);
+    }
+}
+
+#[test(namespaces)]
 fn an_original_that_returns_takes_its_identity_back_from_a_clone() {
     let mut cluster = Cluster::new(3);
     cluster.init();
@@ -209,12 +237,14 @@ fn an_original_that_returns_takes_its_identity_back_from_a_clone() {
     cluster.stop_daemon(1);
     copy_identity(&mut cluster, 1, 2);
     cluster.restart_daemon(2);
+    cluster.output(1, "ip link set eth1 down");
     wait_until(
         "the clone is taken for a node that has moved",
         TIMEOUT,
         || has_address_of(&cluster, 2),
     );
 
+    cluster.output(1, "ip link set eth1 up");
     cluster.restart_daemon(1);
     wait_until("the original is the node again", TIMEOUT, || {
         cluster.nodes[2].handle.local_status().state == LocalState::Error
