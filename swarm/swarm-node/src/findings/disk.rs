@@ -1,13 +1,19 @@
 //! Whether the node can write to its data directory.
 
-use std::path::Path;
+use std::{
+    fs::File,
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use nix::{
     sys::statvfs::{FsFlags, Statvfs, statvfs},
     unistd::geteuid,
 };
+use tokio::time::timeout;
 
 use super::{Cause, Finding};
+use crate::clock;
 
 /// With less free space, the next write of the Raft log or of an assignment may fail.
 const MIN_FREE_BYTES: u128 = 1 << 20;
@@ -33,6 +39,36 @@ pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
     ))
 }
 
+/// Writes and fsyncs the time of the directory, which needs no free space. Blocks while the disk
+/// hangs. Errors are ignored: [`examine`] finds their usual causes.
+pub(crate) fn write_and_sync(data_dir: &Path) {
+    let now = UNIX_EPOCH + Duration::from_millis(clock::now().as_millis());
+    if let Ok(dir) = File::open(data_dir) {
+        let _ = dir.set_modified(now);
+        let _ = dir.sync_all();
+    }
+}
+
+/// Waits for `access`. Calls `report` if that takes longer than `time_limit`.
+pub(crate) async fn report_if_hanging<T>(
+    data_dir: &Path,
+    time_limit: Duration,
+    mut access: impl Future<Output = T> + Unpin,
+    report: impl FnOnce(Finding),
+) -> T {
+    if let Ok(result) = timeout(time_limit, &mut access).await {
+        return result;
+    }
+
+    let dir = data_dir.display();
+    report(Finding::new(
+        Cause::SlowDisk,
+        format!("the disk of {dir} hangs, so this node cannot save its state or start tasks"),
+        "Look for disk errors with \"dmesg\" and for other load with \"iostat -x\"; the node continues by itself",
+    ));
+    access.await
+}
+
 /// What the file system has run out of, if anything.
 fn missing_resource(file_system: &Statvfs) -> Option<&'static str> {
     // Root may also use the blocks that the file system reserves.
@@ -50,5 +86,29 @@ fn missing_resource(file_system: &Statvfs) -> Option<&'static str> {
         Some("no inodes left")
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn only_an_access_that_does_not_finish_is_reported() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_time().build().unwrap();
+        let (dir, limit) = (Path::new("/data"), Duration::from_millis(1));
+
+        let finished = report_if_hanging(dir, limit, ready(()), |finding| panic!("{finding}"));
+        runtime.block_on(finished);
+
+        // This access ends only after the report.
+        let (reports, access) = oneshot::channel();
+        let hanging = report_if_hanging(dir, limit, access, |it| reports.send(it).unwrap());
+        assert_eq!(runtime.block_on(hanging).unwrap().cause, Cause::SlowDisk);
     }
 }

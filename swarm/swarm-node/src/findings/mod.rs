@@ -39,10 +39,12 @@ pub enum Cause {
     FormerManager,
     /// Two hosts have the identity of one node.
     DuplicateNode,
-    /// Writes to the Raft log take long or do not finish.
+    /// Writes to the data directory take long or do not finish.
     SlowDisk,
     /// The manager does not apply committed changes.
     StuckManager,
+    /// Sockets may not stay open while the daemon restarts. Lasts until that restart.
+    SocketsNotKept,
 }
 
 impl Finding {

@@ -8,10 +8,14 @@ use std::{
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Inner, Node, duplicate, lock};
-use crate::findings::{Finding, disk, log::FindingLog, raft_health};
+use crate::findings::{Cause, Finding, disk, log::FindingLog, raft_health};
 
 /// The log lags at most this long behind [`Node::findings`], and that behind the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Only some checks of the disk write to it.
+const CHECKS_PER_WRITE: u64 = 5;
+/// A busy disk can need some seconds for an fsync.
+const HANG_TIME: Duration = Duration::from_secs(5);
 
 impl Node {
     /// The present problems of this node, each with its remedy; empty on a healthy node. The node
@@ -26,10 +30,17 @@ impl Node {
             findings.extend(node.worker.managers.contact.finding(identity.subject()));
             findings.extend(node.manager.as_ref().and_then(|it| it.replacement()));
 
-            if let Some(manager) = &node.manager {
-                let data_dir = &self.inner.config.data_dir;
-                findings.extend(raft_health::examine(&manager.raft.health(), data_dir));
+            // The Raft log knows more about a slow disk than the check of the directory.
+            let data_dir = &self.inner.config.data_dir;
+            if let Some(manager) = &node.manager
+                && let Some(finding) = raft_health::examine(&manager.raft.health(), data_dir)
+            {
+                findings.retain(|known| known.cause != finding.cause);
+                findings.push(finding);
             }
+
+            let keeper_failure = node.worker.network.data_plane.keeper_failure();
+            findings.extend(keeper_failure.as_deref().map(unkept_sockets));
 
             // A manager hears of its own copies in two ways.
             let mut copies = node.worker.duplicates.findings();
@@ -54,11 +65,42 @@ impl Node {
     }
 }
 
+fn unkept_sockets(reason: &str) -> Finding {
+    Finding::new(
+        Cause::SocketsNotKept,
+        format!(
+            "the keeper of sockets has failed ({reason}), so a restart of the daemon can lose DNS \
+             queries and packets of encrypted networks"
+        ),
+        "Give the daemon /bin/sh, sleep, CAP_SYS_PTRACE and a higher limit of open files, and restart it",
+    )
+}
+
 async fn watch_disk(node: Weak<Inner>) {
-    while let Some(data_dir) = node.upgrade().map(|node| node.config.data_dir.clone()) {
-        let examined = spawn_blocking(move || disk::examine(&data_dir)).await;
-        if let (Ok(finding), Some(node)) = (examined, node.upgrade()) {
+    let publish = |finding| {
+        if let Some(node) = node.upgrade() {
             *lock(&node.disk_finding) = finding;
+        }
+    };
+
+    for round in 1_u64.. {
+        let Some(data_dir) = node.upgrade().map(|node| node.config.data_dir.clone()) else {
+            return;
+        };
+
+        // An idle worker writes nothing else, and would not notice that its disk hangs.
+        let dir = data_dir.clone();
+        let access = spawn_blocking(move || {
+            if round.is_multiple_of(CHECKS_PER_WRITE) {
+                disk::write_and_sync(&dir);
+            }
+            disk::examine(&dir)
+        });
+
+        let examined =
+            disk::report_if_hanging(&data_dir, HANG_TIME, access, |it| publish(Some(it)));
+        if let Ok(finding) = examined.await {
+            publish(finding);
         }
         sleep(CHECK_INTERVAL).await;
     }

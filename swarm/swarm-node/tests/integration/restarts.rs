@@ -5,7 +5,7 @@ use std::{net::UdpSocket, thread};
 use hickory_proto::op::ResponseCode;
 use overlay_linux::netns::NetNs;
 use serde_json::json;
-use swarm_node::{InitRequest, LocalState, security::UnlockKey};
+use swarm_node::{Cause, InitRequest, LocalState, security::UnlockKey};
 use test_harness::wait_until;
 
 use crate::{
@@ -13,6 +13,20 @@ use crate::{
     cluster::{Cluster, TIMEOUT},
     specs::internal_service,
 };
+
+#[test(namespaces)]
+fn a_node_reports_that_its_sockets_are_not_kept() {
+    let cluster = Cluster::new(2);
+    std::fs::create_dir(cluster.nodes[1].dir.path().join("keeper")).unwrap();
+    cluster.init();
+    cluster.join(1, false);
+
+    let reports = |node: usize| {
+        let findings = cluster.nodes[node].handle.findings();
+        findings.iter().any(|it| it.cause == Cause::SocketsNotKept)
+    };
+    assert_eq!([0, 1].map(reports), [false, true]);
+}
 
 /// No gossip runs while the node is locked, so the answers come from what it has saved.
 #[test(namespaces)]
