@@ -6,7 +6,11 @@
     unreachable_pub,
     reason = "tests"
 )]
-#![allow(clippy::disallowed_methods, reason = "the tests read the clock")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the tests read the clock and open sockets"
+)]
 
 mod driver;
 mod half_failed;
