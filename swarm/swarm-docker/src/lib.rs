@@ -23,6 +23,7 @@ mod backup;
 mod clock;
 mod configs;
 mod containers;
+mod diagnosis;
 mod distribution;
 mod engine;
 mod error;

@@ -9,8 +9,8 @@ use axum::routing::{any, get, post};
 use crate::app::AppState;
 use crate::error::ApiError;
 use crate::{
-    attached, attachments, backup, configs, containers, distribution, engine, events, ipam, logs,
-    networks, nodes, secrets, services, swarm, system, tasks, unsupported,
+    attached, attachments, backup, configs, containers, diagnosis, distribution, engine, events,
+    ipam, logs, networks, nodes, secrets, services, swarm, system, tasks, unsupported,
 };
 
 /// Returns all routes, without the prefix `/v1.NN`.
@@ -26,6 +26,7 @@ pub(crate) fn routes(app: AppState) -> Router {
         .merge(system_routes(&app))
         .merge(membership_routes())
         .merge(attachment_routes())
+        .merge(diagnosis_routes())
         .route("/configs/create", post(configs::create))
         .route("/secrets/create", post(secrets::create))
         .merge(container_routes())
@@ -87,6 +88,13 @@ fn attachment_routes() -> Router<AppState> {
             "/attachments/networks/{network}/services/{service}",
             get(attachments::service),
         )
+}
+
+/// All of these are extensions.
+fn diagnosis_routes() -> Router<AppState> {
+    Router::new()
+        .route("/diagnosis", get(diagnosis::swarm))
+        .route("/diagnosis/node", get(diagnosis::node))
 }
 
 fn swarm_routes() -> Router<AppState> {

@@ -32,6 +32,7 @@ mod clock;
 mod config;
 mod credentials;
 mod description;
+pub mod diagnosis;
 mod durable_file;
 mod epoch;
 mod findings;

@@ -11,8 +11,10 @@ pub(crate) mod raft_health;
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// A problem of a node, with its remedy. `docker info` shows it as a warning.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Finding {
     /// The kind of the problem.
@@ -24,7 +26,8 @@ pub struct Finding {
 }
 
 /// The kind of a [`Finding`].
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {
     /// The node reaches no manager, or those that it reaches have no leader.

@@ -33,6 +33,10 @@ pub(super) async fn serve(
             logs::stream_to_peer(&manager, connection, tasks, options).await;
             return;
         }
+        ControlRequest::AskNodes { .. } if !manager.is_leader() => ControlReply::NotLeader,
+        ControlRequest::AskNodes { nodes, question } => {
+            ControlReply::Answers(manager.ask_in_sessions(nodes, &question).await)
+        }
         // A node that joins knows one manager, which need not be the leader.
         request @ (ControlRequest::JoinRaft { .. } | ControlRequest::LeaveRaft { .. })
             if !manager.is_leader() =>

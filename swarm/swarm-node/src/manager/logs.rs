@@ -9,7 +9,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{log_requests::LogChunk, raft_member::Manager};
+use super::{node_requests::LogChunk, raft_member::Manager};
 use crate::rpc::{
     Connection, LogItem, LogOptions, TaskLogs,
     control::{ControlReply, ControlRequest},
@@ -68,7 +68,7 @@ async fn collect(
     let mut nodes = JoinSet::new();
     for (node, tasks) in tasks_by_node {
         let requested = manager
-            .log_requests
+            .node_requests
             .start(node, |request| LeaderMessage::Logs {
                 request,
                 tasks: tasks.clone(),

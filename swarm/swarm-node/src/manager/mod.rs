@@ -8,11 +8,13 @@
 //! ```
 
 mod control;
+mod diagnosis;
 mod fence;
 mod leader;
-mod log_requests;
 mod logs;
+mod node_requests;
 mod peers;
+mod questions;
 mod raft_member;
 mod raft_transport;
 mod relay;

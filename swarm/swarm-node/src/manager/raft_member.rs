@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    log_requests::LogRequests,
+    node_requests::NodeRequests,
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
 };
 use crate::{
@@ -70,7 +70,7 @@ pub(crate) struct Manager {
     pub(super) epoch: Epoch,
     pub(crate) duplicates: Duplicates,
     pub(super) address_book: Mutex<AddressBook>,
-    pub(super) log_requests: LogRequests,
+    pub(super) node_requests: NodeRequests,
     /// What this manager decides while it leads. Lock it after the state, see
     /// [`decide`](Self::decide).
     decisions: Mutex<Leader>,
@@ -140,7 +140,7 @@ impl Manager {
             epoch: config.epoch,
             duplicates: Duplicates::default(),
             address_book: Mutex::default(),
-            log_requests: LogRequests::default(),
+            node_requests: NodeRequests::default(),
             decisions: Mutex::new(Leader::new(config.node, clock::instant())),
             gossip: OnceLock::new(),
             absent: OnceLock::new(),

@@ -21,12 +21,12 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 
-use super::{log_requests::LogChunk, raft_member::Manager, worker_requests};
+use super::{node_requests::LogChunk, raft_member::Manager, worker_requests};
 use crate::{
     clock,
     rpc::{
         Connection, FrameError, FrameReader, FrameWriter,
-        session::{LeaderMessage, MAX_FAILURES_LEN, WorkerMessage},
+        session::{LeaderMessage, MAX_FAILURES_LEN, Request, WorkerMessage},
     },
 };
 
@@ -78,7 +78,7 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
             return;
         }
     };
-    let messages = manager.log_requests.open(session);
+    let messages = manager.node_requests.open(session);
     let register = Operation::RegisterNode {
         id: node,
         description,
@@ -100,9 +100,11 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
             }
 
             let (reader, writer) = connection.split();
+            let (requests, inbox) = mpsc::channel(1);
             let (responses, outbox) = mpsc::channel(1);
             tokio::select! {
-                () = read_loop(&manager, reader, session, responses) => {}
+                () = read_loop(&manager, reader, session, requests) => {}
+                () = answer_loop(&manager, node, inbox, responses) => {}
                 _ = write_loop(&manager, writer, session, messages, outbox) => {}
             }
             tracing::info!(%node, "session ended");
@@ -110,7 +112,7 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
         Err(error) => tracing::warn!(%node, error = %error.message, "cannot register the node"),
     }
 
-    manager.log_requests.close(session);
+    manager.node_requests.close(session);
     report(&manager, Input::Closed(session));
 }
 
@@ -149,7 +151,7 @@ async fn read_loop(
     manager: &Manager,
     mut reader: FrameReader,
     session: SessionId,
-    responses: mpsc::Sender<LeaderMessage>,
+    requests: mpsc::Sender<Request>,
 ) {
     let node = session.node();
     let mut last_route_report = clock::instant();
@@ -190,8 +192,10 @@ async fn read_loop(
                 }
             }
             WorkerMessage::Request(request) => {
-                let response = worker_requests::answer(manager, node, request).await;
-                let _ = responses.send(LeaderMessage::Response(response)).await;
+                let _ = requests.send(request).await;
+            }
+            WorkerMessage::Answer { request, answer } => {
+                manager.node_requests.deliver_answer(node, request, answer);
             }
             WorkerMessage::Logs {
                 request,
@@ -199,9 +203,22 @@ async fn read_loop(
                 done,
             } => {
                 let chunk = LogChunk { lines, done };
-                manager.log_requests.deliver(node, request, chunk);
+                manager.node_requests.deliver(node, request, chunk);
             }
         }
+    }
+}
+
+/// Runs beside the [`read_loop`], because a response may need an answer of the same node.
+async fn answer_loop(
+    manager: &Manager,
+    node: NodeId,
+    mut requests: mpsc::Receiver<Request>,
+    responses: mpsc::Sender<LeaderMessage>,
+) {
+    while let Some(request) = requests.recv().await {
+        let response = worker_requests::answer(manager, node, request).await;
+        let _ = responses.send(LeaderMessage::Response(response)).await;
     }
 }
 
@@ -322,7 +339,7 @@ async fn send_heartbeat(
     node: NodeId,
 ) -> Result<(), FrameError> {
     // Without this, a request for the output of a silent task would outlive its client.
-    for request in manager.log_requests.take_abandoned(node) {
+    for request in manager.node_requests.take_abandoned(node) {
         writer.send(&LeaderMessage::StopLogs { request }).await?;
     }
     writer.send(&LeaderMessage::Heartbeat).await

@@ -1,5 +1,5 @@
 //! Answers the requests in a worker's session. A worker may change only its own attachments, and
-//! learns only about networks and services that accept attachments.
+//! learns only about networks and services that accept attachments, and about findings.
 
 use swarm_state::{AttachRequest, NodeId, Operation, ReplyValue, RequestError, RequestErrorKind};
 
@@ -33,6 +33,7 @@ pub(super) async fn answer(
             manager.read(|state| tasks.retain(|task| state.task(*task).is_none()));
             Ok(Response::Tasks(tasks))
         }
+        Request::Diagnose => Ok(Response::Diagnosis(manager.diagnose().await?)),
         Request::UpdateAttachments { detach, attach } => {
             // The state would refuse these too, but only after they have been written to the log.
             if detach.len().max(attach.len()) > AttachRequest::MAX_PER_OPERATION {

@@ -108,8 +108,17 @@ async fn watch_disk(node: Weak<Inner>) {
 
 async fn log_changes(node: Weak<Inner>) {
     let mut log = FindingLog::default();
-    while let Some(findings) = node.upgrade().map(|inner| Node { inner }.findings()) {
+    while let Some(findings) = node.upgrade().map(|inner| publish(&Node { inner })) {
         log.update(findings);
         sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Gives the present findings to the worker, which reports them to the managers.
+fn publish(node: &Node) -> Vec<Finding> {
+    let findings = node.findings();
+    if let Some(node) = node.active() {
+        node.worker.findings.send_replace(findings.clone());
+    }
+    findings
 }

@@ -8,6 +8,7 @@ mod autolock;
 mod backup;
 mod certificate;
 mod data_dir;
+mod diagnosis;
 mod duplicate;
 mod ensure;
 mod errors;

@@ -1,9 +1,14 @@
 //! Requests that managers forward to the leader.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use swarm_state::{NodeId, RequestError, TaskId};
 
-use super::logs::{LogItem, LogOptions};
+use super::{
+    logs::{LogItem, LogOptions},
+    questions::{Answer, Question},
+};
 
 /// A request to the leader.
 #[derive(Debug, Deserialize, Serialize)]
@@ -23,6 +28,11 @@ pub(crate) enum ControlRequest {
         tasks: Vec<TaskId>,
         options: LogOptions,
     },
+    /// Answered by [`ControlReply::Answers`].
+    AskNodes {
+        nodes: Vec<NodeId>,
+        question: Question,
+    },
 }
 
 /// The leader's reply.
@@ -37,4 +47,6 @@ pub(crate) enum ControlReply {
         lines: Vec<LogItem>,
         done: bool,
     },
+    /// Of those nodes that have answered in time.
+    Answers(BTreeMap<NodeId, Answer>),
 }

@@ -26,6 +26,7 @@ pub(crate) mod greeting;
 mod listener;
 mod logs;
 pub mod messages;
+pub(crate) mod questions;
 pub(crate) mod session;
 
 pub use connection::{Connection, DialError, DialTarget};

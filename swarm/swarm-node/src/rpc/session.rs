@@ -9,8 +9,11 @@ use swarm_state::{
     Timestamp, leader::Move, object::HostNetworks, spec::NodeDescription,
 };
 
-use super::logs::{LogItem, LogOptions};
-use crate::{Network, Service};
+use super::{
+    logs::{LogItem, LogOptions},
+    questions::{Answer, Question},
+};
+use crate::{Network, Service, diagnosis::Diagnosis};
 
 /// Maximum number of characters in [`WorkerMessage::Failures`]; the rest is cut off.
 pub(crate) const MAX_FAILURES_LEN: usize = 1000;
@@ -54,6 +57,11 @@ pub(crate) enum WorkerMessage {
         lines: Vec<LogItem>,
         done: bool,
     },
+    /// Answers [`LeaderMessage::Question`].
+    Answer {
+        request: u64,
+        answer: Answer,
+    },
 }
 
 /// From the leader to a worker.
@@ -86,6 +94,11 @@ pub(crate) enum LeaderMessage {
     StopLogs {
         request: u64,
     },
+    /// Answered by [`WorkerMessage::Answer`].
+    Question {
+        request: u64,
+        question: Question,
+    },
     /// The node was removed from the swarm.
     Removed,
     /// The node may still run at another address. The worker has to ask again.
@@ -113,6 +126,8 @@ pub(crate) enum Request {
         detach: Vec<TaskId>,
         attach: Vec<AttachRequest>,
     },
+    /// What do all nodes observe?
+    Diagnose,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -122,6 +137,7 @@ pub(crate) enum Response {
     Service(Service),
     Images(Vec<String>),
     Tasks(Vec<TaskId>),
+    Diagnosis(Diagnosis),
     /// The attachments that were not created. The others follow in the assignment.
     Refused(Vec<(TaskId, RequestError)>),
 }

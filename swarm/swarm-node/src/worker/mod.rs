@@ -27,6 +27,7 @@ mod managers;
 mod network;
 mod network_failures;
 mod own_tasks;
+mod questions;
 mod release_acks;
 mod reports;
 mod saved;
@@ -115,6 +116,7 @@ pub(crate) fn start(
         removed: watch::Sender::new(false),
         original: watch::Sender::new(None),
         duplicates: Duplicates::default(),
+        findings: watch::Sender::default(),
         leader: LeaderRequests::default(),
         attachments: Attachments::new(&config.node.data_dir),
         background_tasks: Mutex::new(Some(JoinSet::new())),

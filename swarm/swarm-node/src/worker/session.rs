@@ -325,6 +325,16 @@ impl Session<'_> {
                     options,
                 } => logs.start(request, tasks, options),
                 LeaderMessage::StopLogs { request } => logs.stop(request),
+                LeaderMessage::Question { request, question } => {
+                    while reporters.try_join_next().is_some() {}
+                    let worker = Arc::clone(worker);
+                    reporters.spawn(super::questions::answer(
+                        worker,
+                        messages.clone(),
+                        request,
+                        question,
+                    ));
+                }
             }
         }
     }

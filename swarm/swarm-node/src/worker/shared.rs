@@ -16,7 +16,7 @@ use super::{
     network::NodeNetwork, reports::Reports,
 };
 use crate::{
-    addresses::NodeAddresses, config::NodeConfig, findings::duplicates::Duplicates,
+    Finding, addresses::NodeAddresses, config::NodeConfig, findings::duplicates::Duplicates,
     runtime::TaskRuntime,
 };
 
@@ -49,6 +49,8 @@ pub(crate) struct Worker {
     pub(crate) original: watch::Sender<Option<IpAddr>>,
     /// Copies of this node.
     pub(crate) duplicates: Duplicates,
+    /// The findings of the whole node, at most a second old.
+    pub(crate) findings: watch::Sender<Vec<Finding>>,
     /// They end with the worker. `None` when it has stopped.
     pub(super) background_tasks: Mutex<Option<JoinSet<()>>>,
 }

@@ -1,5 +1,4 @@
-//! Requests of the leader for the output of tasks, and the messages that other parts of the manager
-//! send in a session.
+//! Requests of the leader to the nodes, in their sessions: for the output of tasks, and questions.
 
 use std::{
     collections::BTreeMap,
@@ -10,25 +9,30 @@ use std::{
 };
 
 use swarm_state::{NodeId, leader::SessionId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::rpc::{LogItem, session::LeaderMessage};
+use crate::rpc::{
+    LogItem,
+    questions::{Answer, Question},
+    session::LeaderMessage,
+};
 
 /// A request ends if its receiver is behind by more chunks than this.
 const MAX_QUEUED_CHUNKS: usize = 4096;
 
 /// Open requests by node.
 #[derive(Debug, Default)]
-pub(super) struct LogRequests {
-    by_node: Mutex<BTreeMap<NodeId, NodeRequests>>,
+pub(super) struct NodeRequests {
+    by_node: Mutex<BTreeMap<NodeId, SessionRequests>>,
     next_id: AtomicU64,
 }
 
 #[derive(Debug)]
-struct NodeRequests {
+struct SessionRequests {
     session: SessionId,
     messages: mpsc::UnboundedSender<LeaderMessage>,
     receivers: BTreeMap<u64, mpsc::Sender<LogChunk>>,
+    questions: BTreeMap<u64, oneshot::Sender<Answer>>,
 }
 
 /// Lines of output of one node's tasks.
@@ -39,15 +43,16 @@ pub(super) struct LogChunk {
     pub(super) done: bool,
 }
 
-impl LogRequests {
+impl NodeRequests {
     /// Allows requests in a session, which replaces an earlier one of the node. Returns the
     /// messages to send to the node.
     pub(super) fn open(&self, session: SessionId) -> mpsc::UnboundedReceiver<LeaderMessage> {
         let (messages, receiver) = mpsc::unbounded_channel();
-        let requests = NodeRequests {
+        let requests = SessionRequests {
             session,
             messages,
             receivers: BTreeMap::new(),
+            questions: BTreeMap::new(),
         };
         self.by_node().insert(session.node(), requests);
         receiver
@@ -124,7 +129,34 @@ impl LogRequests {
         }
     }
 
-    fn by_node(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeRequests>> {
+    /// Asks a node. `None` if it has no session.
+    pub(super) fn ask(
+        &self,
+        node: NodeId,
+        question: Question,
+    ) -> Option<oneshot::Receiver<Answer>> {
+        let request = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let mut by_node = self.by_node();
+        let requests = by_node.get_mut(&node)?;
+        let message = LeaderMessage::Question { request, question };
+        requests.messages.send(message).ok()?;
+
+        let (sender, receiver) = oneshot::channel();
+        requests.questions.retain(|_, sender| !sender.is_closed());
+        requests.questions.insert(request, sender);
+        Some(receiver)
+    }
+
+    /// Passes an answer to whoever still waits for it.
+    pub(super) fn deliver_answer(&self, node: NodeId, request: u64, answer: Answer) {
+        if let Some(requests) = self.by_node().get_mut(&node)
+            && let Some(sender) = requests.questions.remove(&request)
+        {
+            let _ = sender.send(answer);
+        }
+    }
+
+    fn by_node(&self) -> MutexGuard<'_, BTreeMap<NodeId, SessionRequests>> {
         self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,0 +1,35 @@
+//! The tunnel from one node to another.
+
+use serde::{Deserialize, Serialize};
+use swarm_state::NodeId;
+
+/// The tunnel to another node, as the probes of this node see it.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Link {
+    /// The node at the other end.
+    pub peer: NodeId,
+    /// Whether packets pass.
+    pub state: LinkState,
+    /// The round-trip time of the last probe that was answered, in microseconds.
+    pub round_trip_us: Option<u64>,
+    /// The largest IP packet that arrives at the peer, with the headers of the tunnel.
+    pub mtu: Option<u16>,
+    /// Bytes that this node has sent through the tunnel; `None` if they are not counted.
+    pub bytes_sent: Option<u64>,
+}
+
+/// Whether packets pass through a tunnel.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LinkState {
+    /// No probe has ended yet.
+    Unknown,
+    /// Probes are answered.
+    Up,
+    /// Packets of the peer arrive, but the peer does not get those of this node.
+    ReceiveOnly,
+    /// Nothing arrives from the peer.
+    Silent,
+}

@@ -1,0 +1,61 @@
+//! What the nodes of a swarm observe: their findings and the links between them.
+//!
+//! ```text
+//!   Node::diagnose ──▶ leader ── question, in each session ──▶ nodes
+//!                        │ ◀──────────── NodeReport ────────────┘
+//!        Diagnosis ◀─────┘
+//! ```
+//!
+//! Nothing is stored: each diagnosis asks the nodes again.
+
+mod link;
+
+use serde::{Deserialize, Serialize};
+use swarm_state::NodeId;
+
+use crate::Finding;
+pub use link::{Link, LinkState};
+
+/// The state of a whole swarm, from [`Node::diagnose`](crate::Node::diagnose).
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// All nodes, ordered by their names.
+    pub nodes: Vec<NodeDiagnosis>,
+    /// The problems that the managers see, and that no node reports about itself.
+    pub swarm_findings: Vec<Finding>,
+}
+
+/// One node in a [`Diagnosis`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct NodeDiagnosis {
+    /// The node's id.
+    pub id: NodeId,
+    /// Its host name.
+    pub name: String,
+    /// `None` if it has not answered.
+    pub report: Option<NodeReport>,
+}
+
+/// What one node observes, from [`Node::report`](crate::Node::report).
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// Its present problems.
+    pub findings: Vec<Finding>,
+    /// Its tunnels to the other nodes.
+    pub links: Vec<Link>,
+}
+
+impl Diagnosis {
+    /// All findings, each with the node that reports it. Empty in a healthy swarm.
+    pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeDiagnosis>, &Finding)> {
+        let of_swarm = self.swarm_findings.iter().map(|finding| (None, finding));
+        let of_nodes = self.nodes.iter().flat_map(|node| {
+            let findings = node.report.iter().flat_map(|report| &report.findings);
+            findings.map(move |finding| (Some(node), finding))
+        });
+        of_swarm.chain(of_nodes)
+    }
+}

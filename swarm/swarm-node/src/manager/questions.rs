@@ -1,0 +1,50 @@
+//! Asks nodes in their sessions. Only the leader has sessions, so followers ask through it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+use swarm_state::{NodeId, RequestError, RequestErrorKind};
+use tokio::time::timeout;
+
+use super::raft_member::{LeaderReply, Manager};
+use crate::rpc::{
+    control::{ControlReply, ControlRequest},
+    questions::{Answer, Question},
+};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+
+impl Manager {
+    /// Asks all of these nodes at once. Those that have no session or do not answer in time are
+    /// missing in the result.
+    pub(crate) async fn ask_nodes(
+        &self,
+        nodes: Vec<NodeId>,
+        question: Question,
+    ) -> Result<BTreeMap<NodeId, Answer>, RequestError> {
+        if self.is_leader() {
+            return Ok(self.ask_in_sessions(nodes, &question).await);
+        }
+
+        let request = ControlRequest::AskNodes { nodes, question };
+        let LeaderReply::Reply(ControlReply::Answers(answers)) = self.ask_leader(&request).await
+        else {
+            let text = "the swarm has no leader that could ask the nodes";
+            return Err(RequestError::new(RequestErrorKind::Unavailable, text));
+        };
+        Ok(answers)
+    }
+
+    pub(super) async fn ask_in_sessions(
+        &self,
+        nodes: Vec<NodeId>,
+        question: &Question,
+    ) -> BTreeMap<NodeId, Answer> {
+        let answers = nodes.into_iter().map(|node| async move {
+            let pending = self.node_requests.ask(node, question.clone())?;
+            let answer = timeout(ANSWER_TIMEOUT, pending).await.ok()?.ok()?;
+            Some((node, answer))
+        });
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+}

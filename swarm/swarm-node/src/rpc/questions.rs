@@ -1,0 +1,18 @@
+//! Questions that managers ask a node in its session.
+
+use serde::{Deserialize, Serialize};
+
+use crate::diagnosis::NodeReport;
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Question {
+    Report,
+}
+
+/// Untrusted, like everything from a worker.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Answer {
+    Report(NodeReport),
+}
