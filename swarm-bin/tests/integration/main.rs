@@ -16,6 +16,7 @@ mod addresses;
 mod commands;
 mod common;
 mod demo;
+mod diagnosis;
 mod engine;
 mod engine_info;
 mod failures;
