@@ -13,7 +13,7 @@
 //!
 //! A handler converts a request into an operation, which the node proposes to the swarm, or into a
 //! query of the state, whose result [`view`] converts into JSON. Requests for containers, images
-//! and volumes go to the node's container engine.
+//! and volumes go to the node's container engine. [`web`] shows the swarm in a browser.
 #![forbid(unsafe_code)]
 
 mod app;
@@ -47,6 +47,7 @@ mod unsupported;
 mod validate;
 mod version;
 pub mod view;
+pub mod web;
 
 pub use server::{Listener, MutualTls, TlsFileError, listen, router, serve, serve_all};
 pub use version::{MAX_API_VERSION, MIN_API_VERSION};

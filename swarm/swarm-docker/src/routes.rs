@@ -10,7 +10,7 @@ use crate::app::AppState;
 use crate::error::ApiError;
 use crate::{
     attached, attachments, backup, configs, containers, diagnosis, distribution, engine, events,
-    ipam, logs, networks, nodes, secrets, services, swarm, system, tasks, unsupported,
+    ipam, logs, networks, nodes, secrets, services, swarm, system, tasks, unsupported, web,
 };
 
 /// Returns all routes, without the prefix `/v1.NN`.
@@ -27,6 +27,7 @@ pub(crate) fn routes(app: AppState) -> Router {
         .merge(membership_routes())
         .merge(attachment_routes())
         .merge(diagnosis_routes())
+        .nest("/web", web::api(app.node.clone())) // extension
         .route("/configs/create", post(configs::create))
         .route("/secrets/create", post(secrets::create))
         .merge(container_routes())

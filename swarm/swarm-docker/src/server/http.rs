@@ -40,6 +40,8 @@ pub(super) enum Access {
     FilePermissions,
     Loopback,
     Certificate(MutualTls),
+    /// The router checks a token, and is meant for browsers.
+    Token,
 }
 
 impl HttpServer {
@@ -108,7 +110,7 @@ impl Access {
     /// Refuses the requests of web pages. A browser can reach the loopback address, and it may have
     /// the user's certificate.
     fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
-        if matches!(self, Self::FilePermissions) {
+        if matches!(self, Self::FilePermissions | Self::Token) {
             return Ok(());
         }
 
@@ -130,7 +132,7 @@ impl Access {
 }
 
 /// Whether the header `Host` has a name that the DNS of others cannot define.
-fn names_loopback(headers: &HeaderMap) -> bool {
+pub(crate) fn names_loopback(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST) else {
         return true; // HTTP/1.0, which no browser speaks
     };

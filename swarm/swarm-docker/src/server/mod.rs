@@ -14,7 +14,7 @@ use std::time::Duration;
 use axum::Router;
 use futures_util::future::join_all;
 use swarm_node::Node;
-use tokio::net::UnixListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
@@ -24,6 +24,7 @@ use crate::attachments::DetachNotes;
 use crate::{routes, version};
 pub(crate) use connections::Connection;
 use connections::Connections;
+pub(crate) use http::names_loopback;
 use http::{Access, HttpServer};
 use listener::Transport;
 pub use listener::{Listener, MutualTls, TlsFileError};
@@ -98,6 +99,26 @@ pub async fn serve_all(node: Node, listeners: Vec<Listener>, shutdown: impl Futu
             () = shutdown => {}
             () = app.detach_notes.execute_regularly(&app.node) => {}
         }
+        drop(shutdown_sender);
+    });
+}
+
+/// Serves a router that checks a token on a loopback port, with the limits of [`serve_all`].
+pub(crate) async fn serve_to_browsers(
+    listener: TcpListener,
+    router: Router,
+    shutdown: impl Future<Output = ()>,
+) {
+    let (shutdown_sender, shutdown_started) = watch::channel(());
+    let server = HttpServer {
+        router,
+        access: Access::Token,
+        shutdown: shutdown_started,
+    };
+
+    let listener = Listener(Transport::Loopback(listener));
+    tokio::join!(accept_connections(listener, server), async {
+        shutdown.await;
         drop(shutdown_sender);
     });
 }

@@ -1,0 +1,77 @@
+//! The requests of the page.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use swarm_node::Node;
+
+use super::diagnosis::SharedDiagnosis;
+use super::logs::{self, RecentLogs};
+use super::overview::{self, Overview};
+use super::workloads::{self, Workload};
+use crate::error::ApiError;
+use crate::extract::Params;
+
+/// Returns the requests that the [`page`](super::page()) sends, answered by this node.
+///
+/// None of them changes the swarm, and no answer contains a secret, a config, a join token, or the
+/// environment or arguments of a task. The node does no work for the page between two requests.
+/// The router checks no token.
+pub fn api<S>(node: Node) -> Router<S> {
+    let state = ApiState {
+        node,
+        diagnosis: Arc::default(),
+    };
+    Router::new()
+        .route("/overview", get(overview))
+        .route("/diagnosis", get(diagnosis))
+        .route("/services/{service}/tasks", get(tasks))
+        .route("/services/{service}/logs", get(logs))
+        .with_state(state)
+}
+
+#[derive(Clone, Debug)]
+struct ApiState {
+    node: Node,
+    diagnosis: Arc<SharedDiagnosis>,
+}
+
+/// The page asks every second, with the version that it has in the parameter `known`.
+async fn overview(State(api): State<ApiState>, params: Params) -> Response {
+    // The version is read first. After a change in between, the page asks once more.
+    let version = overview::version(&api.node);
+    if version.as_deref() == Some(params.text("known")) {
+        return StatusCode::NO_CONTENT.into_response();
+    }
+    Json(Overview::new(&api.node, version)).into_response()
+}
+
+async fn diagnosis(State(api): State<ApiState>) -> impl IntoResponse {
+    let json = api.diagnosis.json(&api.node).await;
+    ([(header::CONTENT_TYPE, "application/json")], json)
+}
+
+async fn tasks(
+    State(api): State<ApiState>,
+    Path(service): Path<String>,
+) -> Result<Json<Vec<Workload>>, ApiError> {
+    let tasks = api.node.read(|state| {
+        let service = state.find_service(&service);
+        service.map(|service| workloads::history(state, service))
+    });
+    Ok(Json(tasks??))
+}
+
+/// The parameter `task` selects one task of the service.
+async fn logs(
+    State(api): State<ApiState>,
+    Path(service): Path<String>,
+    params: Params,
+) -> Result<Json<RecentLogs>, ApiError> {
+    let logs = logs::recent(&api.node, &service, params.text("task")).await?;
+    Ok(Json(logs))
+}

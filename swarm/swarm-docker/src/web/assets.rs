@@ -1,0 +1,50 @@
+//! The files of the page. They are part of the binary, as they are written.
+
+use axum::extract::Path;
+use axum::http::{StatusCode, header};
+use axum::response::{Html, IntoResponse};
+
+pub(super) async fn document() -> Html<&'static str> {
+    Html(include_str!("assets/index.html"))
+}
+
+pub(super) async fn file(Path(path): Path<String>) -> Result<impl IntoResponse, StatusCode> {
+    let found = FILES.iter().find(|(name, _)| *name == path);
+    let (_, content) = found.ok_or(StatusCode::NOT_FOUND)?;
+
+    let content_type = match path.rsplit('.').next() {
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    Ok(([(header::CONTENT_TYPE, content_type)], *content))
+}
+
+macro_rules! files {
+    ($($path:literal,)*) => {
+        &[$(($path, include_str!(concat!("assets/", $path))),)*]
+    };
+}
+
+/// The path and the content of each file.
+const FILES: &[(&str, &str)] = files![
+    "api.js",
+    "app.js",
+    "dom.js",
+    "format.js",
+    "icon.svg",
+    "route.js",
+    "store.js",
+    "style.css",
+    "views/demo.js",
+    "views/findings.js",
+    "views/frame.js",
+    "views/link-graph.js",
+    "views/links.js",
+    "views/network-map.js",
+    "views/networks.js",
+    "views/nodes.js",
+    "views/parts.js",
+    "views/services.js",
+    "views/trace.js",
+];

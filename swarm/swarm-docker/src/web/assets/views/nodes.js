@@ -1,0 +1,129 @@
+// The nodes with their tasks and attachments.
+
+import { h } from "../dom.js";
+import { plural, roundTrip, traffic } from "../format.js";
+import { detailsLink } from "../route.js";
+import { matches, state } from "../store.js";
+import { blockButton, demoHints, hostOf, powerButton } from "./demo.js";
+import { findingList, findingsOf, findingsSummary } from "./findings.js";
+import { linkGraph } from "./link-graph.js";
+import { linkBetween, linkBadge } from "./links.js";
+import * as parts from "./parts.js";
+
+/** With more nodes or workloads, a workload is a square without a name. */
+const MAX_NAMED_NODES = 12;
+const MAX_NAMED_WORKLOADS = 100;
+
+export function nodesView() {
+  const { nodes, workloads, services, byId } = state.swarm;
+  const isDense = nodes.length > MAX_NAMED_NODES || workloads.length > MAX_NAMED_WORKLOADS;
+
+  const shown = nodes.filter((node) => nodeMatches(node) || node.workloads.some(parts.workloadMatches));
+  const unplaced = workloads.filter((workload) => !byId.has(workload.node) && parts.workloadMatches(workload));
+  const cards = [shown.map((node) => nodeCard(node, isDense)), unplaced.length > 0 && unplacedCard(unplaced, isDense)];
+  const grid = shown.length + unplaced.length > 0 ? h("div.cards", { class: isDense && "dense" }, cards) : parts.empty("");
+
+  return h(
+    "div.columns",
+    null,
+    h("div.stack", null, grid, findingsSummary(), demoHints()),
+    h("div.stack", null, linkGraph(), parts.panel("Services", legend(services))),
+  );
+}
+
+export function nodeDetails(node) {
+  const workloads = node.workloads.map((workload) => {
+    const service = state.swarm.byId.get(workload.service);
+    const name = parts.workloadName(workload);
+    return parts.row(
+      workload.id,
+      service ? parts.serviceLink({ ...service, name }) : name,
+      [parts.workloadBadge(workload), workload.error && h("p.error", null, workload.error)],
+      h("span.mono", null, workload.addresses.join(" ")),
+    );
+  });
+
+  const peers = state.swarm.nodes.filter((peer) => peer !== node);
+  const links = peers.map((peer) => {
+    const link = linkBetween(node, peer);
+    const values = [roundTrip(link.roundTrip), link.mtu ?? "–", traffic(link.traffic)];
+    return parts.row(peer.id, parts.nodeLink(peer.id), linkBadge(link), ...values, blockButton(node, peer));
+  });
+
+  return [
+    h("div.actions", null, statusBadges(node), powerButton(node)),
+    parts.facts(["Role", node.role], ["Address", node.address], ["Message", node.message], ["ID", node.id]),
+    findingList(findingsOf(node)),
+    h("h3", null, "Tasks and attachments"),
+    workloads.length > 0 ? parts.table(["Name", "State", "Addresses"], workloads) : h("p.muted", null, "None."),
+    links.length > 0 && [h("h3", null, "Links"), parts.table(["To", "State", "Round trip", "MTU", "Sent", ""], links)],
+  ];
+}
+
+function nodeMatches(node) {
+  const hasProblem = node.state !== "ready" || findingsOf(node).length > 0;
+  return matches(node.name, node.id, node.address, node.role, node.state, node.availability, hasProblem && "problem");
+}
+
+function nodeCard(node, isDense) {
+  const isDown = node.state !== "ready" || hostOf(node)?.has_power === false;
+  const hasProblem = findingsOf(node).length > 0 || node.workloads.some(parts.hasProblem);
+  const title = h("h2", null, h("a", { href: detailsLink({ node: node.id }), title: node.name }, node.name));
+
+  return h(
+    "article.card.node",
+    { key: node.id, class: isDown ? "bad" : hasProblem ? "warning" : "good", "data-name": node.name },
+    h("header", null, title, statusBadges(node)),
+    h("p.subtitle", null, h("span.mono", null, node.address), h("span.role", { class: node.role !== "worker" && "manager" }, node.role)),
+    h("div.workloads", null, node.workloads.map((workload) => parts.workloadChip(workload, isDense))),
+    h("footer", null, h("span", null, workloadCounts(node)), powerButton(node)),
+  );
+}
+
+function statusBadges(node) {
+  const findings = findingsOf(node).length;
+  const isOff = hostOf(node)?.has_power === false;
+  const isReady = node.state === "ready";
+
+  return h(
+    "span.badges",
+    null,
+    findings > 0 && parts.badge("warning", plural(findings, "finding")),
+    node.availability !== "active" && parts.badge("plain", node.availability),
+    isOff && isReady ? parts.badge("bad", "no power") : parts.badge(isReady ? "good" : "bad", node.state),
+  );
+}
+
+function workloadCounts(node) {
+  const running = node.workloads.filter((workload) => workload.condition === "running");
+  const attachments = running.filter((workload) => workload.network).length;
+
+  const tasks = plural(running.length - attachments, "task");
+  return attachments > 0 ? `${tasks}, ${plural(attachments, "attachment")}` : tasks;
+}
+
+function unplacedCard(workloads, isDense) {
+  const reason = workloads.find((workload) => workload.error)?.error;
+
+  return h(
+    "article.card.unplaced",
+    { class: reason ? "warning" : "plain" },
+    h("header", null, h("h2", null, "Without a node")),
+    h("p.subtitle", null, reason),
+    h("div.workloads", null, workloads.map((workload) => parts.workloadChip(workload, isDense))),
+  );
+}
+
+function legend(services) {
+  const shown = services.filter((service) => matches(service.name) || service.workloads.some(parts.workloadMatches));
+  const items = shown.map((service) =>
+    h(
+      "li",
+      { key: service.id },
+      parts.serviceLink(service),
+      parts.meter(service.running, service.desired, service.color),
+      parts.replicas(service),
+    ),
+  );
+  return items.length > 0 ? h("ul.legend", null, items) : parts.empty("No services.");
+}

@@ -1,0 +1,114 @@
+// Small pieces that several views use.
+
+import { h } from "../dom.js";
+import { count } from "../format.js";
+import { detailsLink, route } from "../route.js";
+import { matches, state } from "../store.js";
+
+/** The tone of each condition of a workload. */
+const TONES = {
+  starting: "busy",
+  running: "good",
+  troubled: "warning",
+  stopping: "plain",
+  lost: "bad",
+  failed: "bad",
+  ended: "plain",
+};
+
+/** `tone` is good, busy, warning, bad or plain. */
+export function badge(tone, text) {
+  return h("span.badge", { class: tone }, text);
+}
+
+export function panel(title, ...content) {
+  return h("section.panel", { key: title }, h("h2", null, title), content);
+}
+
+export function empty(text) {
+  return h("p.empty", null, state.search ? `Nothing matches “${state.search}”.` : text);
+}
+
+export function table(headings, rows) {
+  const head = h("tr", null, headings.map((heading) => h("th", { scope: "col" }, heading)));
+  return h("div.scroll", null, h("table.list", null, h("thead", null, head), h("tbody", null, rows)));
+}
+
+export function row(key, ...cells) {
+  return h("tr", { key }, cells.map((cell) => h("td", null, cell)));
+}
+
+/** Pairs of a name and a value. Those without a value are left out. */
+export function facts(...pairs) {
+  const present = pairs.filter(([, value]) => value?.length > 0);
+  return h("dl.facts", null, present.map(([name, value]) => [h("dt", null, name), h("dd", null, value)]));
+}
+
+export function meter(done, total, color) {
+  const width = `${total > 0 ? Math.min(100, (100 * done) / total) : 0}%`;
+  return h("span.meter", { "aria-hidden": "true" }, h("span", { style: { width, background: color } }));
+}
+
+export function nodeLink(id) {
+  const node = state.swarm.byId.get(id);
+  return node ? h("a", { href: detailsLink({ node: id }) }, node.name) : "–";
+}
+
+export function serviceLink(service) {
+  const attributes = { href: detailsLink({ service: service.id }), title: service.name };
+  return h("a.service-link", { ...attributes, style: { "--color": service.color } }, service.name);
+}
+
+export function replicas(service) {
+  const text = `${count(service.running)}/${count(service.desired)}`;
+  if (service.mode.includes("job")) return badge("plain", `${count(service.completed)} completed`);
+
+  return badge(isShortOfTasks(service) ? "warning" : "good", text);
+}
+
+export function isShortOfTasks(service) {
+  return !service.mode.includes("job") && service.running < service.desired;
+}
+
+export function hasProblem(workload) {
+  return ["warning", "bad"].includes(TONES[workload.condition]);
+}
+
+/** The name of a task of a global service ends with the long ID of its node. */
+export function workloadName(workload) {
+  return workload.name.replace(`.${workload.node}`, "");
+}
+
+export function workloadBadge(workload) {
+  const isSpecial = ["lost", "stopping"].includes(workload.condition);
+  return badge(TONES[workload.condition], isSpecial ? workload.condition : workload.state);
+}
+
+export function workloadMatches(workload) {
+  const { name, id, addresses, condition, error } = workload;
+  const node = state.swarm.byId.get(workload.node);
+  return matches(name, id, addresses, workload.state, condition, error, node?.name, hasProblem(workload) && "problem");
+}
+
+/**
+ * A task or an attachment in the colour of its service. With `isSmall` it is a square without
+ * text, which the Tab key skips: the details of its node list it.
+ */
+export function workloadChip(workload, isSmall) {
+  const service = state.swarm.byId.get(workload.service);
+  const selected = route().service;
+  const isDimmed = !workloadMatches(workload) || (selected && selected !== workload.service);
+
+  const name = workloadName(workload);
+  const status = workload.condition === "running" ? workload.state : workload.condition;
+  const attributes = {
+    key: workload.id,
+    href: detailsLink(service ? { service: service.id } : { node: workload.node }),
+    class: [workload.condition, workload.network && "attachment", isDimmed && "dimmed"].filter(Boolean).join(" "),
+    style: { "--color": service?.color ?? "var(--muted)" },
+    title: [`${name}: ${status}`, workload.addresses.join(", "), workload.error].filter(Boolean).join("\n"),
+  };
+
+  if (isSmall) return h("a.workload.square", { ...attributes, tabindex: -1 });
+  return h("a.workload.chip", attributes, name, status !== "running" && h("small", null, status));
+}

@@ -1,0 +1,136 @@
+//! Findings and links. All open pages share one diagnosis, because it involves every node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use serde::Serialize;
+use swarm_node::diagnosis::{Diagnosis, LinkState, NodeDiagnosis};
+use swarm_node::{Finding, Node, NodeId};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::clock;
+
+/// The last diagnosis.
+#[derive(Debug, Default)]
+pub(super) struct SharedDiagnosis(Mutex<Option<Cached>>);
+
+#[derive(Debug)]
+struct Cached {
+    json: Bytes,
+    expires: Instant,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct DiagnosisView {
+    /// When it was made, in milliseconds since 1970.
+    at: u64,
+    /// When to ask again.
+    refresh_ms: u128,
+    /// Why it has only the findings of this node, although that is a manager.
+    error: Option<String>,
+    findings: Vec<FindingView>,
+    /// The order of the rows and columns of `links`.
+    nodes: Vec<NodeId>,
+    /// For each node that has answered, its link to each node.
+    links: Vec<Option<Vec<Option<LinkView>>>>,
+}
+
+#[derive(Debug, Serialize)]
+struct FindingView {
+    /// The name of the node that reports it.
+    node: Option<String>,
+    #[serde(flatten)]
+    finding: Finding,
+}
+
+/// State, round-trip time in microseconds, MTU and sent bytes. It has no field names, because 100
+/// nodes have 9,900 links.
+#[derive(Clone, Debug, Serialize)]
+struct LinkView(LinkState, Option<u64>, Option<u16>, Option<u64>);
+
+impl SharedDiagnosis {
+    /// Returns the last diagnosis, or makes a new one if that has expired.
+    pub(super) async fn json(&self, node: &Node) -> Bytes {
+        // Other requests wait for this lock, and then use the result.
+        let mut last = self.0.lock().await;
+        if let Some(cached) = last.as_ref().filter(|it| Instant::now() < it.expires) {
+            return cached.json.clone();
+        }
+
+        let mut view = DiagnosisView::collect(node).await;
+        let interval = refresh_interval(view.nodes.len());
+        view.at = clock::now().as_millis();
+        view.refresh_ms = interval.as_millis();
+
+        let json = Bytes::from(serde_json::to_vec(&view).unwrap_or_default());
+        *last = Some(Cached {
+            json: json.clone(),
+            expires: Instant::now() + interval,
+        });
+        json
+    }
+}
+
+impl DiagnosisView {
+    async fn collect(node: &Node) -> Self {
+        if !node.local_status().is_manager {
+            return Self::of_node(node);
+        }
+
+        match node.diagnose().await {
+            Ok(diagnosis) => Self::of_swarm(&diagnosis),
+            Err(error) => Self {
+                error: Some(error.message),
+                ..Self::of_node(node)
+            },
+        }
+    }
+
+    fn of_node(node: &Node) -> Self {
+        let findings = node.findings().into_iter().map(|finding| FindingView {
+            node: Some(node.config().hostname.clone()),
+            finding,
+        });
+        Self {
+            findings: findings.collect(),
+            ..Self::default()
+        }
+    }
+
+    fn of_swarm(diagnosis: &Diagnosis) -> Self {
+        let findings = diagnosis.findings().map(|(node, finding)| FindingView {
+            node: node.map(|node| node.name.clone()),
+            finding: finding.clone(),
+        });
+
+        let nodes: Vec<NodeId> = diagnosis.nodes.iter().map(|node| node.id).collect();
+        let rows = diagnosis.nodes.iter().map(|node| link_row(node, &nodes));
+        Self {
+            findings: findings.collect(),
+            links: rows.collect(),
+            nodes,
+            ..Self::default()
+        }
+    }
+}
+
+fn link_row(node: &NodeDiagnosis, peers: &[NodeId]) -> Option<Vec<Option<LinkView>>> {
+    let mut by_peer = BTreeMap::new();
+    for link in &node.report.as_ref()?.links {
+        let view = LinkView(link.state, link.round_trip_us, link.mtu, link.bytes_sent);
+        by_peer.insert(link.peer, view);
+    }
+    Some(peers.iter().map(|peer| by_peer.remove(peer)).collect())
+}
+
+/// The work of a diagnosis grows with the number of links, so a large swarm is asked less often.
+fn refresh_interval(nodes: usize) -> Duration {
+    let links = u32::try_from(nodes.saturating_mul(nodes)).unwrap_or(u32::MAX);
+    MIN_INTERVAL + INTERVAL_PER_LINK * links
+}
+
+const MIN_INTERVAL: Duration = Duration::from_secs(3);
+/// With 100 nodes, the interval is 13 s.
+const INTERVAL_PER_LINK: Duration = Duration::from_millis(1);

@@ -1,0 +1,65 @@
+//! Who may use the page, and what a browser may do with it.
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+
+use super::Token;
+use crate::error::ApiError;
+use crate::server::names_loopback;
+
+/// Refuses requests without the token. It is never in a cookie, because a browser sends the cookies
+/// of `localhost` to all its ports, and with the requests of other sites.
+pub(super) async fn require_token(
+    State(token): State<Token>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    if !presented_token(&request).is_some_and(|presented| token.matches(presented)) {
+        return Err(ApiError::new(StatusCode::UNAUTHORIZED, NEEDS_TOKEN));
+    }
+    Ok(next.run(request).await)
+}
+
+/// After DNS rebinding, another site reaches this port under its own name.
+pub(super) async fn require_loopback_host(
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    if !names_loopback(request.headers()) {
+        return Err(ApiError::forbidden(
+            "the host in the URL must be localhost or a loopback address; from another computer, use `ssh -L`",
+        ));
+    }
+    Ok(next.run(request).await)
+}
+
+pub(super) async fn add_security_headers(response: Response) -> Response {
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"), // the URL contains the token
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    (headers, response).into_response()
+}
+
+/// The token in the header `Authorization`, or else in the URL.
+fn presented_token(request: &Request) -> Option<&str> {
+    if let Some(value) = request.headers().get(header::AUTHORIZATION) {
+        return value.to_str().ok()?.strip_prefix("Bearer ");
+    }
+
+    let mut parameters = request.uri().query()?.split('&');
+    parameters.find_map(|parameter| parameter.strip_prefix("token="))
+}
+
+const NEEDS_TOKEN: &str = "the token is missing or wrong: open /?token=TOKEN. \
+    `swarm-bin demo --keep` prints the whole URL; a daemon has its token in the file web-token of its data directory";
+
+/// Nothing comes from elsewhere, and with Trusted Types no text can become markup or a script.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";

@@ -1,0 +1,103 @@
+//! The last lines of a service's output.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use serde::Serialize;
+use swarm_node::runtime::Stream;
+use swarm_node::{LogItem, LogOptions, Node, RequestError, TaskId, TaskLine, TaskLogs};
+use swarm_state::object::Task;
+use swarm_state::{ServiceId, State};
+use tokio::time::timeout;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct RecentLogs {
+    /// The oldest first.
+    lines: Vec<Line>,
+    /// Why lines are missing.
+    gaps: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Line {
+    task: TaskId,
+    /// Milliseconds since 1970.
+    at: u64,
+    is_stderr: bool,
+    text: String,
+}
+
+/// Collects the last lines of the task with this ID, or of the newest tasks if it is empty.
+pub(super) async fn recent(
+    node: &Node,
+    service: &str,
+    task: &str,
+) -> Result<RecentLogs, RequestError> {
+    let mut tasks = node.read(|state| {
+        let service = state.find_service(service);
+        service.map(|service| newest_tasks(state, service.id))
+    })??;
+
+    let mut logs = RecentLogs::default();
+    if !task.is_empty() {
+        tasks.retain(|id| id.as_str() == task);
+    }
+    if tasks.len() > MAX_TASKS {
+        tasks.truncate(MAX_TASKS);
+        logs.gaps.push(format!(
+            "these are the newest {MAX_TASKS} tasks; select a task to see another one"
+        ));
+    }
+
+    let options = LogOptions {
+        tail: Some(MAX_LINES / tasks.len().max(1)),
+        stdout: true,
+        stderr: true,
+        ..LogOptions::default()
+    };
+    let source = node.logs(tasks, options).await?;
+    if timeout(TIMEOUT, logs.read(source)).await.is_err() {
+        logs.gaps.push("a node has not answered in time".to_owned());
+    }
+
+    logs.lines.sort_by_key(|line| line.at);
+    Ok(logs)
+}
+
+fn newest_tasks(state: &State, service: ServiceId) -> Vec<TaskId> {
+    let mut tasks: Vec<&Task> = state.tasks_of(service).collect();
+    tasks.sort_by_key(|task| Reverse(task.meta.created_at));
+    tasks.into_iter().map(|task| task.id).collect()
+}
+
+impl RecentLogs {
+    async fn read(&mut self, mut source: TaskLogs) {
+        // A worker could send more than was requested.
+        while self.lines.len() < MAX_LINES
+            && let Some(item) = source.next().await
+        {
+            match item {
+                LogItem::Line(line) => self.lines.push(Line::new(&line)),
+                LogItem::Gap { reason, .. } => self.gaps.push(reason),
+            }
+        }
+    }
+}
+
+impl Line {
+    fn new(line: &TaskLine) -> Self {
+        let bytes = line.line.get(..MAX_LINE_LEN).unwrap_or(&line.line);
+        Self {
+            task: line.task,
+            at: line.at_ns / 1_000_000,
+            is_stderr: line.stream == Stream::Stderr,
+            text: String::from_utf8_lossy(bytes).trim_end().to_owned(),
+        }
+    }
+}
+
+const MAX_TASKS: usize = 10;
+const MAX_LINES: usize = 200;
+/// Longer lines are cut, in bytes.
+const MAX_LINE_LEN: usize = 2000;
+const TIMEOUT: Duration = Duration::from_secs(3);

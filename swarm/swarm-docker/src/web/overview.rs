@@ -1,0 +1,216 @@
+//! The swarm as the page shows it.
+//!
+//! Every field is copied by name, never a whole specification, so that no secret can get into it.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::IpAddr;
+
+use serde::Serialize;
+use swarm_node::{LocalState, ManagerHealth, Node};
+use swarm_state::object::{self, Network, Service, UpdateStatus};
+use swarm_state::spec::{Availability, NodeState, PortConfig};
+use swarm_state::{NetworkId, NodeId, ServiceId, State, SubnetUsage};
+
+use super::workloads::{self, Workload};
+use crate::clock;
+use crate::view::NodeView;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Overview {
+    /// The host name of the node that answers.
+    node: String,
+    /// Its part in the swarm, or why it has none.
+    membership: &'static str,
+    /// Only a manager has these two.
+    version: Option<String>,
+    swarm: Option<Swarm>,
+}
+
+#[derive(Debug, Serialize)]
+struct Swarm {
+    nodes: Vec<NodeSummary>,
+    networks: Vec<NetworkSummary>,
+    services: Vec<ServiceSummary>,
+    workloads: Vec<Workload>,
+}
+
+#[derive(Debug, Serialize)]
+struct NodeSummary {
+    id: NodeId,
+    name: String,
+    address: String,
+    role: &'static str,
+    state: NodeState,
+    availability: Availability,
+    message: String,
+}
+
+#[derive(Debug, Serialize)]
+struct NetworkSummary {
+    id: NetworkId,
+    name: String,
+    vni: u32,
+    properties: Vec<&'static str>,
+    subnets: Vec<SubnetUsage>,
+}
+
+#[derive(Debug, Serialize)]
+struct ServiceSummary {
+    id: ServiceId,
+    name: String,
+    image: String,
+    mode: &'static str,
+    running: u64,
+    desired: u64,
+    completed: u64,
+    ports: Vec<Port>,
+    /// Its networks, each with its VIPs there.
+    networks: BTreeMap<NetworkId, Vec<IpAddr>>,
+    update: Option<UpdateStatus>,
+}
+
+#[derive(Debug, Serialize)]
+struct Port {
+    published: u16,
+    target: u16,
+    protocol: &'static str,
+    mode: &'static str,
+}
+
+/// A text that changes whenever the overview does, and is cheap to compute. `None` unless the node
+/// is a manager.
+pub(super) fn version(node: &Node) -> Option<String> {
+    let mut hasher = DefaultHasher::new();
+    node.read(State::index).ok()?.hash(&mut hasher);
+
+    let status = node.local_status();
+    (status.cluster_id, status.node_id).hash(&mut hasher);
+    for (id, health) in node.managers() {
+        (id, health.leader, health.reachable).hash(&mut hasher);
+    }
+
+    Some(format!("{:x}", hasher.finish()))
+}
+
+impl Overview {
+    /// Does not wait for a quorum: the page is needed most when there is none.
+    pub(super) fn new(node: &Node, version: Option<String>) -> Self {
+        let managers = node.managers();
+        let swarm = node.read(|state| Swarm::new(state, &managers)).ok();
+
+        let membership = match node.local_status().state {
+            LocalState::Active if swarm.is_some() => "manager",
+            LocalState::Active => "worker",
+            LocalState::Inactive => "inactive",
+            LocalState::Pending => "pending",
+            LocalState::Locked => "locked",
+            LocalState::Error => "error",
+        };
+        Self {
+            node: node.config().hostname.clone(),
+            membership,
+            version,
+            swarm,
+        }
+    }
+}
+
+impl Swarm {
+    fn new(state: &State, managers: &BTreeMap<NodeId, ManagerHealth>) -> Self {
+        let nodes = state.nodes().values();
+        let networks = state.networks().values();
+        let services = state.services().values();
+        Self {
+            nodes: nodes.map(|it| NodeSummary::new(it, managers)).collect(),
+            networks: networks.map(|it| NetworkSummary::new(state, it)).collect(),
+            services: services.map(|it| ServiceSummary::new(state, it)).collect(),
+            workloads: workloads::current(state),
+        }
+    }
+}
+
+impl NodeSummary {
+    fn new(node: &object::Node, managers: &BTreeMap<NodeId, ManagerHealth>) -> Self {
+        let role = match managers.get(&node.id) {
+            Some(health) if health.leader => "leader",
+            Some(health) if !health.reachable => "unreachable manager",
+            _ => node.role.as_str(),
+        };
+        Self {
+            id: node.id,
+            name: node.display_name().to_owned(),
+            address: NodeView::new(node, managers).status.addr,
+            role,
+            state: node.status.state,
+            availability: node.spec.availability,
+            message: node.status.message.clone(),
+        }
+    }
+}
+
+impl NetworkSummary {
+    fn new(state: &State, network: &Network) -> Self {
+        let flags = [
+            ("ingress", network.is_ingress()),
+            ("encrypted", network.keys.is_some()),
+            ("internal", network.spec.internal),
+            ("attachable", network.spec.attachable),
+        ];
+        let set_flags = flags.into_iter().filter(|(_, is_set)| *is_set);
+
+        Self {
+            id: network.id,
+            name: network.spec.name.clone(),
+            vni: network.vni.into(),
+            properties: set_flags.map(|(name, _)| name).collect(),
+            subnets: state.network_usage_at(network.id, clock::now()),
+        }
+    }
+}
+
+impl ServiceSummary {
+    fn new(state: &State, service: &Service) -> Self {
+        let container = service.spec.task_template.container_spec.as_ref();
+        let counts = state.task_counts(service);
+        let members = state.members_of(service).count() as u64;
+
+        // A service in DNS round-robin mode has networks without a VIP.
+        let mut networks: BTreeMap<NetworkId, Vec<IpAddr>> = BTreeMap::new();
+        for network in service.spec.task_networks() {
+            if let Ok(id) = network.target.parse() {
+                networks.entry(id).or_default();
+            }
+        }
+        for vip in &service.endpoint.virtual_ips {
+            networks
+                .entry(vip.network)
+                .or_default()
+                .push(vip.addr.addr());
+        }
+
+        Self {
+            id: service.id,
+            name: service.spec.name.clone(),
+            image: container.map(|it| it.image.clone()).unwrap_or_default(),
+            mode: service.spec.mode.as_str(),
+            running: counts.running + members,
+            desired: counts.desired + members,
+            completed: counts.completed,
+            ports: service.endpoint.ports.iter().map(Port::new).collect(),
+            networks,
+            update: service.update_status.clone(),
+        }
+    }
+}
+
+impl Port {
+    fn new(config: &PortConfig) -> Self {
+        Self {
+            published: config.published_port,
+            target: config.target_port,
+            protocol: config.protocol().as_str(),
+            mode: config.mode().as_str(),
+        }
+    }
+}

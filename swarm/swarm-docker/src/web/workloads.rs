@@ -1,0 +1,196 @@
+//! Tasks and attachments: which ones the page shows, and which stand out.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::Serialize;
+use swarm_state::object::{Attachment, NetworkAttachment, Service, Task, TaskState};
+use swarm_state::spec::NodeState;
+use swarm_state::{NetworkId, NodeId, ServiceId, State, TaskId};
+
+/// A task or an attachment.
+#[derive(Debug, Serialize)]
+pub(super) struct Workload {
+    id: TaskId,
+    name: String,
+    service: Option<ServiceId>,
+    node: Option<NodeId>,
+    /// The state of a task, or `attached`.
+    state: &'static str,
+    condition: Condition,
+    /// When it got this state, in milliseconds since 1970.
+    since: u64,
+    addresses: Vec<IpAddr>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    error: String,
+    /// Only attachments have this field. The networks of tasks are those of their service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    network: Option<NetworkId>,
+    /// Whether it has the current specification of its service; only in a [`history`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    up_to_date: Option<bool>,
+}
+
+/// What the operator needs to know about a workload at a glance.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Condition {
+    Starting,
+    Running,
+    /// It has not ended, but reports an error: it finds no node, for example.
+    Troubled,
+    Stopping,
+    /// Its node is down.
+    Lost,
+    Failed,
+    Ended,
+}
+
+/// All attachments, the tasks that have not ended, and the last failure of each replica that has
+/// not recovered from it.
+pub(super) fn current(state: &State) -> Vec<Workload> {
+    let mut tasks = Vec::new();
+    let mut failures: BTreeMap<&str, &Task> = BTreeMap::new();
+    let mut recovered = BTreeSet::new();
+
+    // The tasks of one replica have the same name.
+    for task in state.tasks().values() {
+        let status = task.status.state;
+        if !task.has_ended() {
+            tasks.push(task);
+        }
+
+        if matches!(status, TaskState::Failed | TaskState::Rejected) {
+            let last = failures.entry(&task.name).or_insert(task);
+            if task.meta.created_at > last.meta.created_at {
+                *last = task;
+            }
+        }
+        if status == TaskState::Complete || (status == TaskState::Running && task.should_run()) {
+            recovered.insert(task.name.as_str());
+        }
+    }
+
+    failures.retain(|name, _| !recovered.contains(name));
+    tasks.extend(failures.into_values());
+
+    let tasks = tasks.into_iter().map(|it| Workload::of_task(state, it));
+    let attachments = state.attachments().values();
+    tasks
+        .chain(attachments.map(|it| Workload::of_attachment(state, it)))
+        .collect()
+}
+
+/// The members of a service and all its tasks, the newest first.
+pub(super) fn history(state: &State, service: &Service) -> Vec<Workload> {
+    let mut tasks: Vec<&Task> = state.tasks_of(service.id).collect();
+    tasks.sort_by_key(|task| Reverse(task.meta.created_at));
+
+    let tasks = tasks.into_iter().map(|task| Workload {
+        up_to_date: Some(!task.has_ended() && state.is_up_to_date(task)),
+        ..Workload::of_task(state, task)
+    });
+    let members = state.members_of(service);
+    members
+        .map(|member| Workload::of_attachment(state, member))
+        .chain(tasks)
+        .collect()
+}
+
+impl Workload {
+    fn of_task(state: &State, task: &Task) -> Self {
+        let known_state = state.known_state(task);
+        let condition = match Condition::of_task(known_state, task.should_run(), &task.status.err) {
+            ended @ (Condition::Failed | Condition::Ended) => ended,
+            _ if task.node_id.is_some_and(|node| is_down(state, node)) => Condition::Lost,
+            condition => condition,
+        };
+
+        Self {
+            id: task.id,
+            name: task.name.clone(),
+            service: Some(task.service_id),
+            node: task.node_id,
+            state: known_state.as_str(),
+            condition,
+            since: task.status.timestamp.as_millis(),
+            addresses: addresses(task.networks.iter()),
+            error: task.status.err.clone(),
+            network: None,
+            up_to_date: None,
+        }
+    }
+
+    fn of_attachment(state: &State, attachment: &Attachment) -> Self {
+        let condition = if is_down(state, attachment.node_id) {
+            Condition::Lost
+        } else {
+            Condition::Running
+        };
+
+        Self {
+            id: attachment.id,
+            name: attachment.name.clone(),
+            service: attachment.service_id,
+            node: Some(attachment.node_id),
+            state: "attached",
+            condition,
+            since: attachment.meta.created_at.as_millis(),
+            addresses: addresses(attachment.networks()),
+            error: String::new(),
+            network: Some(attachment.interface.network_id),
+            up_to_date: None,
+        }
+    }
+}
+
+impl Condition {
+    fn of_task(state: TaskState, should_run: bool, error: &str) -> Self {
+        if matches!(state, TaskState::Failed | TaskState::Rejected) {
+            Self::Failed
+        } else if state > TaskState::Running {
+            Self::Ended
+        } else if !should_run {
+            Self::Stopping
+        } else if !error.is_empty() {
+            Self::Troubled
+        } else if state == TaskState::Running {
+            Self::Running
+        } else {
+            Self::Starting
+        }
+    }
+}
+
+fn is_down(state: &State, node: NodeId) -> bool {
+    state
+        .node(node)
+        .is_none_or(|node| node.status.state == NodeState::Down)
+}
+
+fn addresses<'a>(interfaces: impl Iterator<Item = &'a NetworkAttachment>) -> Vec<IpAddr> {
+    let prefixes = interfaces.flat_map(|interface| &interface.addresses);
+    prefixes.map(|prefix| prefix.addr()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_failures_and_errors_stand_out() {
+        for (state, should_run, error, expected) in [
+            (TaskState::Preparing, true, "", Condition::Starting),
+            (TaskState::Pending, true, "no node", Condition::Troubled),
+            (TaskState::Running, true, "", Condition::Running),
+            (TaskState::Running, false, "", Condition::Stopping),
+            (TaskState::Shutdown, false, "", Condition::Ended),
+            (TaskState::Complete, true, "", Condition::Ended),
+            (TaskState::Rejected, false, "no image", Condition::Failed),
+        ] {
+            let condition = Condition::of_task(state, should_run, error);
+            assert_eq!(condition, expected, "{state}");
+        }
+    }
+}
