@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::listeners::{ListenConfig, ListenError, RemoveOnDrop};
 use crate::logging::LogArgs;
+use crate::web::{WebArgs, WebError};
 
 /// Runs a node and serves its Engine API
 #[derive(Clone, Debug, clap::Args)]
@@ -54,6 +55,8 @@ pub(crate) struct DaemonArgs {
     #[arg(long, value_name = "FILE")]
     pidfile: Option<PathBuf>,
     #[command(flatten)]
+    web: WebArgs,
+    #[command(flatten)]
     log: LogArgs,
 }
 
@@ -81,6 +84,8 @@ pub(crate) enum DaemonError {
     Start(#[from] StartError),
     #[error("{0}")]
     System(#[from] SystemError),
+    #[error("{0}")]
+    Web(#[from] WebError),
 }
 
 impl DaemonArgs {
@@ -146,7 +151,7 @@ impl DaemonArgs {
         runtime.recover();
 
         // The socket and the pidfile exist only while the node has the lock of its data directory.
-        let result = serve(&node, listen, self.pidfile.as_deref(), shutdown).await;
+        let result = serve(&node, listen, self.web, self.pidfile.as_deref(), shutdown).await;
         node.shutdown().await;
         runtime.flush().await;
         tracing::info!(node = %name, "stopped; the tasks keep running");
@@ -158,9 +163,11 @@ impl DaemonArgs {
 async fn serve(
     node: &Node,
     listen: &ListenConfig,
+    web: WebArgs,
     pidfile: Option<&Path>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), DaemonError> {
+    web.start(node).await?;
     let (listeners, _socket_files) = listen.open().await?;
     let _pidfile = pidfile.map(write_pidfile).transpose()?;
 

@@ -22,5 +22,6 @@ mod daemon;
 mod listeners;
 mod logging;
 mod raft_log;
+mod web;
 
 pub use args::main;

@@ -1,0 +1,83 @@
+//! `swarm-bin daemon --web`: the web page of a node.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use swarm_docker::web::{self, Token, WebServer};
+use swarm_node::Node;
+
+/// The daemon's option for the page.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct WebArgs {
+    /// Serves a read-only web page on this loopback address, or on 127.0.0.1:7380 without ADDR
+    ///
+    /// The page shows nodes, networks, links and findings, and needs the token in the data directory:
+    ///   echo "http://127.0.0.1:7380/?token=$(sudo cat /var/lib/swarm-bin/web-token)"
+    /// From another computer: ssh -L 7380:127.0.0.1:7380 HOST
+    #[arg(long, value_name = "ADDR", value_parser = parse_address, verbatim_doc_comment)]
+    #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7380")]
+    web: Option<SocketAddr>,
+}
+
+/// Why the page cannot be served.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WebError {
+    #[error("expected a loopback address with a port, such as 127.0.0.1:7380 or [::1]:7380")]
+    InvalidAddress,
+    #[error(
+        "the page has no TLS, so it listens only on loopback addresses\n\
+         use --web 127.0.0.1:{port}, and on your own computer `ssh -L {port}:127.0.0.1:{port} HOST`"
+    )]
+    NotLoopback { port: u16 },
+    #[error("cannot use {} as the token of the web page: {source}", path.display())]
+    Token { path: PathBuf, source: io::Error },
+    #[error(
+        "cannot serve the web page at {address}: {source}; choose another port with --web ADDR"
+    )]
+    Listen {
+        address: SocketAddr,
+        source: io::Error,
+    },
+}
+
+impl WebArgs {
+    /// Serves the page in the background until the runtime ends, if the option is given.
+    pub(crate) async fn start(self, node: &Node) -> Result<(), WebError> {
+        let Some(address) = self.web else {
+            return Ok(());
+        };
+
+        let path = node.config().data_dir.join(TOKEN_FILE);
+        let token = Token::load_or_create(&path).map_err(|source| WebError::Token {
+            path: path.clone(),
+            source,
+        })?;
+        let bound = WebServer::bind(address, token).await;
+        let server = bound.map_err(|source| WebError::Listen { address, source })?;
+
+        // More users can read the log than the data directory, so the token is not in it.
+        tracing::info!(
+            "serving the web page; this prints its URL: echo \"http://{}/?token=$(sudo cat {})\"",
+            server.address(),
+            path.display(),
+        );
+        tokio::spawn(server.serve(web::api(node.clone()), std::future::pending()));
+        Ok(())
+    }
+}
+
+fn parse_address(text: &str) -> Result<SocketAddr, WebError> {
+    let text = text.replace("localhost:", "127.0.0.1:");
+    let address: SocketAddr = text.parse().map_err(|_| WebError::InvalidAddress)?;
+
+    if !address.ip().is_loopback() {
+        return Err(WebError::NotLoopback {
+            port: address.port(),
+        });
+    }
+    Ok(address)
+}
+
+/// The file in the data directory.
+const TOKEN_FILE: &str = "web-token";
