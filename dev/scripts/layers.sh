@@ -17,7 +17,7 @@ declare -A may=(
   [swarm-docker]="overlay-core overlay-ipam swarm-state swarm-runtime swarm-node"
   [swarm-client]=""
   [swarm-plugins]="swarm-client"
-  [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-runtime swarm-node swarm-client"
+  [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-runtime swarm-node swarm-docker swarm-client"
 
   [swarm-bin]="swarm-runtime swarm-node swarm-docker swarm-client swarm-plugins swarm-demo"
 )

@@ -225,7 +225,8 @@ fn the_description_has_the_documented_keys(cluster: &Cluster) {
             "nodes",
             "ports_file",
             "stop",
-            "url"
+            "url",
+            "web_url"
         ]),
         "{}",
         cluster.description

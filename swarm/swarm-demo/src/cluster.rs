@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread;
 
@@ -12,6 +12,7 @@ use swarm_client::system_error::Context as _;
 use tokio::sync::oneshot;
 
 use crate::error::DemoError;
+use crate::firewall::{Firewall, NodePair};
 use crate::node::NodeArgs;
 use crate::processes::{Process, Processes};
 use crate::topology::DemoNode;
@@ -20,6 +21,9 @@ use crate::topology::DemoNode;
 #[derive(Debug)]
 pub struct Cluster {
     lab: Lab,
+    /// The socket of the nodes' container engine.
+    engine: Option<PathBuf>,
+    pub(crate) firewall: Firewall,
     /// The nodes; the first one creates the swarm.
     pub nodes: Vec<RunningNode>,
     /// The client that sends the requests.
@@ -56,6 +60,8 @@ impl Cluster {
         let others = start_all(&mut lab, others, None)?;
         Ok(Self {
             lab,
+            engine: engine.map(Path::to_owned),
+            firewall: Firewall::default(),
             nodes,
             client,
             others,
@@ -69,11 +75,7 @@ impl Cluster {
     ///
     /// There is no such node, it has ended already, or the kernel refused.
     pub(crate) fn kill_node(&mut self, name: &str) -> Result<(), DemoError> {
-        let Some(node) = self.nodes.iter_mut().find(|node| node.node.name == name) else {
-            return Err(DemoError::UnknownNode {
-                node: name.to_owned(),
-            });
-        };
+        let node = find_node(&mut self.nodes, name)?;
         if !node.is_running() {
             return Err(DemoError::NodeEnded {
                 node: name.to_owned(),
@@ -91,6 +93,47 @@ impl Cluster {
 
         swarm_node::runtime::remove_task_files(&node.node.data_dir());
         Ok(())
+    }
+
+    /// Boots a node that has lost its power, with its former address and data directory.
+    ///
+    /// # Errors
+    ///
+    /// There is no such node, it runs, or the kernel refused.
+    pub(crate) fn restart_node(&mut self, name: &str) -> Result<(), DemoError> {
+        let node = find_node(&mut self.nodes, name)?;
+        if node.is_running() {
+            return Err(DemoError::NodeRuns {
+                node: name.to_owned(),
+            });
+        }
+
+        // This fails for a node that is unplugged already.
+        let _ = self.lab.remove_host(name);
+        *node = RunningNode::start(&mut self.lab, node.node.clone(), self.engine.as_deref())?;
+        Ok(())
+    }
+
+    /// Lets the switch drop the VXLAN packets between two nodes, or forward them again.
+    ///
+    /// # Errors
+    ///
+    /// There is no such node, or the kernel refused.
+    pub(crate) fn set_blocked(
+        &mut self,
+        nodes: NodePair,
+        is_blocked: bool,
+    ) -> Result<(), DemoError> {
+        let [first, second] = &nodes;
+        let addresses = [
+            find_node(&mut self.nodes, first)?.node.addr,
+            find_node(&mut self.nodes, second)?.node.addr,
+        ];
+
+        let switch = self.lab.switch();
+        Ok(self
+            .firewall
+            .set(switch, nodes, is_blocked.then_some(addresses))?)
     }
 
     /// Unplugs the nodes whose first process has ended. This process keeps their network namespaces,
@@ -168,6 +211,16 @@ impl RunningNode {
             .context("wait for a thread")?;
         Ok(value)
     }
+}
+
+fn find_node<'a>(
+    nodes: &'a mut [RunningNode],
+    name: &str,
+) -> Result<&'a mut RunningNode, DemoError> {
+    let found = nodes.iter_mut().find(|node| node.node.name == name);
+    found.ok_or_else(|| DemoError::UnknownNode {
+        node: name.to_owned(),
+    })
 }
 
 fn start_all(

@@ -1,9 +1,6 @@
 //! `swarm-bin demo-stop` and `demo-kill`: control demos that run in the background.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::net::Shutdown;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,11 +9,8 @@ use overlay_linux::process::ProcessId;
 use swarm_client::api::Client;
 use swarm_client::out;
 use swarm_client::system_error::{Context as _, SystemError};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixListener;
-use tokio::time::{sleep, timeout};
 
-use crate::cluster::Cluster;
+use crate::controller::Request;
 use crate::error::DemoError;
 use crate::sandbox;
 use crate::scenario;
@@ -89,15 +83,15 @@ impl KillArgs {
             });
         }
 
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("start the asynchronous runtime")?;
         let node = match self.node {
             Some(node) => node,
-            None => worker_with_task(&dir)?,
+            None => runtime.block_on(worker_with_task(&dir))?,
         };
-        match request_kill(&dir, &node).context("reach the demo")? {
-            answer if answer == KILLED => {}
-            answer if answer.is_empty() => return Err(DemoError::SupervisorKilled),
-            reason => return Err(DemoError::NotKilled { reason }),
-        }
+        runtime.block_on(Request::PowerOff { node: node.clone() }.send(&dir))?;
 
         let consequence = if node == first_node(&dir).name {
             "the other nodes keep their tasks, but unless there are other managers, tasks are not replaced and commands fail"
@@ -110,68 +104,15 @@ impl KillArgs {
     }
 }
 
-/// The supervisor's socket for `demo-kill`. A request is the name of a node; the answer is
-/// [`KILLED`] or an error message.
-#[derive(Debug)]
-pub(crate) struct KillRequests(UnixListener);
-
-impl KillRequests {
-    pub(crate) fn listen(dir: &Path) -> io::Result<Self> {
-        UnixListener::bind(dir.join(KILL_SOCKET)).map(Self)
-    }
-
-    /// Kills the requested nodes, and unplugs those that something else has killed. Never returns.
-    pub(crate) async fn serve(&self, cluster: &mut Cluster) {
-        loop {
-            let Ok(accepted) = timeout(NODE_CHECK_INTERVAL, self.0.accept()).await else {
-                cluster.unplug_ended_nodes();
-                continue;
-            };
-            let Ok((mut stream, _)) = accepted else {
-                sleep(Duration::from_millis(100)).await; // too many open files
-                continue;
-            };
-
-            let mut node = String::new();
-            let mut request = (&mut stream).take(MAX_REQUEST_LEN);
-            let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, request.read_to_string(&mut node)).await
-            else {
-                continue;
-            };
-
-            let answer = match cluster.kill_node(&node) {
-                Ok(()) => KILLED.to_owned(),
-                Err(error) => error.to_string(),
-            };
-            let _ = stream.write_all(answer.as_bytes()).await;
-        }
-    }
-}
-
-fn request_kill(dir: &Path, node: &str) -> io::Result<String> {
-    let mut stream = UnixStream::connect(dir.join(KILL_SOCKET))?;
-    stream.set_read_timeout(Some(CLEANUP_TIMEOUT))?;
-
-    // The supervisor reads until the end of the stream.
-    stream.write_all(node.as_bytes())?;
-    stream.shutdown(Shutdown::Write)?;
-    io::read_to_string(stream)
-}
-
 /// The node that has created the swarm.
 fn first_node(dir: &Path) -> DemoNode {
     DemoNode::nodes(dir, 1).remove(0)
 }
 
-fn worker_with_task(dir: &Path) -> Result<String, DemoError> {
+async fn worker_with_task(dir: &Path) -> Result<String, DemoError> {
     let manager = Client::new(first_node(dir).docker_host());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("start the asynchronous runtime")?;
-
-    let worker = runtime
-        .block_on(scenario::worker_with_task(&manager))
+    let worker = scenario::worker_with_task(&manager)
+        .await
         .map_err(|source| DemoError::Api {
             step: "find a worker that runs a task",
             source,
@@ -253,9 +194,3 @@ pub(crate) const DIRECTORY_PREFIX: &str = "swarm-demo";
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// File in the directory of a running demo with the supervisor's process ID and start time.
 const ID_FILE: &str = "process";
-/// Socket in the directory of a running demo.
-const KILL_SOCKET: &str = "kill.sock";
-const KILLED: &str = "killed";
-const MAX_REQUEST_LEN: u64 = 256;
-const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,6 +1,7 @@
 //! Errors of the demo.
 
 use overlay_lab::LabError;
+use overlay_linux::nft::NftError;
 use overlay_linux::userns::UserNsError;
 use swarm_client::api::ApiError;
 use swarm_client::system_error::SystemError;
@@ -61,9 +62,15 @@ pub enum DemoError {
     NoWorkerWithTask,
     #[error("{node} was killed already")]
     NodeEnded { node: String },
+    #[error("{node} runs already")]
+    NodeRuns { node: String },
+    #[error(
+        "cannot change the firewall of the switch: {0}; it needs the kernel's CONFIG_NF_TABLES_BRIDGE"
+    )]
+    Firewall(#[from] NftError),
     /// `reason` is the supervisor's message.
     #[error("{reason}")]
-    NotKilled { reason: String },
+    Refused { reason: String },
     #[error("interrupted")]
     Interrupted,
     #[error("the supervisor was killed, and all processes of the demo with it")]

@@ -25,13 +25,13 @@ Each node has its own network, processes and host name, and an interface eth1 wi
 The demo creates a swarm, joins the workers, creates networks and a service with two replicas on port 8080, and sends
 requests through every node. Then it cuts the power of a node, and prints the measurements.
 
-With --keep, all published ports are forwarded to localhost, and images such as nginx run in your Docker or Podman if you
-may use its socket. The nodes then share its images and volumes.
+With --keep, a web page shows the swarm and has buttons that cause faults. All published ports are forwarded to localhost,
+and images such as nginx run in your Docker or Podman if you may use its socket. The nodes then share its images and volumes.
 
 Examples:
   swarm-bin demo                    runs all steps; the exit code is 0 if every step succeeded
   swarm-bin demo --nodes 5 --json   prints the measurements as one JSON object to standard output
-  swarm-bin demo --keep             leaves the swarm running and prints how to use and stop it
+  swarm-bin demo --keep             leaves the swarm running and prints the URL of its web page
   swarm-bin demo --keep --bare      starts three nodes without a swarm: try `docker swarm init --advertise-addr eth1`")]
 pub struct DemoArgs {
     /// Number of nodes; the first one is the manager
@@ -189,6 +189,7 @@ fn with_outer_pids(
         "nodes": nodes.collect::<Vec<_>>(),
         "client": {"pid": pid_at(demo, "/client/pid").and_then(&outer_pid)},
         "url": text(demo, "/url"),
+        "web_url": text(demo, "/web_url"),
         "stop": stop_command,
     })
 }
@@ -241,6 +242,12 @@ fn instructions(
         "\nclient\n  {nsenter} -t {client} -n -m -u -p    # opens a shell; try: curl 192.168.99.100:8080\n\n\
          Stop the demo:\n  {}",
         text(demo, "/stop")
+    ));
+
+    // Last, so that it is still on the screen.
+    lines.push(format!(
+        "\nWatch the swarm in your browser, cut the power of a node, block a link:\n\n  {}\n",
+        text(demo, "/web_url")
     ));
     lines.join("\n")
 }

@@ -10,6 +10,8 @@
 //!        │      ├── eth1 of node02   192.168.99.102 ┘ a power failure
 //!        │      └── eth1 of client   192.168.99.10    sends the requests (client)
 //!        ├─ forwarder ── with `--keep`: from localhost to the published ports
+//!        ├─ web ── with `--keep`: the web page, with buttons for the controller
+//!        ├─ controller ── with `--keep`: cuts the power of nodes, starts them again, blocks links
 //!        └─ scenario ── calls the daemons' APIs, kills a node, measures
 //! ```
 #![forbid(unsafe_code)]
@@ -17,9 +19,11 @@
 mod client;
 mod cluster;
 mod control;
+mod controller;
 pub mod doctor;
 mod engine;
 mod error;
+mod firewall;
 mod forwarder;
 mod launch;
 mod measurements;
@@ -32,6 +36,7 @@ pub mod signals;
 mod supervisor;
 mod topology;
 mod wait;
+mod web;
 
 pub use client::ClientArgs;
 pub use cluster::{Cluster, RunningNode};

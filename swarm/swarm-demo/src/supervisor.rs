@@ -17,13 +17,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, log_tail};
-use crate::control::KillRequests;
+use crate::controller::Controller;
 use crate::error::DemoError;
 use crate::forwarder::{Demo, Forwarder};
 use crate::processes::Processes;
 use crate::sandbox;
 use crate::scenario::Scenario;
 use crate::topology::DemoNode;
+use crate::web::WebPort;
 
 /// Runs the demo in its own PID namespace (internal)
 ///
@@ -53,6 +54,12 @@ pub struct SupervisorArgs {
     engine: Option<PathBuf>,
 }
 
+/// The ports of a kept demo on the user's computer.
+struct UserPorts {
+    forwarder: Forwarder,
+    web: WebPort,
+}
+
 impl SupervisorArgs {
     /// Runs the demo and removes its directory. The exit code says whether every step succeeded.
     pub fn run(self) -> ExitCode {
@@ -76,9 +83,12 @@ impl SupervisorArgs {
     }
 
     fn run_demo(&self) -> Result<(), DemoError> {
-        // The forwarder starts first, so that it stays in the user's network namespace.
-        let forwarder = if self.keep {
-            Some(Forwarder::bind().context("listen at port 8080")?)
+        // The ports are opened first, so that they are in the user's network namespace.
+        let ports = if self.keep {
+            Some(UserPorts {
+                forwarder: Forwarder::bind().context("listen at port 8080")?,
+                web: WebPort::bind().context("open a port for the web page")?,
+            })
         } else {
             None
         };
@@ -91,10 +101,10 @@ impl SupervisorArgs {
             .enable_all()
             .build()
             .context("start the asynchronous runtime")?;
-        runtime.block_on(self.run_until_interrupted(forwarder))
+        runtime.block_on(self.run_until_interrupted(ports))
     }
 
-    async fn run_until_interrupted(&self, forwarder: Option<Forwarder>) -> Result<(), DemoError> {
+    async fn run_until_interrupted(&self, ports: Option<UserPorts>) -> Result<(), DemoError> {
         let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
 
         // Standard input is a pipe from the launching process. It closes when that process ends.
@@ -108,7 +118,7 @@ impl SupervisorArgs {
         let mut cluster = None;
         let limit = Duration::from_secs(self.timeout);
         let result = tokio::select! {
-            result = timeout(limit, self.run_scenario(&mut cluster, forwarder)) => {
+            result = timeout(limit, self.run_scenario(&mut cluster, ports)) => {
                 result.unwrap_or(Err(DemoError::Timeout { seconds: self.timeout }))
             }
             _ = terminate.recv() => Err(DemoError::Interrupted),
@@ -117,10 +127,11 @@ impl SupervisorArgs {
 
         match (&result, &mut cluster) {
             (Ok(()), Some(cluster)) if self.keep => {
-                let requests = KillRequests::listen(&self.dir).context("listen for demo-kill")?;
+                let controller =
+                    Controller::listen(&self.dir).context("open the control socket")?;
                 detach(&self.dir).context("detach from the terminal")?;
                 tokio::select! {
-                    () = requests.serve(cluster) => {}
+                    () = controller.serve(cluster) => {}
                     _ = terminate.recv() => {}
                 }
             }
@@ -134,7 +145,7 @@ impl SupervisorArgs {
     async fn run_scenario(
         &self,
         cluster: &mut Option<Cluster>,
-        forwarder: Option<Forwarder>,
+        ports: Option<UserPorts>,
     ) -> Result<(), DemoError> {
         let mut scenario = Scenario::new(self.requests).with_timeout(self.timeout);
         let engine = self.engine.as_deref();
@@ -146,11 +157,13 @@ impl SupervisorArgs {
         }
 
         // With `--keep`, the user takes over here.
-        if let Some(forwarder) = forwarder {
-            out::line(describe(cluster, &forwarder.url()));
+        if let Some(UserPorts { forwarder, web }) = ports {
+            let nodes = DemoNode::nodes(&self.dir, self.nodes);
+            let web_url = web.start(&self.dir, &nodes).context("serve the web page")?;
+            out::line(describe(cluster, &forwarder.url(), &web_url));
             forwarder.start(Demo {
                 client: cluster.client.host().clone(),
-                nodes: DemoNode::nodes(&self.dir, self.nodes),
+                nodes,
                 dir: self.dir.clone(),
             });
             return Ok(());
@@ -179,7 +192,7 @@ impl SupervisorArgs {
 }
 
 /// How to reach the nodes of a kept demo; with IDs of this PID namespace.
-fn describe(cluster: &Cluster, url: &str) -> Value {
+fn describe(cluster: &Cluster, url: &str, web_url: &str) -> Value {
     let processes = Processes::read();
     let nodes = cluster.nodes.iter().map(|node| {
         json!({
@@ -193,6 +206,7 @@ fn describe(cluster: &Cluster, url: &str) -> Value {
         "nodes": nodes.collect::<Vec<_>>(),
         "client": {"pid": cluster.client.pid()},
         "url": url,
+        "web_url": web_url,
     })
 }
 
