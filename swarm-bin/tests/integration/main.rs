@@ -34,6 +34,7 @@ mod runtimes;
 mod stacks;
 mod tutorial;
 mod upgrade;
+mod web;
 
 fn main() -> std::process::ExitCode {
     test_harness::main()

@@ -1,0 +1,75 @@
+//! A visitor uses the page of `demo --keep`.
+
+use super::browser::{Browser, ENTER, ESCAPE};
+use crate::common::{Cluster, User, UserSession};
+
+#[test(programs("chromium", "chromedriver", "curl", "docker"))]
+fn a_visitor_causes_faults_and_sees_their_diagnosis() {
+    let session = UserSession::start(User::Ordinary);
+    let output = session.swarm_bin("demo --keep --engine none --json --requests 2 --timeout 180");
+    let cluster = Cluster::from_description(session, &output.expect_success());
+    let browser = Browser::open(cluster.description["web_url"].as_str().unwrap());
+
+    the_swarm_appears(&browser);
+    text_of_a_task_stays_text(&cluster, &browser);
+    a_power_cut_moves_tasks(&browser);
+    the_loss_of_the_manager_is_explained(&browser);
+
+    assert_eq!(browser.errors(), Vec::<String>::new());
+}
+
+fn the_swarm_appears(browser: &Browser) {
+    browser.wait_for(".node h2", |names| names == ["master", "node01", "node02"]);
+    browser.wait_for_count(".node .workload.running", 2);
+
+    browser.click("nav a[href*=networks]");
+    browser.wait_for_text(".network[data-name=ingress]", "helloworld");
+    browser.wait_for_text(".network[data-name=helloNew]", "3 of 256 addresses");
+}
+
+fn text_of_a_task_stays_text(cluster: &Cluster, browser: &Browser) {
+    let markup = "<img src=x onerror=alert(1)>";
+    let create = "service create -d --name broken --restart-condition none host:///bin/sh -c";
+    let script = format!("echo '{markup}'; exit 3");
+    let args: Vec<&str> = create.split(' ').chain([script.as_str()]).collect();
+    cluster.docker_args(0, &args).expect_success();
+
+    browser.click("nav a[href*=nodes]");
+    browser.press_keys(".workload.failed", ENTER);
+    browser.wait_for_text(".details .error", "(3)");
+    browser.wait_for_text(".details .log", markup);
+
+    // The focus returns, although the page has been updated in between.
+    browser.press_keys(".details .log", ESCAPE);
+    browser.wait_for_count(".details", 0);
+    let focused = browser.run("return document.activeElement.innerText", &[]);
+    assert!(focused.to_string().contains("broken.1"), "{focused}");
+
+    cluster.docker(0, "service rm broken").expect_success();
+    browser.wait_for_count(".workload.failed", 0);
+}
+
+fn a_power_cut_moves_tasks(browser: &Browser) {
+    browser.click("nav a[href*=nodes]");
+    browser.wait_for_count(".node .workload.running", 2);
+    let workers = browser.texts(".node:not([data-name=master]):has(.workload.running) h2");
+    let victim = &workers[0];
+    let card = format!(".node[data-name={victim}]");
+
+    browser.click(&format!("[aria-label='Cut power: {victim}']"));
+    browser.wait_for_text(&format!("{card}.bad .badge"), "down");
+    browser.wait_for_count(&format!(".node:not({card}) .workload.running"), 2);
+
+    browser.click(&format!("[aria-label='Start: {victim}']"));
+    browser.wait_for_text(&format!("{card} .badge"), "ready");
+}
+
+fn the_loss_of_the_manager_is_explained(browser: &Browser) {
+    browser.click("[aria-label='Cut power: master']");
+    browser.wait_for_text(".notice", "no leader while master is off");
+    browser.wait_for_count(".outdated .node", 3);
+
+    browser.click(".notice button");
+    browser.wait_for_text(".connection", "live from master");
+    browser.wait_for_count(".node .workload.running", 2);
+}
