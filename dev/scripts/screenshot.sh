@@ -1,23 +1,31 @@
 #!/usr/bin/env bash
-# Makes docs/images/demo.png: the demo's page in a browser, some seconds after a node was killed. Needs chromium and python3.
+# Makes docs/images/demo.png: the web page of a demo with a node that has lost its power, and a blocked link.
+# Needs chromium, curl, and target/release/swarm-bin or SWARM_BIN.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 program=${SWARM_BIN:-target/release/swarm-bin}
+
 dir=$(mktemp -d)
-demo=$("$program" demo --keep --json)
-stop() { kill "$server"; "$program" demo-stop; rm -rf "$dir"; }
-trap stop EXIT
-url=$(sed -E 's/.*"url":"([^"]*)".*/\1/' <<<"$demo")
-# Chromium takes the picture when everything is loaded, or after --timeout. This server never answers.
-python3 -c 'import socket, time; s = socket.create_server(("127.0.0.1", 8999)); time.sleep(100)' &
-server=$!
-cat >"$dir/page.html" <<HTML
-<!doctype html>
-<style>body { margin: 0 } iframe { width: 100vw; height: 360px; border: 0 }</style>
-<iframe src="$url"></iframe><img src="http://127.0.0.1:8999/" style="position: absolute; visibility: hidden">
-HTML
-(sleep 12; "$program" demo-kill) &
-options=(--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update
-  --disable-sync --hide-scrollbars --user-data-dir="$dir/profile" --window-size=800,480)
+trap 'TMPDIR=$dir "$program" demo-stop; rm -rf "$dir"' EXIT
+demo=$(TMPDIR=$dir "$program" demo --keep --nodes 6 --engine none --requests 2 --timeout 180 --json)
+url=$(sed -E 's/.*"web_url":"([^"]*)".*/\1/' <<<"$demo")
+
+swarm() { "$program" -H "unix://$(echo "$dir"/swarm-demo.*)/master/docker.sock" "$@" >/dev/null; }
+api() { curl -fsS --oauth2-bearer "${url#*token=}" "${@:2}" "${url%\?*}api/$1"; }
+
+swarm service create --name web --replicas 7 --network helloNet --publish 8081:8080 hello
+swarm service create --name api --replicas 6 --network helloNet --network helloNew hello
+swarm service create --name cache --replicas 4 --network helloNew hello
+swarm service create --name db --network helloNew hello
+
+api demo --json '{"action":"power_off","node":"node04"}' >/dev/null
+api demo --json '{"action":"block","nodes":["node01","node02"]}' >/dev/null
+for _ in $(seq 60); do
+  [[ $(api diagnosis) == *4789* && $(api overview) != *'"starting"'* ]] && break
+  sleep 1
+done
+
+options=(--headless --disable-gpu --no-first-run --disable-background-networking --disable-component-update --disable-sync
+  --hide-scrollbars --user-data-dir="$dir/profile" --window-size=1360,940 --virtual-time-budget=2500 --force-prefers-reduced-motion)
 [ "$(id -u)" -ne 0 ] || options+=(--no-sandbox) # chromium does not start as root otherwise
-chromium "${options[@]}" --timeout=30000 --screenshot="$PWD/docs/images/demo.png" "file://$dir/page.html" 2>"$dir/log" || cat "$dir/log"
+chromium "${options[@]}" --screenshot="$PWD/docs/images/demo.png" "$url" 2>"$dir/log" || { cat "$dir/log"; exit 1; }
