@@ -1,4 +1,7 @@
 //! Log messages (feature `tracing`). `node` is this node, `peer` the other one.
+//!
+//! Failed joins, suspicions and deaths are no warnings: each start and restart of a member causes
+//! them, and only the application knows whether that was intended.
 
 use std::time::Instant;
 
@@ -32,13 +35,13 @@ pub(super) fn event(node: &NodeName, event: &Event) {
         Event::NameProbed { from } => debug!(%node, %from, "another node has this name"),
         Event::Joined { peer, members } => info!(%node, %peer, members, "joined the cluster"),
         Event::JoinFailed { peer, error } => {
-            warn!(%node, %peer, reason = %error, "cannot join; trying again")
+            info!(%node, %peer, reason = %error, "cannot join; trying again")
         }
         Event::SelfSuspected { by, incarnation } => {
-            warn!(%node, peer = %by, incarnation, "refuted a suspicion of this node");
+            info!(%node, peer = %by, incarnation, "refuted a suspicion of this node");
         }
         Event::UdpBlocked { name } => {
-            warn!(%node, peer = %name, "member replies over TCP but not over UDP")
+            info!(%node, peer = %name, "member replies over TCP but not over UDP")
         }
         Event::Message { payload } => debug!(%node, len = payload.len(), "received a message"),
         Event::Left => info!(%node, "left the cluster"),
@@ -135,12 +138,12 @@ pub(super) fn dead(
         ..
     }) = suspicion
     else {
-        warn!(%node, peer = %name, %addr, incarnation, reason, reported_by, "member is dead");
+        info!(%node, peer = %name, %addr, incarnation, reason, reported_by, "member is dead");
         return;
     };
 
     let after = now.saturating_duration_since(*started);
-    warn!(
+    info!(
         %node, peer = %name, %addr, incarnation, reason, reported_by, ?after, %by, ?confirmed_by, ?refused, ?unanswered,
         "member is dead"
     );
