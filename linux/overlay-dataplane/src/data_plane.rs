@@ -1,6 +1,7 @@
 //! The handle of a running data plane.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     path::PathBuf,
     sync::{Arc, PoisonError},
@@ -13,7 +14,7 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, DataPlaneFailure, HostId, Report, State, WorkloadId, WorkloadSettings,
+    Config, DataPlaneFailure, HostId, Report, State, Tunnel, WorkloadId, WorkloadSettings,
     driver::{self, Request, Shared},
     echo::EchoRequest,
     gateway::GatewayAddresses,
@@ -186,6 +187,31 @@ impl DataPlane {
         let requests = self.shared.echo_requests.borrow().clone()?;
         requests.send(request).ok()?;
         answer.await.ok()
+    }
+
+    /// What the probes show about the tunnels to the other hosts that are not down.
+    ///
+    /// Each tunnel is checked every 5 s. With more than 50 hosts, ten are checked per second.
+    #[must_use]
+    pub fn tunnels(&self) -> BTreeMap<HostId, Tunnel> {
+        let Some(topology) = self.shared.topology.borrow().clone() else {
+            return BTreeMap::new();
+        };
+
+        let observed = self.shared.tunnels();
+        let mut tunnels = BTreeMap::new();
+        for (host, peer) in topology.peers.iter().filter(|(_, peer)| !peer.is_down) {
+            let tunnel = observed.get(&peer.vtep).copied().unwrap_or_default();
+            tunnels.insert(host.clone(), tunnel);
+        }
+        tunnels
+    }
+
+    /// The name of the interface that has [`Config::addr`], and whose MTU limits the tunnels.
+    #[must_use]
+    pub fn tunnel_interface(&self) -> Option<String> {
+        let topology = self.shared.topology.borrow();
+        topology.as_ref()?.underlay.interface.clone()
     }
 
     /// Begins to answer DNS queries and to forward the networks in user space, although the data

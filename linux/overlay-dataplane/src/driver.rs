@@ -7,8 +7,10 @@
 //! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; on a large host without changes [mostly nothing](crate::check_schedule) |
 
 use std::{
+    collections::BTreeMap,
+    net::IpAddr,
     sync::{
-        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -23,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    Config, DataPlaneFailure, FailedObject, Report, State,
+    Config, DataPlaneFailure, FailedObject, Report, State, Tunnel,
     check_schedule::CheckSchedule,
     dns::DnsServers,
     echo::EchoRequest,
@@ -51,6 +53,8 @@ pub(crate) struct Shared {
     pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
     /// `None` or closed while the socket for echoes is not open.
     pub(crate) echo_requests: watch::Sender<Option<mpsc::UnboundedSender<EchoRequest>>>,
+    /// What the probes show, by VTEP.
+    tunnels: Mutex<BTreeMap<IpAddr, Tunnel>>,
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
     keeper: SocketKeeper,
@@ -77,6 +81,7 @@ impl Shared {
             changed: Notify::new(),
             topology: watch::Sender::new(None),
             echo_requests: watch::Sender::new(None),
+            tunnels: Mutex::default(),
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::new(keeper.clone()),
             keeper,
@@ -90,6 +95,10 @@ impl Shared {
 
     pub(crate) fn write_state(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn tunnels(&self) -> MutexGuard<'_, BTreeMap<IpAddr, Tunnel>> {
+        self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn notify_described(&self) {
@@ -318,7 +327,7 @@ impl Driver<'_> {
                 .ignore_own_changes(|| reconciler.is_some_and(Reconciler::rules_are_unchanged));
         }
         if elapsed > SLOW_PASS {
-            tracing::warn!(
+            tracing::info!(
                 ?elapsed,
                 changes = report.changes,
                 "data plane changes are slow"

@@ -26,7 +26,9 @@ use crate::{
 pub(crate) struct Underlay {
     /// The source address of the tunnels.
     pub(crate) addr: IpAddr,
-    /// The MTU of the interface with that address.
+    /// The interface with that address.
+    pub(crate) interface: Option<String>,
+    /// The MTU of that interface.
     pub(crate) mtu: u16,
     /// What is known about the paths to the other hosts.
     pub(crate) path: path_mtu::Findings,
@@ -64,10 +66,11 @@ impl Underlay {
         let netlink = links::open_netlink()?;
         let interfaces = netlink.interfaces()?;
 
-        let tunnel_mtu = interfaces
+        let interface = interfaces
             .iter()
-            .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr))
-            .map_or(ETHERNET_MTU, |it| u16::try_from(it.mtu).unwrap_or(u16::MAX));
+            .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr));
+        let tunnel_mtu =
+            interface.map_or(ETHERNET_MTU, |it| u16::try_from(it.mtu).unwrap_or(u16::MAX));
 
         let mut devices = external_interfaces(&interfaces);
         let addresses = interfaces
@@ -90,6 +93,7 @@ impl Underlay {
 
         Ok(Self {
             addr,
+            interface: interface.map(|it| it.name.to_string()),
             mtu: tunnel_mtu,
             path: path_mtu::Findings::default(),
             devices,

@@ -134,6 +134,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         host: "host".into(),
         host_netns: Arc::new(NetNs::current().unwrap()),
         underlay: Underlay {
+            interface: None,
             addr: "192.0.2.1".parse().unwrap(),
             mtu: 1500,
             path: Default::default(),

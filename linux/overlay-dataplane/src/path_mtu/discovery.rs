@@ -12,6 +12,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use super::{
     message::{Kind, Message},
     search::{MIN_SIZE, Outcome, Search},
+    tunnel::{History, Tunnel, TunnelState},
 };
 
 /// The state machine of one host.
@@ -45,17 +46,25 @@ pub(super) enum Output {
         peer: IpAddr,
         mtu: u16,
     },
+    /// A check of a peer has ended, or a probe of it has arrived.
+    Observed {
+        peer: IpAddr,
+        tunnel: Tunnel,
+    },
     /// The path MTU of the cluster has changed. `None`: it is that of this host's interface.
     PathMtu(Option<u16>),
 }
 
-/// Both values stay while the peer does not answer.
+/// The MTUs stay while the peer does not answer.
 #[derive(Debug)]
 struct Peer {
     /// The MTU of the path to it.
     measured: Option<u16>,
     /// The limit in its last ack.
     limit: Option<u16>,
+    /// The MTU of its interface, from its last ack.
+    interface_mtu: Option<u16>,
+    history: History,
     search: Option<Search>,
     /// Its entry in `rounds` if it has a search, and otherwise in `checks`.
     deadline: Instant,
@@ -101,6 +110,8 @@ impl Discovery {
             let peer = Peer {
                 measured: None,
                 limit: None,
+                interface_mtu: None,
+                history: History::default(),
                 search: None,
                 deadline: now,
                 is_check_due: false,
@@ -155,18 +166,24 @@ impl Discovery {
     }
 
     fn handle_probe(&mut self, now: Instant, from: IpAddr, probe: Message) {
-        let Some(peer) = self.peers.get(&from) else {
+        let interval = self.check_interval();
+        let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
 
+        let has_returned = peer.history.state(now, interval) == TunnelState::Silent;
+        peer.history.handle_probe(now);
+
         // The source address of a probe may be forged, so only an ack is believed.
-        if peer.limit != Some(probe.limit) {
+        if has_returned || peer.limit != Some(probe.limit) {
             self.check_soon(now, from);
         }
+        self.report_tunnel(now, from);
 
         let message = Message {
             kind: Kind::Ack,
             limit: self.limit,
+            interface_mtu: self.interface_mtu,
             ..probe
         };
         self.outputs
@@ -178,8 +195,11 @@ impl Discovery {
             return;
         };
         let Some(search) = peer.search.as_mut().filter(|it| it.nonce == ack.nonce) else {
+            peer.history.handle_late_ack(now, ack.nonce);
             return;
         };
+        peer.history.handle_ack(now);
+        peer.interface_mtu = Some(ack.interface_mtu);
 
         if search.handle_ack(ack.size) {
             self.rounds.remove(&(peer.deadline, from));
@@ -197,6 +217,7 @@ impl Discovery {
             return;
         };
 
+        peer.history.start_check(now);
         let expected = peer.measured.unwrap_or(self.interface_mtu);
         peer.search = Some(Search::new(self.rng.random(), expected, self.interface_mtu));
         self.start_round(now, vtep);
@@ -215,6 +236,7 @@ impl Discovery {
                 kind: Kind::Probe,
                 size,
                 limit: self.limit,
+                interface_mtu: self.interface_mtu,
                 nonce: search.nonce,
             };
             self.outputs
@@ -233,29 +255,53 @@ impl Discovery {
         };
 
         match search.end_round() {
-            Outcome::NextRound => self.start_round(now, vtep),
+            Outcome::NextRound => return self.start_round(now, vtep),
             Outcome::NoAnswer => self.end_search(now, vtep),
             Outcome::Found(mtu) => {
                 self.end_search(now, vtep);
                 self.set_measured(now, vtep, mtu);
             }
         }
+        self.report_tunnel(now, vtep);
     }
 
     fn end_search(&mut self, now: Instant, vtep: IpAddr) {
-        let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
-        let interval = CHECK_INTERVAL.max(CHECK_SPACING * count);
+        let interval = self.check_interval();
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
         };
 
-        peer.search = None;
+        if let Some(search) = peer.search.take() {
+            peer.history.end_check(now, search.nonce);
+        }
+
         peer.deadline = now;
-        if !mem::take(&mut peer.is_check_due) {
+        if !mem::take(&mut peer.is_check_due) && !peer.history.is_in_doubt() {
             // The jitter keeps hosts that have started together from probing together.
             peer.deadline += interval.mul_f32(self.rng.random_range(0.75..1.0));
         }
         self.checks.insert((peer.deadline, vtep));
+    }
+
+    fn check_interval(&self) -> Duration {
+        let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
+        CHECK_INTERVAL.max(CHECK_SPACING * count)
+    }
+
+    fn report_tunnel(&mut self, now: Instant, vtep: IpAddr) {
+        let Some(peer) = self.peers.get(&vtep) else {
+            return;
+        };
+
+        let tunnel = Tunnel {
+            state: peer.history.state(now, self.check_interval()),
+            round_trip: peer.history.round_trip(),
+            mtu: peer.measured,
+            interface_mtu: peer.interface_mtu.map(|mtu| mtu.min(self.interface_mtu)),
+            last_heard: peer.history.last_heard(),
+        };
+        self.outputs
+            .push_back(Output::Observed { peer: vtep, tunnel });
     }
 
     fn set_measured(&mut self, now: Instant, vtep: IpAddr, mtu: u16) {

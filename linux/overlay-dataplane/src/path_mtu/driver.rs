@@ -88,7 +88,8 @@ impl Driver {
     async fn probe(&mut self, socket: &Socket, mut topology: Arc<Topology>) -> Option<()> {
         let mut buffer = vec![0; u16::MAX.into()];
         let mut discovery = Discovery::new(self.findings.mtu, now(), rand::random());
-        discovery.configure(now(), topology.underlay.mtu, &vteps(&topology));
+        self.shared.tunnels().clear();
+        self.configure(&mut discovery, &topology);
 
         let mut echoes = Echoes::default();
         let (sender, mut echo_requests) = mpsc::unbounded_channel();
@@ -129,12 +130,18 @@ impl Driver {
                         return Some(());
                     }
                     if !Arc::ptr_eq(&next, &topology) {
-                        discovery.configure(now(), next.underlay.mtu, &vteps(&next));
+                        self.configure(&mut discovery, &next);
                         topology = next;
                     }
                 }
             }
         }
+    }
+
+    fn configure(&self, discovery: &mut Discovery, topology: &Topology) {
+        let vteps = vteps(topology);
+        discovery.configure(now(), topology.underlay.mtu, &vteps);
+        self.shared.tunnels().retain(|vtep, _| vteps.contains(vtep));
     }
 
     async fn handle_output(&mut self, output: Output, socket: &ProbeSocket, port: u16) {
@@ -144,6 +151,9 @@ impl Driver {
                 let _ = socket.send_to(&message.emit(to), SocketAddr::new(to, port));
             }
             Output::Measured { peer, mtu } => tracing::info!(%peer, mtu, "path MTU measured"),
+            Output::Observed { peer, tunnel } => {
+                self.shared.tunnels().insert(peer, tunnel);
+            }
             Output::PathMtu(mtu) => {
                 match mtu {
                     Some(mtu) => tracing::info!(mtu, "networks adapt to the smallest path MTU"),

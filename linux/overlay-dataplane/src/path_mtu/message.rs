@@ -4,7 +4,7 @@
 //!  0                   1                   2                   3
 //!  0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1
 //! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
-//! |  Flags (0x01) |     Kind      |               0               |
+//! |  Flags (0x01) |     Kind      |         Interface MTU         |
 //! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
 //! |                     0, where VXLAN has its VNI                |
 //! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
@@ -28,6 +28,8 @@ pub(super) struct Message {
     pub(super) size: u16,
     /// The smallest MTU that the sender has measured itself.
     pub(super) limit: u16,
+    /// The MTU of the sender's interface.
+    pub(super) interface_mtu: u16,
     /// Random for each search. It keeps those who cannot read the probes from forging acks.
     pub(super) nonce: u64,
 }
@@ -41,7 +43,7 @@ pub(super) enum Kind {
 impl Message {
     /// `None` if it is no message, or a probe that is shorter or longer than it says.
     pub(super) fn parse(payload: &[u8], from: IpAddr) -> Option<Self> {
-        let [FLAGS, kind, _, _, _, _, _, _, s0, s1, l0, l1, nonce @ ..] =
+        let [FLAGS, kind, m0, m1, _, _, _, _, s0, s1, l0, l1, nonce @ ..] =
             *payload.first_chunk::<LEN>()?
         else {
             return None;
@@ -55,6 +57,7 @@ impl Message {
             },
             size: u16::from_be_bytes([s0, s1]),
             limit: u16::from_be_bytes([l0, l1]),
+            interface_mtu: u16::from_be_bytes([m0, m1]),
             nonce: u64::from_be_bytes(nonce),
         };
         (payload.len() == message.payload_len(from)).then_some(message)
@@ -67,7 +70,9 @@ impl Message {
             Kind::Ack => ACK,
         };
 
-        let mut payload = vec![FLAGS, kind, 0, 0, 0, 0, 0, 0];
+        let mut payload = vec![FLAGS, kind];
+        payload.extend(self.interface_mtu.to_be_bytes());
+        payload.extend([0; 4]);
         payload.extend(self.size.to_be_bytes());
         payload.extend(self.limit.to_be_bytes());
         payload.extend(self.nonce.to_be_bytes());

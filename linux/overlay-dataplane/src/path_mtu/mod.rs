@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `message` | probes and acks on the wire |
 //! | `search` | which sizes are sent to one host, and what their loss proves |
+//! | `tunnel` | in which directions packets pass, and how long they take |
 //! | `discovery` | when each host is probed, and the result for the cluster; no I/O |
 //! | `driver` | socket, clock and the file that keeps the result over a restart |
 //!
@@ -27,6 +28,7 @@ mod message;
 mod search;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -37,6 +39,7 @@ use overlay_linux::{
 };
 
 pub(crate) use self::driver::spawn;
+pub use self::tunnel::{Tunnel, TunnelState};
 use crate::{
     FailedObject, Report, echo,
     ip_fields::IpFields,

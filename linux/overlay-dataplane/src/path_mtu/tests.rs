@@ -11,6 +11,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use super::{
     discovery::{Discovery, Output},
     message::{Kind, Message},
+    tunnel::{Tunnel, TunnelState},
 };
 
 #[test]
@@ -67,6 +68,42 @@ fn a_lossy_path_is_measured_exactly_and_keeps_its_result_while_it_is_dead() {
 }
 
 #[test]
+fn both_ends_see_which_direction_is_blocked() {
+    use TunnelState::{ReceiveOnly, Silent, Up};
+
+    let mut world = World::new(0, 2, 1500);
+    for (blocked, states) in [
+        (vec![], [Up, Up]),
+        (vec![(0, 1)], [ReceiveOnly, Silent]),
+        (vec![], [Up, Up]),
+        (vec![(0, 1), (1, 0)], [Silent, Silent]),
+        (vec![(1, 0)], [Silent, ReceiveOnly]),
+    ] {
+        world.blocked = blocked.into_iter().collect();
+        world.run_for(12);
+        let seen = [0, 1].map(|host| world.tunnels[&(host, addr(1 - host))].state);
+        assert_eq!(seen, states, "{:?}", world.blocked);
+    }
+}
+
+#[test]
+fn a_tunnel_tells_a_small_path_from_a_small_interface() {
+    let mut world = World::new(0, 3, 9000);
+    world.restart(1, 1500);
+    world.paths.extend([((0, 1), 1500), ((0, 2), 1500)]);
+    world.run_for(3);
+
+    for (peer, interface_mtu) in [(1, 1500), (2, 9000)] {
+        let tunnel = world.tunnels[&(0, addr(peer))];
+        assert_eq!(
+            (tunnel.mtu, tunnel.interface_mtu),
+            (Some(1500), Some(interface_mtu))
+        );
+        assert_eq!(tunnel.round_trip, Some(Duration::from_millis(2)));
+    }
+}
+
+#[test]
 fn a_removed_host_limits_nothing() {
     let mut world = World::new(0, 3, 1500);
     world.paths.insert((0, 2), 1300);
@@ -103,7 +140,7 @@ fn the_cost_does_not_grow_with_the_cluster() {
     world.run_for(1);
     assert!(world.sent <= 2 * 201, "{}", world.sent);
 
-    world.run_for(20);
+    world.run_for(40);
     world.sent = 0;
     world.run_for(1000);
     assert!(world.sent <= 25 * 1000, "{}", world.sent);
@@ -117,6 +154,7 @@ fn forged_messages_shrink_nothing() {
             kind,
             size: 600,
             limit: 600,
+            interface_mtu: 600,
             nonce: 1,
         };
         world.hosts[0].handle_timeout(world.now);
@@ -132,6 +170,7 @@ fn a_probe_has_its_size_and_is_refused_if_it_is_cut() {
         kind: Kind::Probe,
         size: 1400,
         limit: 1500,
+        interface_mtu: 9000,
         nonce: 7,
     };
 
@@ -150,6 +189,10 @@ struct World {
     results: Vec<Option<u16>>,
     /// The MTUs of paths, by sender and receiver.
     paths: BTreeMap<(usize, usize), u16>,
+    /// The paths that drop everything.
+    blocked: BTreeSet<(usize, usize)>,
+    /// By host and the address of its peer.
+    tunnels: BTreeMap<(usize, IpAddr), Tunnel>,
     loss: f64,
     /// In milliseconds. Each message has a random delay, so they are reordered.
     max_delay: u64,
@@ -175,6 +218,8 @@ impl World {
             hosts: (0..count).map(|_| Discovery::new(None, now, 0)).collect(),
             results: vec![None; count],
             paths: BTreeMap::new(),
+            blocked: BTreeSet::new(),
+            tunnels: BTreeMap::new(),
             loss: 0.0,
             max_delay: 1,
             in_flight: BTreeMap::new(),
@@ -225,6 +270,9 @@ impl World {
             match output {
                 Output::Transmit { to, message } => self.send(host, to, message),
                 Output::Measured { .. } => {}
+                Output::Observed { peer, tunnel } => {
+                    self.tunnels.insert((host, peer), tunnel);
+                }
                 Output::PathMtu(mtu) => {
                     self.results[host] = mtu;
                     self.changes += 1;
@@ -241,7 +289,7 @@ impl World {
 
         let mtu = self.paths.get(&(from, to)).copied().unwrap_or(u16::MAX);
         let is_too_large = message.kind == Kind::Probe && message.size > mtu;
-        if is_too_large || self.rng.random_bool(self.loss) {
+        if is_too_large || self.blocked.contains(&(from, to)) || self.rng.random_bool(self.loss) {
             return;
         }
 

@@ -1,0 +1,131 @@
+//! What the probes show about the tunnel to one host, apart from its MTU.
+
+use std::time::{Duration, Instant};
+
+/// The tunnel to another host, from [`DataPlane::tunnels`](crate::DataPlane::tunnels).
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Tunnel {
+    /// In which directions packets pass.
+    pub state: TunnelState,
+    /// The round-trip time of the last probe that was answered. It includes the delays of both
+    /// processes.
+    pub round_trip: Option<Duration>,
+    /// The largest IP packet that arrives at the other host, with the headers of the tunnel.
+    pub mtu: Option<u16>,
+    /// The smaller MTU of the two hosts' interfaces. If [`mtu`](Self::mtu) is less than this, the
+    /// network between them drops large packets.
+    pub interface_mtu: Option<u16>,
+    /// When the last probe or ack of the other host has arrived. Its data plane was running then.
+    pub last_heard: Option<Instant>,
+}
+
+/// In which directions packets pass through a [`Tunnel`]. Only a running data plane answers probes.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum TunnelState {
+    /// The first probes have not ended yet.
+    #[default]
+    Unknown,
+    /// At least one of the last three checks was answered.
+    Up,
+    /// The probes of the other host arrive, but it does not answer those of this host.
+    ReceiveOnly,
+    /// Nothing arrives from the other host.
+    Silent,
+}
+
+/// The recent probes and acks of one peer.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// When the running check has begun, until its first ack.
+    check_started: Option<Instant>,
+    last_ack: Option<Instant>,
+    last_probe: Option<Instant>,
+    round_trip: Option<Duration>,
+    outage: Option<Outage>,
+}
+
+/// The checks since the last ack.
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    since: Instant,
+    checks: u8,
+    /// The nonce of the last one.
+    nonce: u64,
+}
+
+impl History {
+    pub(super) fn start_check(&mut self, now: Instant) {
+        self.check_started = Some(now);
+    }
+
+    pub(super) fn end_check(&mut self, now: Instant, nonce: u64) {
+        if self.check_started.take().is_none() {
+            return;
+        }
+
+        let outage = self.outage.get_or_insert(Outage {
+            since: now,
+            checks: 0,
+            nonce,
+        });
+        outage.checks = outage.checks.saturating_add(1);
+        outage.nonce = nonce;
+    }
+
+    /// Takes an ack for the running check.
+    pub(super) fn handle_ack(&mut self, now: Instant) {
+        if let Some(started) = self.check_started.take() {
+            self.round_trip = Some(now.duration_since(started));
+        }
+        self.last_ack = Some(now);
+        self.outage = None;
+    }
+
+    /// Takes an ack for no running check. A tunnel that is only slow is not broken.
+    pub(super) fn handle_late_ack(&mut self, now: Instant, nonce: u64) {
+        if self.outage.take_if(|it| it.nonce == nonce).is_some() {
+            self.last_ack = Some(now);
+        }
+    }
+
+    pub(super) fn handle_probe(&mut self, now: Instant) {
+        self.last_probe = Some(now);
+    }
+
+    /// Whether checks were lost, but too few for a verdict.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.outage.is_some_and(|it| it.checks < LOST_CHECKS)
+    }
+
+    /// `interval` is the longest time between two checks of the peer.
+    pub(super) fn state(&self, now: Instant, interval: Duration) -> TunnelState {
+        let Some(outage) = self.outage.filter(|it| it.checks >= LOST_CHECKS) else {
+            return match self.last_ack {
+                Some(_) => TunnelState::Up,
+                None => TunnelState::Unknown,
+            };
+        };
+
+        // A probe from before the outage says nothing about it. One lost probe changes no verdict.
+        let is_heard = self
+            .last_probe
+            .is_some_and(|at| at > outage.since && now < at + interval * 3);
+        if is_heard {
+            TunnelState::ReceiveOnly
+        } else {
+            TunnelState::Silent
+        }
+    }
+
+    pub(super) const fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
+    pub(super) fn last_heard(&self) -> Option<Instant> {
+        self.last_ack.max(self.last_probe)
+    }
+}
+
+/// A tunnel is broken after this many checks in a row without an ack. Each has two probes.
+const LOST_CHECKS: u8 = 3;
