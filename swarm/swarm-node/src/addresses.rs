@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::rpc::DialTarget;
+use crate::{Cause, Finding, rpc::DialTarget};
 
 /// The addresses of this node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -69,15 +69,14 @@ impl NodeAddresses {
         all
     }
 
-    /// A warning for each address that may be mistyped. Other nodes check the address of the
+    /// A finding for each address that may be mistyped. Other nodes check the address of the
     /// control plane when they join.
-    pub(crate) fn warnings(&self, has_other_nodes: bool) -> Vec<String> {
-        let mut warnings = Vec::new();
+    pub(crate) fn findings(&self, has_other_nodes: bool) -> Vec<Finding> {
+        let mut findings = Vec::new();
         if !self.control.is_confirmed && !has_other_nodes {
-            warnings.push(format!(
-                "{}; no other node has reached it yet. If the address is mistyped, run \"docker \
-                 swarm init --force-new-cluster --advertise-addr ADDRESS\"",
-                self.control.assumption()
+            findings.push(self.control.unconfirmed(
+                "no other node has reached it yet",
+                "If the address is mistyped, run \"docker swarm init --force-new-cluster --advertise-addr ADDRESS\"",
             ));
         }
 
@@ -85,13 +84,14 @@ impl NodeAddresses {
             advertised, local, ..
         } = self.data_path;
         if !self.data_path.is_confirmed && advertised != self.control.advertised {
-            warnings.push(format!(
-                "{}; otherwise its tasks cannot reach other nodes. Correct the address, or confirm \
-                 it with --data-path-addr {advertised}={local}",
-                self.data_path.assumption()
+            findings.push(self.data_path.unconfirmed(
+                "otherwise its tasks cannot reach other nodes",
+                &format!(
+                    "Correct the address, or confirm it with --data-path-addr {advertised}={local}"
+                ),
             ));
         }
-        warnings
+        findings
     }
 }
 
@@ -109,10 +109,11 @@ impl MappedAddr {
         self.advertised != self.local
     }
 
-    fn assumption(&self) -> String {
-        format!(
-            "this node advertises {}, which its host does not have, and assumes 1:1 NAT to {}",
+    fn unconfirmed(&self, doubt: &str, remedy: &str) -> Finding {
+        let problem = format!(
+            "this node advertises {}, which its host does not have, and assumes 1:1 NAT to {}; {doubt}",
             self.advertised, self.local
-        )
+        );
+        Finding::new(Cause::UnconfirmedAddress, problem, remedy).about(self.advertised.to_string())
     }
 }

@@ -47,7 +47,7 @@ pub use attachment::{
     ServiceOptions, ServicePort,
 };
 pub use config::{InitRequest, JoinRequest, NodeConfig};
-pub use findings::{Cause, Finding};
+pub use findings::{Cause, Finding, Severity};
 pub use node::{
     Attachment, Event, Events, GatewayEndpoint, LocalState, LocalStatus, ManagerHealth, Member,
     NetworkPeer, Node, OwnTask, Peer, ReadLogError, StartError, read_log,

@@ -98,7 +98,7 @@ fn server_version(app: &AppState) -> String {
     format!("{DOCKER_RELEASE}+swarm.{}", app.node.config().version)
 }
 
-const fn state_name(state: LocalState) -> &'static str {
+pub(crate) const fn state_name(state: LocalState) -> &'static str {
     match state {
         LocalState::Inactive => "inactive",
         LocalState::Pending => "pending",

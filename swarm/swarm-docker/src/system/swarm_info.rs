@@ -1,10 +1,6 @@
 //! The parts of `docker info` that are about the swarm.
 
 use serde::Serialize;
-use swarm_node::security::tls_info;
-use swarm_state::State as SwarmState;
-use swarm_state::object::Cluster;
-use swarm_state::spec::NodeState;
 
 use super::state_name;
 use crate::app::AppState;
@@ -60,64 +56,9 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
 
 /// What needs the operator's attention.
 pub(super) fn warnings(app: &AppState) -> Vec<String> {
-    let failures = app.node.data_plane_failures();
-    let mut warnings: Vec<String> = failures.iter().map(ToString::to_string).collect();
-    for finding in app.node.findings() {
-        warnings.push(format!("WARNING: {finding}"));
-    }
-    for warning in app.node.address_warnings() {
-        warnings.push(format!("WARNING: {warning}"));
-    }
-
-    // Only managers know the certificate authority.
-    let ca_warnings = app.node.read(|state| {
-        let former_managers = state.cluster().and_then(former_managers_warning);
-        [former_managers, rotation_warning(state)]
-    });
-    warnings.extend(ca_warnings.unwrap_or_default().into_iter().flatten());
-    warnings
-}
-
-/// A warning while nodes that are down delay the replacement of the certificate authority.
-fn rotation_warning(state: &SwarmState) -> Option<String> {
-    let cluster = state.cluster()?;
-    if !cluster.is_rotating_root() {
-        return None;
-    }
-
-    let new_issuer = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
-    let mut delaying = Vec::new();
-    for node in state.nodes().values() {
-        let tls_info = node.description.tls_info.as_ref();
-        let has_new_certificate =
-            tls_info.is_some_and(|info| info.cert_issuer_public_key == new_issuer);
-        if node.status.state != NodeState::Ready && !has_new_certificate {
-            delaying.push(node.display_name());
-        }
-    }
-    if delaying.is_empty() {
-        return None;
-    }
-
-    Some(format!(
-        "WARNING: the old certificate authority is trusted until these nodes have new certificates: {}. Start them, or remove them with \"docker node rm\"",
-        delaying.join(", ")
-    ))
-}
-
-/// A warning while nodes that are not managers any more may have the key of the certificate
-/// authority.
-fn former_managers_warning(cluster: &Cluster) -> Option<String> {
-    let former_managers = &cluster.root_ca.issuer().former_managers;
-    if former_managers.is_empty() {
-        return None;
-    }
-
-    let nodes: Vec<&str> = former_managers.iter().map(|node| node.as_str()).collect();
-    Some(format!(
-        "WARNING: former managers may still have the key of the swarm's certificate authority: {}. Replace it with \"docker swarm ca --rotate\"",
-        nodes.join(", ")
-    ))
+    let findings = [app.node.findings(), app.node.swarm_findings()].concat();
+    let warnings = findings.iter().map(|finding| format!("WARNING: {finding}"));
+    warnings.collect()
 }
 
 #[derive(Debug, Serialize)]

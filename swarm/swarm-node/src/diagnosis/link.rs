@@ -1,5 +1,6 @@
 //! The tunnel from one node to another.
 
+use overlay_dataplane::{Tunnel, TunnelState};
 use serde::{Deserialize, Serialize};
 use swarm_state::NodeId;
 
@@ -32,4 +33,22 @@ pub enum LinkState {
     ReceiveOnly,
     /// Nothing arrives from the peer.
     Silent,
+}
+
+impl Link {
+    pub(crate) fn new(peer: NodeId, tunnel: &Tunnel) -> Self {
+        let round_trip = tunnel.round_trip;
+        Self {
+            peer,
+            state: match tunnel.state {
+                TunnelState::Unknown => LinkState::Unknown,
+                TunnelState::Up => LinkState::Up,
+                TunnelState::ReceiveOnly => LinkState::ReceiveOnly,
+                TunnelState::Silent => LinkState::Silent,
+            },
+            round_trip_us: round_trip.and_then(|time| time.as_micros().try_into().ok()),
+            mtu: tunnel.mtu,
+            bytes_sent: None,
+        }
+    }
 }

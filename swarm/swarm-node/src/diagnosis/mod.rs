@@ -48,8 +48,18 @@ pub struct NodeReport {
     pub links: Vec<Link>,
 }
 
+impl NodeReport {
+    /// Bounds the report of another node, in a swarm with this number of nodes.
+    pub(crate) fn sanitize(&mut self, nodes: usize) {
+        self.links.truncate(nodes);
+        self.findings.truncate(MAX_FINDINGS);
+        self.findings.iter_mut().for_each(Finding::sanitize);
+    }
+}
+
 impl Diagnosis {
-    /// All findings, each with the node that reports it. Empty in a healthy swarm.
+    /// All findings, each with the node that reports it. A healthy swarm has at most
+    /// [notes](crate::Severity::Note).
     pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeDiagnosis>, &Finding)> {
         let of_swarm = self.swarm_findings.iter().map(|finding| (None, finding));
         let of_nodes = self.nodes.iter().flat_map(|node| {
@@ -57,5 +67,28 @@ impl Diagnosis {
             findings.map(move |finding| (Some(node), finding))
         });
         of_swarm.chain(of_nodes)
+    }
+}
+
+/// Further findings of a node are dropped.
+const MAX_FINDINGS: usize = 50;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Cause;
+
+    #[test]
+    fn the_report_of_another_node_is_bounded_and_printable() {
+        let finding = Finding::new(Cause::FullDisk, "a\x1b[2J\nb", "x".repeat(100_000));
+        let mut report = NodeReport {
+            findings: vec![finding; 1000],
+            ..NodeReport::default()
+        };
+
+        report.sanitize(3);
+        assert_eq!(report.findings.len(), MAX_FINDINGS);
+        assert_eq!(report.findings[0].problem, "a[2Jb");
+        assert_eq!(report.findings[0].remedy.len(), 1000);
     }
 }

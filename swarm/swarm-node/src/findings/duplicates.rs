@@ -40,6 +40,7 @@ impl Duplicates {
                 ),
                 format!("Run \"docker swarm leave --force\" on {copy}, and join it as a new node"),
             )
+            .about(copy.to_string())
         });
         findings.collect()
     }

@@ -2,31 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cause, Finding};
+use super::{Cause, Finding, Severity};
 
 /// The findings that are logged and have not ended.
 #[derive(Debug, Default)]
 pub(crate) struct FindingLog {
-    /// By cause, because the text of a finding may contain figures that change.
-    open: BTreeMap<Cause, Finding>,
+    open: BTreeMap<(Cause, String), Finding>,
 }
 
 impl FindingLog {
     /// Logs the difference between these findings and those of the last call.
     pub(crate) fn update(&mut self, findings: Vec<Finding>) {
-        for finding in &findings {
-            if !self.open.contains_key(&finding.cause) {
-                tracing::warn!(cause = ?finding.cause, "{finding}");
+        // The data plane logs its failures itself.
+        let present: BTreeMap<_, _> = findings
+            .into_iter()
+            .filter(|finding| finding.cause != Cause::DataPlaneFailure)
+            .map(|finding| (finding.key(), finding))
+            .collect();
+
+        for (key, finding) in &self.open {
+            if !present.contains_key(key) {
+                tracing::info!(cause = ?finding.cause, "resolved: {}", finding.problem);
             }
         }
 
-        let present: BTreeMap<Cause, Finding> = findings
-            .into_iter()
-            .map(|finding| (finding.cause, finding))
-            .collect();
-        for (cause, finding) in &self.open {
-            if !present.contains_key(cause) {
-                tracing::info!(?cause, "resolved: {}", finding.problem);
+        for (key, finding) in &present {
+            match finding.severity {
+                _ if self.open.contains_key(key) => {}
+                Severity::Problem => tracing::warn!(cause = ?finding.cause, "{finding}"),
+                Severity::Note => tracing::info!(cause = ?finding.cause, "{finding}"),
             }
         }
 

@@ -1,11 +1,16 @@
-//! Collects the reports of all nodes.
+//! Collects the reports of all nodes, and the findings of the swarm.
 
-use swarm_state::RequestError;
+use std::collections::BTreeSet;
+
+use swarm_state::{NodeId, RequestError};
 
 use super::raft_member::Manager;
 use crate::{
+    Finding, clock,
     diagnosis::{Diagnosis, NodeDiagnosis},
+    findings::swarm,
     rpc::questions::{Answer, Question},
+    worker::gossip_members,
 };
 
 impl Manager {
@@ -28,9 +33,29 @@ impl Manager {
             }
         }
 
+        let silent = nodes.iter().filter(|node| node.report.is_none());
+        let silent: Vec<NodeId> = silent.map(|node| node.id).collect();
+        let mut swarm_findings = self.swarm_findings();
+        swarm_findings.extend(self.read(|state| swarm::silent_nodes(state, &silent)));
+
         Ok(Diagnosis {
             nodes,
-            swarm_findings: Vec::new(),
+            swarm_findings,
         })
+    }
+
+    /// The problems that the cluster state shows.
+    pub(crate) fn swarm_findings(&self) -> Vec<Finding> {
+        let members = self.gossip.get().map(gossip_members).unwrap_or_default();
+        let running: BTreeSet<NodeId> = members
+            .iter()
+            .filter(|member| member.is_up && !member.is_suspected)
+            .map(|member| member.node)
+            .collect();
+
+        // The texts contain the errors of tasks, which workers have reported.
+        let mut findings = self.read(|state| swarm::examine(state, clock::now(), &running));
+        findings.iter_mut().for_each(Finding::sanitize);
+        findings
     }
 }

@@ -77,7 +77,8 @@ pub(super) async fn log_changes(manager: Arc<Manager>) {
                 Some(context) => {
                     tracing::info!(leader = %context.node, term, "the swarm has a leader")
                 }
-                None => tracing::warn!(term, "the swarm has no leader"),
+                // If this lasts, it becomes a finding.
+                None => tracing::info!(term, "the swarm has no leader"),
             }
             last = leader;
         }
@@ -156,7 +157,11 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCom
 async fn propose(manager: &Manager, operation: Operation) -> Result<Reply, FailedCommand> {
     if let Operation::SetNodeStatus { nodes } = &operation {
         for node in nodes {
-            tracing::warn!(node = %node.id, error = %node.message, "node is down");
+            if node.message == crate::findings::swarm::LEFT {
+                tracing::info!(node = %node.id, "node has left");
+            } else {
+                tracing::warn!(node = %node.id, error = %node.message, "node is down");
+            }
         }
     }
 

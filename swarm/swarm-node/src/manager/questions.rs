@@ -42,7 +42,8 @@ impl Manager {
     ) -> BTreeMap<NodeId, Answer> {
         let answers = nodes.into_iter().map(|node| async move {
             let pending = self.node_requests.ask(node, question.clone())?;
-            let answer = timeout(ANSWER_TIMEOUT, pending).await.ok()?.ok()?;
+            let mut answer = timeout(ANSWER_TIMEOUT, pending).await.ok()?.ok()?;
+            answer.sanitize(self.read(|state| state.nodes().len()));
             Some((node, answer))
         });
         join_all(answers).await.into_iter().flatten().collect()

@@ -24,9 +24,10 @@ use tokio::{
 use super::{node_requests::LogChunk, raft_member::Manager, worker_requests};
 use crate::{
     clock,
+    findings::{printable, status_message::MAX_MESSAGE_LEN},
     rpc::{
         Connection, FrameError, FrameReader, FrameWriter,
-        session::{LeaderMessage, MAX_FAILURES_LEN, Request, WorkerMessage},
+        session::{LeaderMessage, Request, WorkerMessage},
     },
 };
 
@@ -155,7 +156,7 @@ async fn read_loop(
 ) {
     let node = session.node();
     let mut last_route_report = clock::instant();
-    let mut last_failure_report = last_route_report;
+    let mut last_finding_report = last_route_report;
 
     while let Ok(message) = reader.recv::<WorkerMessage>(SESSION_READ_TIMEOUT).await {
         report(manager, Input::Message(session));
@@ -165,13 +166,13 @@ async fn read_loop(
                 limit_rate(&mut last_route_report).await;
                 report_routes(manager, node, routes).await;
             }
-            WorkerMessage::Failures(text) => {
-                limit_rate(&mut last_failure_report).await;
-                if let Err(error) = report_failures(manager, node, &text).await {
+            WorkerMessage::Findings(text) => {
+                limit_rate(&mut last_finding_report).await;
+                if let Err(error) = report_findings(manager, node, &text).await {
                     tracing::warn!(
                         %node,
                         error = %error.message,
-                        "cannot store the node's failures"
+                        "cannot store the node's findings"
                     );
                     return; // the worker reports them again in the next session
                 }
@@ -231,19 +232,14 @@ async fn limit_rate(last_report: &mut Instant) {
     *last_report = clock::instant();
 }
 
-/// Stores the failures as the status message of a ready node.
-async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<(), RequestError> {
+/// Stores the findings as the status message of a ready node.
+async fn report_findings(manager: &Manager, node: NodeId, text: &str) -> Result<(), RequestError> {
     let state = manager.read(|state| Some(state.node(node)?.status.state));
     if state != Some(NodeState::Ready) {
         return Ok(());
     }
 
-    // The text comes from another node and is shown in terminals.
-    let message = text
-        .chars()
-        .filter(|c| !c.is_control())
-        .take(MAX_FAILURES_LEN)
-        .collect();
+    let message = printable(text, MAX_MESSAGE_LEN);
     let nodes = vec![NodeStatusUpdate {
         id: node,
         state: NodeState::Ready,

@@ -147,13 +147,6 @@ impl ActiveNode {
         })
     }
 
-    /// A warning for each advertised address that may be mistyped.
-    pub(super) fn address_warnings(&self) -> Vec<String> {
-        let assignment = self.worker.cluster.assignment();
-        let has_other_nodes = assignment.is_some_and(|assignment| assignment.nodes.len() > 1);
-        self.addresses.warnings(has_other_nodes)
-    }
-
     /// If this node leads, lets another manager lead and waits for a session with it. Only the
     /// leader that gets the announcement of a restart waits for the node's return.
     pub(super) async fn hand_over_leadership(&self) {

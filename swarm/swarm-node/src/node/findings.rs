@@ -8,7 +8,7 @@ use std::{
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Inner, Node, duplicate, lock};
-use crate::findings::{Cause, Finding, disk, log::FindingLog, raft_health};
+use crate::findings::{Cause, Finding, disk, log::FindingLog, raft_health, swarm};
 
 /// The log lags at most this long behind [`Node::findings`], and that behind the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,6 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_PER_WRITE: u64 = 5;
 /// A busy disk can need some seconds for an fsync.
 const HANG_TIME: Duration = Duration::from_secs(5);
+/// The check of the swarm reads all tasks.
+const SWARM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Node {
     /// The present problems of this node, each with its remedy; empty on a healthy node. The node
@@ -50,10 +52,28 @@ impl Node {
                 }
             }
             findings.append(&mut copies);
+            findings.extend(node.worker.network_findings());
         } else {
             findings.extend(duplicate::finding(&self.inner.config.data_dir));
         }
 
+        findings
+    }
+
+    /// The problems of the whole swarm that this manager finds in the cluster state, and the names
+    /// of the other nodes that have findings. It asks no other node. Empty on a worker, and without
+    /// a leader.
+    #[must_use]
+    pub fn swarm_findings(&self) -> Vec<Finding> {
+        let Some(node) = self.active() else {
+            return Vec::new();
+        };
+        let Some(manager) = node.manager.as_ref().filter(|it| it.leader().is_some()) else {
+            return Vec::new();
+        };
+
+        let mut findings = manager.swarm_findings();
+        findings.extend(manager.read(|state| swarm::nodes_with_findings(state, node.node_id)));
         findings
     }
 
@@ -62,6 +82,7 @@ impl Node {
         // The disk has its own task, so that a file system that hangs delays no other finding.
         tokio::spawn(watch_disk(Arc::downgrade(&self.inner)));
         tokio::spawn(log_changes(Arc::downgrade(&self.inner)));
+        tokio::spawn(log_swarm_changes(Arc::downgrade(&self.inner)));
     }
 }
 
@@ -111,6 +132,18 @@ async fn log_changes(node: Weak<Inner>) {
     while let Some(findings) = node.upgrade().map(|inner| publish(&Node { inner })) {
         log.update(findings);
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Only the leader logs the findings of the swarm.
+async fn log_swarm_changes(node: Weak<Inner>) {
+    let mut log = FindingLog::default();
+    while let Some(active) = node.upgrade().map(|inner| Node { inner }.active()) {
+        match active.and_then(|node| node.manager.clone()) {
+            Some(manager) if manager.is_leader() => log.update(manager.swarm_findings()),
+            Some(_) | None => log = FindingLog::default(),
+        }
+        sleep(SWARM_CHECK_INTERVAL).await;
     }
 }
 

@@ -270,10 +270,6 @@ impl Node {
             "node is active"
         );
 
-        for warning in node.address_warnings() {
-            tracing::warn!("{warning}");
-        }
-
         // The membership comes first: the following tasks act only on the present one.
         self.set_membership(Membership::Active(Arc::clone(&node)));
         tokio::spawn(self.clone().follow_role(Arc::downgrade(&node)));

@@ -198,23 +198,6 @@ impl Node {
             .clone()
     }
 
-    /// Advertised addresses of this node that may be mistyped; on a manager also the networks of
-    /// hosts that overlap with subnets of the swarm. Each text has the remedy.
-    #[must_use]
-    pub fn address_warnings(&self) -> Vec<String> {
-        let Some(node) = self.active() else {
-            return Vec::new();
-        };
-
-        let mut warnings = node.address_warnings();
-        for conflict in self.read(State::route_conflicts).unwrap_or_default() {
-            warnings.push(format!(
-                "{conflict}: remove that network and create it again with another --subnet"
-            ));
-        }
-        warnings
-    }
-
     /// The output of tasks on any node. It has a gap for the tasks of each node that does not answer.
     ///
     /// # Errors

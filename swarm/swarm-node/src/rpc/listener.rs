@@ -175,8 +175,10 @@ impl Listener {
                 Some(accepted)
             }
             Ok(Err(rejected)) => {
-                counters.of(&rejected.error).add();
-                self.log_rejected(&rejected);
+                if let Some(counter) = counters.of(&rejected.error) {
+                    counter.add();
+                    self.log_rejected(&rejected);
+                }
                 None
             }
             Err(error) if error.is_cancelled() => {
@@ -271,6 +273,8 @@ struct RejectedPeer {
 
 #[derive(Debug, thiserror::Error)]
 enum AcceptError {
+    #[error("closed before the first byte")]
+    Unused,
     #[error("TLS handshake: {0}")]
     Handshake(#[source] io::Error),
     #[error("unsupported ALPN protocol")]
@@ -297,6 +301,10 @@ async fn handshake(
     unauthenticated: Arc<Semaphore>,
 ) -> Result<Accepted, AcceptError> {
     set_tcp_options(&stream).map_err(AcceptError::Handshake)?;
+    if !matches!(stream.peek(&mut [0]).await, Ok(1)) {
+        return Err(AcceptError::Unused);
+    }
+
     let config = Arc::clone(acceptor.config());
     let stream = acceptor
         .accept(stream)
@@ -342,8 +350,10 @@ struct Counters {
 }
 
 impl Counters {
-    fn of(&self, error: &AcceptError) -> &Counter {
-        match error {
+    /// `None` for a check whether the port is open, as nodes and load balancers make it.
+    fn of(&self, error: &AcceptError) -> Option<&Counter> {
+        Some(match error {
+            AcceptError::Unused => return None,
             AcceptError::Handshake(_) | AcceptError::Protocol | AcceptError::NotValid => {
                 &self.bad_handshake
             }
@@ -351,7 +361,7 @@ impl Counters {
             AcceptError::Hello => &self.bad_hello,
             AcceptError::Role(_) => &self.unauthorised,
             AcceptError::OverLimit => &self.over_limit,
-        }
+        })
     }
 }
 

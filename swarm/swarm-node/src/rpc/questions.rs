@@ -16,3 +16,12 @@ pub(crate) enum Question {
 pub(crate) enum Answer {
     Report(NodeReport),
 }
+
+impl Answer {
+    /// Bounds what a node of a swarm with this number of nodes has sent.
+    pub(crate) fn sanitize(&mut self, nodes: usize) {
+        match self {
+            Self::Report(report) => report.sanitize(nodes),
+        }
+    }
+}

@@ -15,9 +15,6 @@ use super::{
 };
 use crate::{Network, Service, diagnosis::Diagnosis};
 
-/// Maximum number of characters in [`WorkerMessage::Failures`]; the rest is cut off.
-pub(crate) const MAX_FAILURES_LEN: usize = 1000;
-
 pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
 pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;
 
@@ -37,9 +34,8 @@ pub(crate) enum WorkerMessage {
     },
     /// The host's own networks, complete; sent when they change.
     Routes(HostNetworks),
-    /// The failures of the data plane, for the node's status; empty when they are repaired. Sent
-    /// when they change.
-    Failures(String),
+    /// The node's findings, for its status; empty when they have ended. Sent when they change.
+    Findings(String),
     /// The node no longer uses any address that was released up to this release sequence.
     Released {
         release_seq: u64,

@@ -22,7 +22,7 @@ use tokio::{
 use super::{
     liveness,
     network::publish_endpoints,
-    saved, saved_endpoints,
+    port_probes, saved, saved_endpoints,
     shared::{Worker, WorkerConfig},
 };
 use crate::clock;
@@ -34,8 +34,8 @@ const CHANGE_DEBOUNCE: Duration = Duration::from_millis(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the tables of the first node that was found, and for the endpoints of adopted tasks.
 const TABLE_SYNC_TIME: Duration = Duration::from_millis(300);
-/// Further reports of other managers are dropped; they are repeated.
-const MAX_WAITING_REPORTS: usize = 1024;
+/// Further reports and probes of other nodes are dropped; they are repeated.
+const MAX_WAITING_MESSAGES: usize = 1024;
 
 /// Waits for an assignment, then runs the agent until the worker stops.
 pub(super) async fn run(worker: Arc<Worker>) {
@@ -62,10 +62,12 @@ pub(super) async fn run(worker: Arc<Worker>) {
     worker.cluster.gossip.send_replace(Some(agent.clone()));
     join_down_peers(&agent, &first);
 
-    let (report_sender, reports) = mpsc::channel(MAX_WAITING_REPORTS);
+    let (report_sender, reports) = mpsc::channel(MAX_WAITING_MESSAGES);
+    let (probe_sender, probes) = mpsc::channel(MAX_WAITING_MESSAGES);
     tokio::join!(
         follow_assignment(&worker, &agent, assignments),
-        handle_events(&worker, &first, events, report_sender),
+        handle_events(&worker, &first, events, report_sender, probe_sender),
+        port_probes::run(&worker, &agent, probes),
         liveness::run(&worker, &agent, reports),
         saved_endpoints::expire(&worker, &agent),
         worker.confirmations.send_queries(&agent),
@@ -218,6 +220,7 @@ async fn handle_events(
     assignment: &Assignment,
     mut events: UnboundedReceiver<Event>,
     reports: mpsc::Sender<NodeId>,
+    probes: mpsc::Sender<port_probes::Message>,
 ) {
     let has_peers = assignment
         .nodes
@@ -239,9 +242,12 @@ async fn handle_events(
 
     while let Some(event) = events.recv().await {
         if let Event::Message { payload } = event {
-            match liveness::parse_report(&payload) {
-                Some(node) => drop(reports.try_send(node)),
-                None => worker.confirmations.handle_message(&payload),
+            if let Some(node) = liveness::parse_report(&payload) {
+                let _ = reports.try_send(node);
+            } else if let Ok(probe) = serde_json::from_slice(&payload) {
+                let _ = probes.try_send(probe);
+            } else {
+                worker.confirmations.handle_message(&payload);
             }
         } else if let Event::NameProbed { from } = event {
             worker.duplicates.record(assignment.node, from.ip());

@@ -27,6 +27,7 @@ mod managers;
 mod network;
 mod network_failures;
 mod own_tasks;
+mod port_probes;
 mod questions;
 mod release_acks;
 mod reports;
@@ -69,7 +70,7 @@ pub(crate) use managers::RenewError;
 use network::NodeNetwork;
 use reports::Reports;
 pub(crate) use saved::load_assignment;
-pub(crate) use session::manager_addresses;
+pub(crate) use session::{manager_addresses, members as gossip_members};
 pub(crate) use shared::{Worker, WorkerConfig};
 pub(crate) use standby::Standby;
 
@@ -117,6 +118,7 @@ pub(crate) fn start(
         original: watch::Sender::new(None),
         duplicates: Duplicates::default(),
         findings: watch::Sender::default(),
+        link_findings: watch::Sender::default(),
         leader: LeaderRequests::default(),
         attachments: Attachments::new(&config.node.data_dir),
         background_tasks: Mutex::new(Some(JoinSet::new())),

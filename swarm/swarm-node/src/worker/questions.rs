@@ -6,7 +6,9 @@ use tokio::sync::mpsc;
 
 use super::shared::Worker;
 use crate::{
-    diagnosis::NodeReport,
+    Finding,
+    diagnosis::{Link, NodeReport},
+    findings::data_plane,
     rpc::{
         questions::{Answer, Question},
         session::WorkerMessage,
@@ -32,7 +34,30 @@ impl Worker {
     pub(crate) fn report(&self) -> NodeReport {
         NodeReport {
             findings: self.findings.borrow().clone(),
-            links: Vec::new(),
+            links: self.links(),
         }
+    }
+
+    /// The findings about this node's addresses, its data plane, and its links to other nodes.
+    pub(crate) fn network_findings(&self) -> Vec<Finding> {
+        let assignment = self.cluster.assignment();
+        let has_other_nodes = assignment.as_ref().is_some_and(|it| it.nodes.len() > 1);
+        let mut findings = self.config.addresses.findings(has_other_nodes);
+
+        let report = Arc::clone(&self.network.data_plane.reports().borrow());
+        for failure in &report.failures {
+            findings.push(data_plane::explain(failure, assignment.as_deref()));
+        }
+
+        findings.extend_from_slice(&self.link_findings.borrow());
+        findings
+    }
+
+    fn links(&self) -> Vec<Link> {
+        let tunnels = self.network.data_plane.tunnels();
+        let links = tunnels
+            .iter()
+            .filter_map(|(host, tunnel)| Some(Link::new(host.as_str().parse().ok()?, tunnel)));
+        links.collect()
     }
 }

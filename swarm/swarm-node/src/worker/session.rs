@@ -23,16 +23,16 @@ use super::{host_routes, logs::LogStreams, shared::Worker};
 use crate::{
     clock,
     credentials::Credentials,
-    findings::leader_contact::SessionFailure,
+    findings::{leader_contact::SessionFailure, status_message::StatusMessage},
     rpc::{
         Connection, DialError, FrameReader, FrameWriter,
         messages::Hello,
-        session::{LeaderMessage, MAX_FAILURES_LEN, Response, WorkerMessage},
+        session::{LeaderMessage, Response, WorkerMessage},
     },
 };
 
-/// Minimum time between two reports of failures: each is an entry of the managers' log.
-const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// Minimum time between two reports of findings: each is an entry of the managers' log.
+const FINDING_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 struct Session<'a> {
     worker: &'a Arc<Worker>,
@@ -100,28 +100,16 @@ pub(crate) fn members(agent: &Agent) -> Vec<Member> {
     members.collect()
 }
 
-/// Reports the failures of the data plane whenever they change. The leader forgets them at the
-/// start of a session.
-async fn send_failures(worker: Arc<Worker>, messages: mpsc::Sender<WorkerMessage>) {
-    let reports = worker.network.data_plane.reports();
-    let mut sent = String::new();
-
+/// Reports the node's findings whenever they change. The leader forgets them at the start of a
+/// session.
+async fn send_findings(worker: Arc<Worker>, messages: mpsc::Sender<WorkerMessage>) {
+    let mut status = StatusMessage::default();
     loop {
-        sleep(FAILURE_REPORT_INTERVAL).await;
+        sleep(FINDING_REPORT_INTERVAL).await;
 
-        let report = Arc::clone(&reports.borrow());
-        let failures: Vec<String> = report.failures.iter().map(ToString::to_string).collect();
-        let text: String = failures.join("; ").chars().take(MAX_FAILURES_LEN).collect();
-        if text == sent {
-            continue;
-        }
-
-        if messages
-            .send(WorkerMessage::Failures(text.clone()))
-            .await
-            .is_ok()
-        {
-            sent = text;
+        let text = status.update(clock::instant(), &worker.findings.borrow());
+        if let Some(text) = text {
+            let _ = messages.send(WorkerMessage::Findings(text)).await;
         }
     }
 }
@@ -258,7 +246,7 @@ impl Session<'_> {
                 Ok(message) => message,
                 Err(error) => {
                     if has_assignment {
-                        tracing::warn!(%error, "session with the leader ended");
+                        tracing::info!(%error, "session with the leader ended");
                     }
                     self.record_failure(manager, (&error).into());
                     return WorkerInput::Closed;
@@ -298,7 +286,7 @@ impl Session<'_> {
                             messages.clone(),
                             answers,
                         ));
-                        reporters.spawn(send_failures(Arc::clone(worker), messages.clone()));
+                        reporters.spawn(send_findings(Arc::clone(worker), messages.clone()));
                     }
                     worker
                         .network

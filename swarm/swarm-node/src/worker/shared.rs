@@ -51,6 +51,8 @@ pub(crate) struct Worker {
     pub(crate) duplicates: Duplicates,
     /// The findings of the whole node, at most a second old.
     pub(crate) findings: watch::Sender<Vec<Finding>>,
+    /// The result of the last round of probes to other nodes.
+    pub(super) link_findings: watch::Sender<Vec<Finding>>,
     /// They end with the worker. `None` when it has stopped.
     pub(super) background_tasks: Mutex<Option<JoinSet<()>>>,
 }

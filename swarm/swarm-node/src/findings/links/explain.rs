@@ -1,0 +1,125 @@
+//! The texts of the findings about links. Peers with the same fault share one finding.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use overlay_core::mtu::MIN_IPV6;
+
+use super::Port;
+use crate::findings::{Cause, Finding, names};
+
+/// What is wrong with the link to a peer.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Fault {
+    /// Packets of this node do not arrive at this port of the peer.
+    Outbound(Port, u16),
+    /// Packets of the peer do not arrive at this port of this node.
+    Inbound(Port, u16),
+    /// One of the two, or both.
+    Unanswered(Port, u16),
+    /// Packets of this node do not arrive if they are larger than `mtu`.
+    SmallMtu { mtu: u16, interface_mtu: u16 },
+}
+
+/// One end of a link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Endpoint<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) addr: IpAddr,
+    pub(crate) data_path_addr: IpAddr,
+}
+
+/// `interface` is that of this node's tunnels.
+pub(crate) fn explain(
+    own: Endpoint<'_>,
+    interface: &str,
+    faults: &[(Fault, Endpoint<'_>)],
+) -> Vec<Finding> {
+    let mut groups: BTreeMap<Fault, Vec<Endpoint<'_>>> = BTreeMap::new();
+    for (fault, peer) in faults {
+        groups.entry(*fault).or_default().push(*peer);
+    }
+
+    let own = &[own];
+    let findings = groups.iter().map(|(fault, peers)| match *fault {
+        Fault::Outbound(port, number) => blocked(port, number, own, peers, ONE_WAY),
+        Fault::Inbound(port, number) => blocked(port, number, peers, own, ONE_WAY),
+        Fault::Unanswered(port, number) => blocked(port, number, own, peers, ANY_WAY),
+        Fault::SmallMtu { mtu, interface_mtu } => {
+            small_mtu(own, peers, mtu, interface_mtu, interface)
+        }
+    });
+    findings.collect()
+}
+
+fn blocked(
+    port: Port,
+    number: u16,
+    sources: &[Endpoint<'_>],
+    destinations: &[Endpoint<'_>],
+    [from, to]: [&str; 2],
+) -> Finding {
+    let (cause, protocol, effect) = match port {
+        Port::Tunnel => (
+            Cause::BlockedTunnel,
+            "udp",
+            "tasks on these nodes cannot reach each other, and published ports fail for some connections",
+        ),
+        Port::GossipUdp => (Cause::BlockedGossip, "udp", GOSSIP_EFFECT),
+        Port::GossipTcp => (Cause::BlockedGossip, "tcp", GOSSIP_EFFECT),
+        Port::Manager => (
+            Cause::BlockedManagerPort,
+            "tcp",
+            "the node depends on another manager that leads or relays its session",
+        ),
+    };
+
+    let addresses = |ends: &[Endpoint<'_>]| {
+        names::list(ends.iter().map(|end| match port {
+            Port::Tunnel => end.data_path_addr.to_string(),
+            Port::GossipUdp | Port::GossipTcp | Port::Manager => end.addr.to_string(),
+        }))
+    };
+    let remedy = format!(
+        "Allow {number}/{protocol} {from} {} {to} {} in the firewalls of these hosts and of the network between them, such as a cloud's security groups",
+        addresses(sources),
+        addresses(destinations),
+    );
+
+    let link = format!(
+        "{number}/{protocol} {from} {} {to} {}",
+        host_names(sources),
+        host_names(destinations)
+    );
+    Finding::new(cause, format!("{link} is blocked, so {effect}"), remedy).about(link)
+}
+
+fn small_mtu(
+    own: &[Endpoint<'_>],
+    peers: &[Endpoint<'_>],
+    mtu: u16,
+    interface_mtu: u16,
+    interface: &str,
+) -> Finding {
+    let own = host_names(own);
+    let link = format!("the path MTU from {own} to {} is {mtu}", host_names(peers));
+    let problem = format!(
+        "{link}, but the interfaces have {interface_mtu}: larger packets are dropped on the way. \
+         The overlay networks have adapted, but other connections between these hosts can hang"
+    );
+
+    // A smaller MTU would turn IPv6 off on the interface.
+    let mut remedy = format!("Raise the MTU of the network between the hosts to {interface_mtu}");
+    if mtu >= MIN_IPV6 {
+        remedy += &format!(", or run \"ip link set dev {interface} mtu {mtu}\" on {own}");
+    }
+    Finding::new(Cause::SmallPathMtu, problem, remedy).about(link)
+}
+
+fn host_names(ends: &[Endpoint<'_>]) -> String {
+    names::list(ends.iter().map(|end| end.name))
+}
+
+const ONE_WAY: [&str; 2] = ["from", "to"];
+const ANY_WAY: [&str; 2] = ["between", "and"];
+const GOSSIP_EFFECT: &str =
+    "these nodes learn of each other's tasks and failures late or not at all";

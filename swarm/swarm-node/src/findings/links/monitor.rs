@@ -1,0 +1,137 @@
+//! Selects the peers to probe in each round, and decides which of their ports are blocked.
+//!
+//! It counts rounds instead of time, so a pause of this process blocks no port.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use swarm_state::NodeId;
+
+/// A port that nodes use among each other.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Port {
+    Tunnel,
+    GossipUdp,
+    GossipTcp,
+    Manager,
+}
+
+/// What shows that a peer's daemon runs, although it has not answered a probe.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Evidence {
+    /// It answers at another port, or to other nodes.
+    Answers,
+    /// The leader has not marked it as down. That is also true for a daemon that restarts.
+    Ready,
+    /// Nothing: this node has no leader that could tell.
+    None,
+}
+
+/// The results of the probes of one node.
+#[derive(Debug, Default)]
+pub(crate) struct LinkMonitor {
+    round: u64,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// The last round in which it was selected.
+    probed: u64,
+    /// Only the ports whose last probe was lost.
+    losses: BTreeMap<Port, Losses>,
+}
+
+/// The lost probes since the last answer, by their [`Evidence`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Losses {
+    while_answering: u8,
+    while_ready: u8,
+}
+
+impl LinkMonitor {
+    /// Begins a round with the peers that are not down. Returns those that are to be probed: a
+    /// number that does not grow with the swarm.
+    pub(crate) fn start_round(&mut self, peers: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        self.round += 1;
+        self.peers.retain(|id, _| peers.contains(id));
+        for id in peers {
+            self.peers.entry(*id).or_default();
+        }
+
+        // Peers with losses do not wait for their turn, so that a finding begins and ends soon.
+        let mut selected = self.select(MAX_IN_DOUBT, Peer::is_in_doubt);
+        selected.extend(self.select(MAX_BLOCKED, |peer| !peer.losses.is_empty()));
+
+        let due = self.round.saturating_sub(ROUNDS_BETWEEN_PROBES);
+        selected.extend(self.select(MAX_IN_TURN, |peer| peer.probed <= due));
+        selected
+    }
+
+    /// Takes an answer. A port that the peer does not have any more counts as answered.
+    pub(crate) fn answered(&mut self, peer: NodeId, port: Port) {
+        if let Some(peer) = self.peers.get_mut(&peer) {
+            peer.losses.remove(&port);
+        }
+    }
+
+    pub(crate) fn lost(&mut self, peer: NodeId, port: Port, evidence: Evidence) {
+        let Some(peer) = self.peers.get_mut(&peer) else {
+            return;
+        };
+
+        let losses = peer.losses.entry(port).or_default();
+        match evidence {
+            Evidence::Answers => losses.while_answering = losses.while_answering.saturating_add(1),
+            Evidence::Ready => losses.while_ready = losses.while_ready.saturating_add(1),
+            Evidence::None => *losses = Losses::default(),
+        }
+    }
+
+    pub(crate) fn blocked(&self) -> impl Iterator<Item = (NodeId, Port)> {
+        self.peers.iter().flat_map(|(id, peer)| {
+            let blocked = peer.losses.iter().filter(|(_, it)| it.prove_block());
+            blocked.map(|(port, _)| (*id, *port))
+        })
+    }
+
+    /// Those that have waited longest come first.
+    fn select(&mut self, count: usize, is_wanted: impl Fn(&Peer) -> bool) -> Vec<NodeId> {
+        let round = self.round;
+        let mut wanted: Vec<_> = self
+            .peers
+            .iter_mut()
+            .filter(|(_, peer)| peer.probed < round && is_wanted(peer))
+            .collect();
+        wanted.sort_by_key(|(_, peer)| peer.probed);
+
+        let mut selected = Vec::new();
+        for (id, peer) in wanted.into_iter().take(count) {
+            peer.probed = round;
+            selected.push(*id);
+        }
+        selected
+    }
+}
+
+impl Peer {
+    fn is_in_doubt(&self) -> bool {
+        self.losses.values().any(|losses| !losses.prove_block())
+    }
+}
+
+impl Losses {
+    const fn prove_block(self) -> bool {
+        self.while_answering >= LOSSES_WHILE_ANSWERING || self.while_ready >= LOSSES_WHILE_READY
+    }
+}
+
+/// The signs of life of a daemon that has just ended last for two rounds.
+const LOSSES_WHILE_ANSWERING: u8 = 4;
+/// More than the 15 s after which the leader marks a silent daemon as down.
+const LOSSES_WHILE_READY: u8 = 9;
+
+const MAX_IN_TURN: usize = 4;
+const MAX_IN_DOUBT: usize = 16;
+const MAX_BLOCKED: usize = 16;
+/// The shortest pause for a peer that answers.
+const ROUNDS_BETWEEN_PROBES: u64 = 2;

@@ -1,0 +1,85 @@
+use std::collections::BTreeSet;
+
+use swarm_state::NodeId;
+
+use super::*;
+
+#[test]
+fn a_port_is_blocked_only_if_the_peer_is_known_to_run() {
+    let rounds_until_blocked = |evidence| {
+        let mut monitor = LinkMonitor::default();
+        (1..100).find(|_| {
+            monitor.start_round(&nodes(1));
+            monitor.lost(node(0), Port::Tunnel, evidence);
+            monitor.blocked().count() == 1
+        })
+    };
+
+    assert_eq!(rounds_until_blocked(Evidence::Answers), Some(4));
+    assert_eq!(rounds_until_blocked(Evidence::Ready), Some(9));
+    assert_eq!(rounds_until_blocked(Evidence::None), None);
+}
+
+#[test]
+fn the_longest_restart_blocks_no_port() {
+    let mut monitor = LinkMonitor::default();
+    monitor.start_round(&nodes(1));
+
+    let evidence = [
+        [Evidence::Answers; 2].as_slice(),
+        &[Evidence::Ready; 7],
+        &[Evidence::Answers],
+    ];
+    for evidence in evidence.concat() {
+        monitor.lost(node(0), Port::GossipTcp, evidence);
+    }
+    assert_eq!(monitor.blocked().count(), 0);
+}
+
+#[test]
+fn a_large_swarm_has_bounded_rounds_that_reach_all_peers() {
+    let (mut monitor, peers) = (LinkMonitor::default(), nodes(250));
+    for _ in 0..100 {
+        let selected = monitor.start_round(&peers);
+        assert!(selected.len() <= 36);
+        for peer in selected {
+            monitor.lost(peer, Port::GossipUdp, Evidence::Answers);
+        }
+    }
+    assert_eq!(monitor.blocked().count(), 250);
+
+    monitor.answered(node(0), Port::GossipUdp);
+    monitor.start_round(&nodes(2));
+    assert_eq!(
+        Vec::from_iter(monitor.blocked()),
+        [(node(1), Port::GossipUdp)]
+    );
+}
+
+#[test]
+fn many_peers_share_one_short_finding() {
+    let names: Vec<String> = (0..100).map(|i| format!("node{i:02}")).collect();
+    let mut ends = (0..=u8::MAX).zip(&names).map(|(i, name)| Endpoint {
+        name,
+        addr: [10, 0, 0, i].into(),
+        data_path_addr: [10, 1, 0, i].into(),
+    });
+    let own = ends.next().unwrap();
+    let faults = Vec::from_iter(ends.map(|peer| (Fault::Inbound(Port::Tunnel, 4789), peer)));
+
+    let findings = explain(own, "eth0", &faults);
+    assert_eq!(findings.len(), 1);
+    assert_eq!(
+        findings[0].object,
+        "4789/udp from node01, node02, node03, node04 and 95 more to node00"
+    );
+    assert!(findings[0].remedy.contains("95 more to 10.1.0.0 "));
+}
+
+fn nodes(count: u8) -> BTreeSet<NodeId> {
+    (0..count).map(node).collect()
+}
+
+fn node(number: u8) -> NodeId {
+    NodeId::from_random([number; _])
+}

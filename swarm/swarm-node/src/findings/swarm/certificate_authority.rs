@@ -1,0 +1,68 @@
+//! Why the certificate authority should be replaced, or cannot be.
+
+use swarm_state::{State, spec::NodeState};
+
+use crate::{
+    findings::{Cause, Finding, names},
+    security::tls_info,
+};
+
+pub(super) fn examine(state: &State) -> impl Iterator<Item = Finding> {
+    [former_managers(state), delayed_rotation(state)]
+        .into_iter()
+        .flatten()
+}
+
+/// Nodes that are not managers any more may have the key. This follows each demotion, so it is
+/// only a note.
+fn former_managers(state: &State) -> Option<Finding> {
+    let former_managers = &state.cluster()?.root_ca.issuer().former_managers;
+    if former_managers.is_empty() {
+        return None;
+    }
+
+    let nodes = former_managers.iter().map(|id| match state.node(*id) {
+        Some(node) => node.display_name(),
+        None => id.as_str(),
+    });
+    let finding = Finding::new(
+        Cause::SharedAuthorityKey,
+        format!(
+            "former managers may still have the key of the swarm's certificate authority: {}",
+            names::list(nodes)
+        ),
+        "Replace it with \"docker swarm ca --rotate\"",
+    );
+    Some(finding.into_note())
+}
+
+/// Nodes that are down delay the replacement.
+fn delayed_rotation(state: &State) -> Option<Finding> {
+    let cluster = state.cluster()?;
+    if !cluster.is_rotating_root() {
+        return None;
+    }
+
+    let new_issuer = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
+    let mut delaying = Vec::new();
+    for node in state.nodes().values() {
+        let tls_info = node.description.tls_info.as_ref();
+        let has_new_certificate =
+            tls_info.is_some_and(|info| info.cert_issuer_public_key == new_issuer);
+        if node.status.state != NodeState::Ready && !has_new_certificate {
+            delaying.push(node.display_name());
+        }
+    }
+    if delaying.is_empty() {
+        return None;
+    }
+
+    Some(Finding::new(
+        Cause::DelayedRotation,
+        format!(
+            "the old certificate authority is trusted until these nodes have new certificates: {}",
+            names::list(delaying)
+        ),
+        "Start them, or remove them with \"docker node rm\"",
+    ))
+}

@@ -1,0 +1,65 @@
+//! Problems of the whole swarm, which a manager finds in the cluster state.
+
+mod certificate_authority;
+mod nodes;
+mod services;
+
+use std::collections::BTreeSet;
+
+use swarm_state::{NodeId, State, Timestamp};
+
+use super::{Cause, Finding};
+
+pub(crate) use nodes::{LEFT, nodes_with_findings, silent_nodes};
+
+/// `running` are the nodes whose daemons answer in the gossip.
+pub(crate) fn examine(state: &State, clock: Timestamp, running: &BTreeSet<NodeId>) -> Vec<Finding> {
+    let mut findings = nodes::examine(state, running);
+    findings.extend(services::examine(state, state.time_at(clock)));
+    findings.extend(full_networks(state, clock));
+    findings.extend(route_conflicts(state));
+    findings.extend(certificate_authority::examine(state));
+    findings
+}
+
+fn full_networks(state: &State, clock: Timestamp) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for network in state.networks().values() {
+        let usage = state.network_usage_at(network.id, clock);
+
+        // A task needs an address of each family. Those in quarantine return by themselves.
+        for is_ipv4 in [true, false] {
+            let subnets = usage
+                .iter()
+                .filter(|it| it.subnet.addr().is_ipv4() == is_ipv4);
+            let has_room = subnets
+                .clone()
+                .any(|it| it.available > 0 || it.quarantined > 0);
+            let subnets: Vec<String> = subnets.map(|it| it.subnet.to_string()).collect();
+            if has_room || subnets.is_empty() {
+                continue;
+            }
+
+            let name = &network.spec.name;
+            let finding = Finding::new(
+                Cause::FullNetwork,
+                format!(
+                    "network {name} has no free address in {}, so further tasks cannot start in it",
+                    super::names::list(subnets)
+                ),
+                format!(
+                    "Add a subnet with \"swarm-bin network grow {name} SUBNET\", or remove tasks"
+                ),
+            );
+            findings.push(finding.about(name));
+        }
+    }
+    findings
+}
+
+fn route_conflicts(state: &State) -> impl Iterator<Item = Finding> {
+    state.route_conflicts().into_iter().map(|conflict| {
+        let remedy = "Remove that network and create it again with another --subnet";
+        Finding::new(Cause::RouteConflict, conflict.to_string(), remedy).about(conflict.to_string())
+    })
+}
