@@ -11,7 +11,7 @@
 //! | `backup`, `restore` | saves and restores the state of the swarm |
 //! | `raft-log` | prints the Raft log of a stopped manager |
 //! | `demo` | runs a whole swarm in namespaces on this computer |
-//! | `doctor` | checks what this computer supports |
+//! | `doctor` | checks the swarm, or what this computer supports |
 //!
 //! The library only has [`main`], for programs that must contain the daemon, such as the
 //! benchmarks. To embed a node, use `swarm-node` and `swarm-docker`.

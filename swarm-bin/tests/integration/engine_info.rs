@@ -21,7 +21,7 @@ fn info_describes_the_engine_and_counts_the_containers_of_docker_ps() {
     let counts = "docker info -f '{{.Containers}} {{.ContainersRunning}} {{.ContainersStopped}}'";
     assert_eq!(node.sh(counts), "3 2 1");
     assert_eq!(node.sh("docker info -f {{.Driver}}"), engine_driver);
-    node.sh("swarm-bin doctor | grep 'container engine of the daemon  *ok'");
+    node.sh("swarm-bin doctor --computer | grep 'container engine of the daemon  *ok'");
 
     // Names are escaped in the paths of both connections.
     node.sh("docker network create 'a b+c'; docker network rm 'a b+c'");

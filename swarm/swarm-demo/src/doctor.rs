@@ -1,4 +1,4 @@
-//! `swarm-bin doctor`: checks in temporary namespaces what this computer supports.
+//! `swarm-bin doctor`: checks the swarm of the daemon or, without one, what this computer supports.
 
 use std::io;
 use std::path::Path;
@@ -10,21 +10,32 @@ use overlay_linux::userns::{self, Namespaces, unshare};
 use overlay_linux::{mount, process};
 use serde::{Deserialize, Serialize};
 use swarm_client::api::{Client, items, text};
-use swarm_client::cli::describe_engine;
+use swarm_client::cli::{SwarmCheck, describe_engine};
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
 use swarm_client::table::Table;
 use swarm_node::DataPlaneFailure;
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
-/// Checks what this computer supports, and explains how to add what is missing
+/// Checks the whole swarm, or this computer, and explains how to repair what is wrong
 ///
-/// The checks run in temporary namespaces and change nothing on this computer. The exit code is 0
-/// if the demo can run. If a daemon answers at --host or DOCKER_HOST, its errors and warnings are
-/// shown, too.
+/// If the daemon at --host or DOCKER_HOST is in a swarm, all nodes are asked what they observe:
+/// blocked ports, small MTUs, problems of their hosts and tasks. This works on every node and takes
+/// at most 10 s. The exit code is 1 if something is wrong.
+///
+/// Otherwise, it checks in temporary namespaces what this computer supports, and changes nothing.
+/// The exit code is 0 if the demo can run.
 #[derive(Clone, Copy, Debug, clap::Args)]
+#[command(after_long_help = "Examples:
+  swarm-bin doctor
+  swarm-bin doctor --json | jq -r '.findings[].problem'
+  swarm-bin doctor --computer")]
 pub struct DoctorArgs {
-    /// Prints a JSON list
+    /// Checks this computer, also if it is in a swarm
+    #[arg(long)]
+    computer: bool,
+    /// Prints JSON: an object for a swarm, a list for this computer
     #[arg(long)]
     json: bool,
 }
@@ -65,6 +76,34 @@ impl CheckResult {
 impl DoctorArgs {
     /// Runs all checks and prints their results.
     pub fn run(self, daemon: Option<DaemonAddress>) -> ExitCode {
+        let swarm = daemon
+            .clone()
+            .filter(|_| !self.computer)
+            .and_then(check_swarm);
+        let is_healthy = match swarm {
+            Some(swarm) => self.print_swarm(&swarm),
+            None => self.check_computer(daemon),
+        };
+
+        if is_healthy {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        }
+    }
+
+    /// Returns whether the swarm is healthy.
+    fn print_swarm(self, swarm: &SwarmCheck) -> bool {
+        if self.json {
+            out::line(swarm.to_json());
+        } else {
+            out::line(swarm);
+        }
+        swarm.is_healthy()
+    }
+
+    /// Returns whether the demo can run.
+    fn check_computer(self, daemon: Option<DaemonAddress>) -> bool {
         let mut results = vec![check_root()];
         results.extend(run_probe());
         results.extend(daemon.and_then(check_daemon).unwrap_or_default());
@@ -75,11 +114,7 @@ impl DoctorArgs {
             out::line(format_results(&results));
         }
 
-        if can_run_demo(&results) {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
-        }
+        can_run_demo(&results)
     }
 }
 
@@ -152,16 +187,21 @@ fn check_root() -> CheckResult {
     CheckResult::optional("root".to_owned(), passed, note.to_owned())
 }
 
+/// `None` if no daemon runs there, or if it is not in a swarm.
+fn check_swarm(address: DaemonAddress) -> Option<SwarmCheck> {
+    runtime()?.block_on(SwarmCheck::run(&Client::new(address)))
+}
+
+fn runtime() -> Option<Runtime> {
+    Builder::new_current_thread().enable_all().build().ok()
+}
+
 /// The errors and warnings of a daemon, and its container engine; `None` if none runs there.
 fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
     let name = format!("daemon at {address}");
     let client = Client::new(address);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .ok()?;
 
-    let answer = runtime.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await });
+    let answer = runtime()?.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await });
     let Ok(info) = answer else {
         let note = format!("no answer within {DAEMON_TIMEOUT:?}; see its log");
         return Some(vec![CheckResult::optional(name, false, note)]);

@@ -4,9 +4,11 @@ use serde_json::Value;
 
 use super::spec::{change_labels, set_field};
 use super::{ClientError, OutputArgs, Role};
-use crate::api::{Client, encode, items, number, text};
+use crate::api::{Client, encode, items, number, text, with_own_commands};
 use crate::out;
 use crate::table::Table;
+
+const MAX_NODES_WITH_FINDINGS: usize = 5;
 
 /// Shows, changes and removes the nodes of the swarm
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -91,6 +93,7 @@ impl NodeCommand {
                 let nodes = client.get("/nodes").await?;
                 let info = client.get("/info").await?;
                 output.print(&nodes, |nodes| table(nodes, &info));
+                print_findings(&nodes);
             }
             Self::Inspect { nodes } => {
                 let mut objects = Vec::new();
@@ -188,6 +191,9 @@ fn table(nodes: &Value, info: &Value) -> String {
         if !issuer.is_empty() && !node_issuer.is_empty() && node_issuer != issuer {
             status.push_str(" (old certificate)");
         }
+        if has_findings(node) {
+            status.push_str(" (problems)");
+        }
 
         table.row([
             format!("{id} {}", if id == own_id { '*' } else { ' ' }),
@@ -199,6 +205,25 @@ fn table(nodes: &Value, info: &Value) -> String {
         ]);
     }
     table.render()
+}
+
+/// Prints the findings of the first nodes that have some, like the warnings of other commands.
+fn print_findings(nodes: &Value) {
+    let mut reporting = items(nodes, "").iter().filter(|node| has_findings(node));
+    for node in reporting.by_ref().take(MAX_NODES_WITH_FINDINGS) {
+        let name = text(node, "/Description/Hostname");
+        let findings = with_own_commands(text(node, "/Status/Message"));
+        out::stderr_line(format_args!("WARNING: {name}: {findings}"));
+    }
+
+    if reporting.next().is_some() {
+        out::stderr_line("WARNING: more nodes have problems; `swarm-bin doctor` shows them");
+    }
+}
+
+/// The message of a node that is not ready says why it is not.
+fn has_findings(node: &Value) -> bool {
+    text(node, "/Status/State") == "ready" && !text(node, "/Status/Message").is_empty()
 }
 
 /// Returns the word with its first letter in upper case.

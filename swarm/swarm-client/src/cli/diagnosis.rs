@@ -1,0 +1,250 @@
+//! The part of `swarm-bin doctor` that checks a swarm.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use crate::api::{Client, items, number, text, with_own_commands};
+use crate::clock;
+
+/// Time for the daemon's own report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for the whole check.
+const TIMEOUT: Duration = Duration::from_millis(9500);
+/// A daemon that restarts, or an election, gets this time.
+const RETRY_TIME: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Further findings with the same cause are only counted.
+const MAX_PER_CAUSE: usize = 8;
+/// Further nodes with the same finding are only counted.
+const MAX_NAMES: usize = 4;
+
+/// What the nodes of a swarm observe. It is displayed as a text for the operator.
+#[derive(Clone, Debug)]
+pub struct SwarmCheck {
+    /// The entries of `nodes` in the answer to `GET /diagnosis`.
+    nodes: Vec<Value>,
+    /// Those of the swarm and of all nodes, each with the field `node`.
+    findings: Vec<Value>,
+    /// Why only the daemon's own node was checked.
+    error: Option<String>,
+}
+
+impl SwarmCheck {
+    /// Checks the swarm of the daemon within 10 s; without a leader, only the daemon's node.
+    /// `None` if no daemon runs there, or if it is not in a swarm.
+    pub async fn run(client: &Client) -> Option<Self> {
+        let start = clock::now();
+        let Ok(report) = timeout(REPORT_TIMEOUT, client.get("/diagnosis/node")).await else {
+            let error = "the daemon does not answer; read its log, and restart it";
+            return Some(Self::of_node(&Value::Null, error.to_owned()));
+        };
+        let report = report.ok()?;
+        if text(&report, "/state") == "inactive" {
+            return None;
+        }
+
+        loop {
+            let remaining = TIMEOUT.saturating_sub(clock::now() - start);
+            let check = match timeout(remaining, client.get("/diagnosis")).await {
+                Ok(Ok(diagnosis)) => Self::of_swarm(&diagnosis),
+                Ok(Err(error)) => Self::of_node(&report, error.to_string()),
+                Err(_) => Self::of_node(&report, "the leader does not answer".to_owned()),
+            };
+
+            if !check.is_incomplete() || clock::now() - start > RETRY_TIME {
+                return Some(check);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Whether the whole swarm was checked, and has no problem. It may have notes.
+    pub fn is_healthy(&self) -> bool {
+        self.error.is_none() && self.findings.iter().all(is_note)
+    }
+
+    /// An object with `healthy`, `error`, `findings` and `nodes`.
+    pub fn to_json(&self) -> Value {
+        json!({
+            "healthy": self.is_healthy(),
+            "error": self.error,
+            "findings": self.findings,
+            "nodes": self.nodes,
+        })
+    }
+
+    fn of_swarm(diagnosis: &Value) -> Self {
+        let nodes = items(diagnosis, "/nodes").to_vec();
+        let mut findings = with_node(items(diagnosis, "/swarm_findings"), None);
+        for node in &nodes {
+            let name = text(node, "/name");
+            findings.extend(with_node(items(node, "/report/findings"), Some(name)));
+        }
+
+        Self {
+            nodes,
+            findings,
+            error: None,
+        }
+    }
+
+    fn of_node(report: &Value, error: String) -> Self {
+        Self {
+            nodes: vec![json!({"name": THIS_NODE, "report": report})],
+            findings: with_node(items(report, "/findings"), Some(THIS_NODE)),
+            error: Some(error),
+        }
+    }
+
+    fn is_incomplete(&self) -> bool {
+        let mut causes = self.findings.iter().map(|it| text(it, "/cause"));
+        self.error.is_some() || causes.any(|cause| cause == "silent_node")
+    }
+
+    fn write_checks(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(error) = &self.error {
+            return writeln!(f, "Checked only this node: {error}");
+        }
+
+        let reports = self.nodes.iter().filter_map(|node| node.get("report"));
+        let reports: Vec<&Value> = reports.filter(|report| report.is_object()).collect();
+        writeln!(
+            f,
+            "Nodes:    {} of {} answer",
+            reports.len(),
+            self.nodes.len()
+        )?;
+
+        let links = Vec::from_iter(reports.iter().flat_map(|it| items(it, "/links")));
+        let up = Vec::from_iter(links.iter().filter(|it| text(it, "/state") == "up"));
+        write!(
+            f,
+            "Tunnels:  {} of {} carry packets both ways",
+            up.len(),
+            links.len()
+        )?;
+
+        let mtus = up.iter().filter_map(|link| link.get("mtu")?.as_u64());
+        let round_trips = up.iter().map(|link| number(link, "/round_trip_us"));
+        if let Some((mtu, slowest)) = mtus.min().zip(round_trips.max()) {
+            let slowest = Duration::from_micros(slowest);
+            write!(f, "; smallest MTU {mtu}, longest round trip {slowest:.1?}")?;
+        }
+
+        writeln!(
+            f,
+            "\nChecked:  the ports between the nodes, their hosts and tasks, the quorum, services, addresses"
+        )
+    }
+
+    /// Writes each text once, with the nodes that report it.
+    fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut causes: BTreeMap<_, BTreeMap<&str, Vec<&Value>>> = BTreeMap::new();
+        for finding in &self.findings {
+            let cause = (is_note(finding), text(finding, "/cause"));
+            let problems = causes.entry(cause).or_default();
+            problems
+                .entry(text(finding, "/problem"))
+                .or_default()
+                .push(finding);
+        }
+
+        for ((is_note, _), problems) in causes {
+            // The longest text names the most objects: that of the node that all others miss.
+            let mut problems = Vec::from_iter(problems);
+            problems.sort_by_key(|(problem, _)| std::cmp::Reverse(problem.len()));
+
+            let label = if is_note { "NOTE" } else { "PROBLEM" };
+            for (problem, findings) in problems.iter().take(MAX_PER_CAUSE) {
+                let remedy = findings.first().map_or("", |it| text(it, "/remedy"));
+                writeln!(f, "\n{label} ({}): {problem}", reporters(findings))?;
+                writeln!(f, "  Remedy: {}", with_own_commands(remedy))?;
+            }
+            if problems.len() > MAX_PER_CAUSE {
+                let others = problems.len() - MAX_PER_CAUSE;
+                writeln!(f, "\n{others} more of this kind; --json lists them")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for SwarmCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_checks(f)?;
+        self.write_findings(f)?;
+
+        if self.is_healthy() {
+            f.write_str("\nThe swarm is healthy.")
+        } else {
+            f.write_str("\nThe swarm needs attention.")
+        }
+    }
+}
+
+fn with_node(findings: &[Value], node: Option<&str>) -> Vec<Value> {
+    let mut findings = findings.to_vec();
+    for fields in findings.iter_mut().filter_map(Value::as_object_mut) {
+        fields.insert("node".to_owned(), node.into());
+    }
+    findings
+}
+
+fn is_note(finding: &Value) -> bool {
+    text(finding, "/severity") == "note"
+}
+
+fn reporters(findings: &[&Value]) -> String {
+    let names = findings
+        .iter()
+        .map(|it| it.get("node").and_then(Value::as_str));
+    let names = Vec::from_iter(names.take(MAX_NAMES).map(|name| name.unwrap_or("swarm")));
+
+    match findings.len() - names.len() {
+        0 => names.join(", "),
+        others => format!("{} and {others} more", names.join(", ")),
+    }
+}
+
+const THIS_NODE: &str = "this node";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hundred_nodes_give_a_short_text() {
+        let nodes = (0..100).map(|i| {
+            let findings = json!([
+                {"cause": "a", "problem": "the same", "remedy": "Wait"},
+                {"cause": "b", "problem": format!("port {i}"), "remedy": "Open it"},
+            ]);
+            json!({"name": format!("n{i}"), "report": {"findings": findings}})
+        });
+        let check = SwarmCheck::of_swarm(&json!({"nodes": Vec::from_iter(nodes)}));
+
+        let text = check.to_string();
+        assert!(
+            text.contains("PROBLEM (n0, n1, n2, n3 and 96 more): the same"),
+            "{text}"
+        );
+        assert!(
+            text.contains("92 more of this kind") && text.lines().count() < 40,
+            "{text}"
+        );
+        assert!(!check.is_healthy());
+    }
+
+    #[test]
+    fn notes_are_healthy_but_a_missing_leader_is_not() {
+        let diagnosis = json!({"swarm_findings": [{"severity": "note", "problem": "old key"}]});
+        let check = SwarmCheck::of_swarm(&diagnosis);
+        assert!(check.is_healthy() && check.to_string().contains("NOTE (swarm): old key"));
+
+        assert!(!SwarmCheck::of_node(&json!({}), "no leader".into()).is_healthy());
+    }
+}
