@@ -5,6 +5,7 @@
 //! that nothing is left. Faults on different nodes are caused at the same time.
 
 mod hosts;
+mod links;
 
 use std::time::{Duration, Instant};
 
