@@ -21,6 +21,7 @@ mod engine;
 mod engine_info;
 mod failures;
 mod findings;
+mod handbook;
 mod handovers;
 mod machine;
 mod one_socket;

@@ -93,7 +93,10 @@ impl Drop for Daemon {
 
 /// The commands of the handbook that create certificates.
 fn certificate_commands() -> String {
-    let handbook = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/handbook.md"));
+    let handbook = fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/handbook/machines.md"
+    ));
     let handbook = handbook.unwrap();
     let block = handbook
         .split("```")
