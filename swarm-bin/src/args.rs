@@ -254,6 +254,22 @@ mod tests {
     }
 
     #[test]
+    fn no_option_shows_two_defaults_or_an_empty_one() {
+        let mut commands = vec![Cli::command()];
+        while let Some(mut command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+
+            // The short help describes each option in one line.
+            let help = command.render_help();
+            for line in help.to_string().lines() {
+                let place = format!("{}: {line}", command.get_name());
+                assert!(line.matches("[default:").count() <= 1, "{place}");
+                assert!(!line.contains("[default: \"\"]"), "{place}");
+            }
+        }
+    }
+
+    #[test]
     fn commands_of_docker_that_are_missing_get_advice() {
         for (line, has_advice) in [
             ("up", true),

@@ -19,7 +19,7 @@ The image is a program of the node, host:///path/to/program, or the built-in HTT
 an image has no tasks. Its members are containers of Podman, Nomad or containerd, or other attachments.")]
 pub struct CreateArgs {
     /// Name of the service [default: the daemon chooses one]
-    #[arg(long, default_value = "")]
+    #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
     /// `replicated`: --replicas tasks; `global`: one task on each node
     #[arg(long, value_enum, default_value_t = Mode::Replicated, requires = "image")]

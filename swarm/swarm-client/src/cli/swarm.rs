@@ -21,13 +21,23 @@ Examples:
     Init {
         /// IP address or interface at which other nodes reach this node; behind 1:1 NAT the public
         /// address [default: its only address]
-        #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
+        #[arg(
+            long,
+            value_name = "IP|INTERFACE[:PORT]",
+            default_value = "",
+            hide_default_value = true
+        )]
         advertise_addr: String,
         /// Address at which the node listens
         #[arg(long, value_name = "IP[:PORT]", default_value = "0.0.0.0:2377")]
         listen_addr: String,
         /// IP address or interface for VXLAN traffic [default: as --advertise-addr]
-        #[arg(long, value_name = "IP|INTERFACE", default_value = "")]
+        #[arg(
+            long,
+            value_name = "IP|INTERFACE",
+            default_value = "",
+            hide_default_value = true
+        )]
         data_path_addr: String,
         /// Address pool from which subnets are taken [default: 10.0.0.0/8]
         #[arg(long, value_name = "CIDR")]
@@ -58,13 +68,23 @@ Example:
         #[arg(value_name = "HOST:PORT")]
         remote: String,
         /// As in `swarm init`
-        #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
+        #[arg(
+            long,
+            value_name = "IP|INTERFACE[:PORT]",
+            default_value = "",
+            hide_default_value = true
+        )]
         advertise_addr: String,
         /// As in `swarm init`
         #[arg(long, value_name = "IP[:PORT]", default_value = "0.0.0.0:2377")]
         listen_addr: String,
         /// As in `swarm init`
-        #[arg(long, value_name = "IP|INTERFACE", default_value = "")]
+        #[arg(
+            long,
+            value_name = "IP|INTERFACE",
+            default_value = "",
+            hide_default_value = true
+        )]
         data_path_addr: String,
     },
     /// Prints the command that joins another node
