@@ -14,7 +14,8 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, DataPlaneFailure, HostId, Report, State, Tunnel, WorkloadId, WorkloadSettings,
+    Config, DataPlaneFailure, DataPlaneStats, HostId, Report, State, Tunnel, WorkloadId,
+    WorkloadSettings,
     driver::{self, Request, Shared},
     echo::EchoRequest,
     gateway::GatewayAddresses,
@@ -252,6 +253,14 @@ impl DataPlane {
     #[must_use]
     pub fn counters(&self) -> Vec<(String, u64)> {
         self.shared.user_plane.counters()
+    }
+
+    /// DNS queries by outcome and dropped packets by reason. Call it in the network namespace in
+    /// which the data plane was started.
+    #[must_use]
+    pub fn stats(&self) -> DataPlaneStats {
+        let user_plane = self.shared.user_plane.stats();
+        self.shared.counters.read(user_plane.as_ref())
     }
 
     /// Stops the data plane, and waits until it changes nothing any more and has closed its

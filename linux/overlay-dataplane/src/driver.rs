@@ -35,6 +35,7 @@ use crate::{
     reconciler::Reconciler,
     seal_session::SealSession,
     stale_flows,
+    stats::Counters,
     tap::{Pins, Routers},
     topology::{DesiredState, Topology},
     underlay::{self, Underlay},
@@ -57,6 +58,7 @@ pub(crate) struct Shared {
     tunnels: Mutex<BTreeMap<IpAddr, Tunnel>>,
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
+    pub(crate) counters: Counters,
     keeper: SocketKeeper,
     pub(crate) keeper_failure: KeeperFailure,
 }
@@ -84,6 +86,7 @@ impl Shared {
             tunnels: Mutex::default(),
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::new(keeper.clone()),
+            counters: Counters::default(),
             keeper,
             keeper_failure,
         }
@@ -277,8 +280,9 @@ impl Driver<'_> {
         self.dns_version = state.topology_version();
 
         let Shared { config, keeper, .. } = &*self.shared;
+        let counters = &self.shared.counters.dns;
         self.dns_servers
-            .update(state.dns_clients(), config, keeper, |server| {
+            .update(state.dns_clients(), config, keeper, counters, |server| {
                 let shared = Arc::clone(&self.shared);
                 Arc::new(move |question| shared.read_state().resolve(server, question))
             });

@@ -57,9 +57,11 @@ mod shared_map;
 mod stale_flows;
 mod stale_neighbours;
 mod state;
+mod stats;
 mod tables;
 mod tap;
 mod topology;
+mod traffic;
 mod underlay;
 mod user_plane;
 mod user_plane_rules;
@@ -77,6 +79,8 @@ pub use presence::wait_for_presence;
 pub use reconciler::remove_all;
 pub use report::{DataPlaneFailure, FailedObject, Report};
 pub use state::{State, UpdateError};
+pub use stats::DataPlaneStats;
+pub use traffic::Traffic;
 
 #[cfg(test)]
 fn main() -> std::process::ExitCode {

@@ -57,10 +57,13 @@ impl UserPlaneHandle {
 
     /// Its counters since the start, by name. Empty if it does not run.
     pub(crate) fn counters(&self) -> Vec<(String, u64)> {
-        let Some(plane) = self.lifecycle().plane() else {
-            return Vec::new();
-        };
-        counters(&plane.stats())
+        self.stats().as_ref().map(counters).unwrap_or_default()
+    }
+
+    /// `None` if it does not run.
+    pub(crate) fn stats(&self) -> Option<UserPlaneStats> {
+        let plane = self.lifecycle().plane()?;
+        Some(plane.stats())
     }
 
     /// Stops it for good.

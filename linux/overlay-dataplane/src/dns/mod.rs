@@ -13,6 +13,7 @@ mod port_rules;
 mod resolv_conf;
 mod server;
 mod sockets;
+mod stats;
 mod upstream;
 
 use std::{
@@ -26,6 +27,7 @@ use tokio::{sync::watch, task::JoinHandle};
 
 pub(crate) use self::port_rules::{add_port_rules, redirect_queries};
 pub use self::resolv_conf::{host_servers, resolv_conf};
+pub(crate) use self::stats::QueryCounters;
 use crate::{Config, NetNs};
 
 /// The default address of the DNS server inside of each workload. It is the same as Docker's.
@@ -75,6 +77,7 @@ impl DnsServers {
         clients: BTreeMap<ServerId, DnsClient>,
         config: &Config,
         keeper: &SocketKeeper,
+        counters: &Arc<QueryCounters>,
         resolver: impl Fn(ServerId) -> Arc<server::Resolver>,
     ) {
         self.0.retain(|id, _| clients.contains_key(id));
@@ -90,7 +93,7 @@ impl DnsServers {
             let server = RunningServer {
                 client,
                 upstreams,
-                task: server::spawn(id, netns, keeper, resolver(id), receiver),
+                task: server::spawn(id, netns, keeper, counters, resolver(id), receiver),
             };
             self.0.insert(id, server);
         }

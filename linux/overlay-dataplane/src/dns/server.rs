@@ -30,6 +30,7 @@ use super::{
     ServerId,
     pending::{PendingQueries, PendingQuery, Slot},
     sockets::{Listeners, ServerSockets},
+    stats::{Outcome, QueryCounters},
     upstream,
 };
 
@@ -55,6 +56,7 @@ struct Server {
     rotation: AtomicU64,
     forwarding: Semaphore,
     pending: Mutex<PendingQueries>,
+    counters: Arc<QueryCounters>,
 }
 
 /// A UDP query for the upstream servers.
@@ -82,6 +84,7 @@ pub(super) fn spawn(
     id: ServerId,
     netns: Arc<NetNs>,
     keeper: &SocketKeeper,
+    counters: &Arc<QueryCounters>,
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<[IpAddr]>>,
 ) -> JoinHandle<()> {
@@ -95,6 +98,7 @@ pub(super) fn spawn(
         rotation: AtomicU64::new(0),
         forwarding: Semaphore::new(MAX_FORWARDED_QUERIES),
         pending: Mutex::new(pending),
+        counters: Arc::clone(counters),
     });
 
     tokio::spawn(async move {
@@ -276,6 +280,7 @@ impl Server {
         let query = match Query::parse(packet) {
             Ok(query) => query,
             Err(error) => {
+                self.counters.count(Outcome::Malformed);
                 return error
                     .reply()
                     .map_or(Verdict::Ignore, |reply| Verdict::Reply(reply.to_vec()));
@@ -288,17 +293,30 @@ impl Server {
             return Verdict::Forward(query);
         }
 
+        self.counters.count(if answer == Answer::NxDomain {
+            Outcome::NotFound
+        } else {
+            Outcome::Answered
+        });
+
         let max_len = if udp { query.max_udp_len() } else { u16::MAX };
         Verdict::Reply(query.reply(&answer, max_len))
     }
 
     async fn forward(&self, query: &Query, packet: &[u8], udp: bool) -> Vec<u8> {
         let Ok(_permit) = self.forwarding.try_acquire() else {
+            self.counters.count(Outcome::Overloaded);
             return query.empty_reply(ResponseCode::Refused);
         };
 
         let upstreams = Arc::clone(&self.upstreams.borrow());
         let answer = upstream::forward(&upstreams, query, packet, udp).await;
+
+        self.counters.count(if upstreams.is_empty() {
+            Outcome::NoUpstream
+        } else {
+            Outcome::of_upstream(answer.as_ref().and_then(|it| query.code_in(it)))
+        });
         answer.unwrap_or_else(|| query.empty_reply(ResponseCode::ServFail))
     }
 

@@ -1,0 +1,185 @@
+//! The counters of a data plane, for monitoring.
+
+use std::{
+    collections::BTreeMap,
+    fmt, fs,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use overlay_linux::userspace::UserPlaneStats;
+
+use crate::dns::QueryCounters;
+
+/// Counters of a [`DataPlane`](crate::DataPlane). None of them decreases while it runs.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DataPlaneStats {
+    /// DNS queries of workloads by outcome: `answered`, `not_found`, `forwarded`,
+    /// `upstream_failed`, `no_upstream`, `overloaded` and `malformed`.
+    pub dns_queries: BTreeMap<&'static str, u64>,
+    /// Packets that the kernel has dropped in the host's namespace since its creation, by reason.
+    /// This includes the packets of other programs.
+    pub kernel_drops: BTreeMap<String, u64>,
+    /// Packets that the user-space data plane has dropped, by reason. Empty if it does not run.
+    pub user_plane_drops: BTreeMap<String, u64>,
+    /// Packets of encrypted networks that were not accepted, by reason.
+    pub encryption_drops: BTreeMap<String, u64>,
+}
+
+/// What a data plane keeps for its [`DataPlaneStats`].
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) dns: Arc<QueryCounters>,
+    receive_buffer_full: Mutex<GrowingSum>,
+    send_queue_full: Mutex<GrowingSum>,
+}
+
+/// A sum of the counters of ports, which must not decrease when a port is removed.
+#[derive(Debug, Default)]
+struct GrowingSum {
+    last: u64,
+    total: u64,
+}
+
+impl Counters {
+    pub(crate) fn read(&self, user_plane: Option<&UserPlaneStats>) -> DataPlaneStats {
+        let mut stats = DataPlaneStats {
+            dns_queries: self.dns.read(),
+            kernel_drops: kernel_drops(),
+            ..DataPlaneStats::default()
+        };
+
+        if let Some(user_plane) = user_plane {
+            stats.user_plane_drops = self.user_plane_drops(user_plane);
+            stats.encryption_drops = by_name(user_plane.seal.drops());
+        }
+        stats
+    }
+
+    fn user_plane_drops(&self, stats: &UserPlaneStats) -> BTreeMap<String, u64> {
+        let unread = stats.ports.values().map(|port| port.kernel_drops).sum();
+        let unsent = stats.ports.values().map(|port| port.queue_full).sum();
+        let of_sockets = [
+            (
+                "receive_buffer_full",
+                stats.underlay.kernel_drops + grow(&self.receive_buffer_full, unread),
+            ),
+            (
+                "send_queue_full",
+                stats.underlay.queue_full + grow(&self.send_queue_full, unsent),
+            ),
+            ("send_failed", stats.underlay.send_errors),
+        ];
+
+        let mut drops = by_name(stats.vtep.drops());
+        drops.extend(of_sockets.map(|(reason, count)| (reason.to_owned(), count)));
+        drops
+    }
+}
+
+/// Takes the present sum of all ports, and returns the total.
+fn grow(sum: &Mutex<GrowingSum>, present: u64) -> u64 {
+    let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+    sum.total += present.saturating_sub(sum.last);
+    sum.last = present;
+    sum.total
+}
+
+/// Names each count after its variant: `TooBig` becomes `too_big`.
+fn by_name(drops: impl Iterator<Item = (impl fmt::Debug, u64)>) -> BTreeMap<String, u64> {
+    let mut named = BTreeMap::new();
+    for (reason, count) in drops {
+        let mut name = String::new();
+        for letter in format!("{reason:?}").chars() {
+            if letter.is_ascii_uppercase() && !name.is_empty() {
+                name.push('_');
+            }
+            name.push(letter.to_ascii_lowercase());
+        }
+        named.insert(name, count);
+    }
+    named
+}
+
+/// Leaves out the reasons that this kernel does not show.
+fn kernel_drops() -> BTreeMap<String, u64> {
+    let conntrack = read_proc("stat/nf_conntrack");
+    let snmp = read_proc("snmp");
+    let snmp6 = read_proc("snmp6");
+    let of_ip = |name: &str| {
+        let ipv6 = snmp6_counter(&snmp6, &format!("Ip6{name}"));
+        Some(snmp_counter(&snmp, "Ip:", name)? + ipv6.unwrap_or(0))
+    };
+
+    let drops = [
+        ("conntrack", conntrack_counter(&conntrack, "drop")),
+        ("no_route", of_ip("OutNoRoutes")),
+        ("too_big", of_ip("FragFails")),
+        ("reassembly_failed", of_ip("ReasmFails")),
+    ];
+    drops
+        .into_iter()
+        .filter_map(|(reason, count)| Some((reason.to_owned(), count?)))
+        .collect()
+}
+
+/// A file of the calling thread's network namespace; empty if the kernel lacks it.
+pub(crate) fn read_proc(name: &str) -> String {
+    fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
+}
+
+/// In `snmp`, each group has a line with names and one with values.
+pub(crate) fn snmp_counter(text: &str, group: &str, name: &str) -> Option<u64> {
+    let mut lines = text.lines().filter(|line| line.starts_with(group));
+    let column = lines.next()?.split(' ').position(|it| it == name)?;
+    lines.next()?.split(' ').nth(column)?.parse().ok()
+}
+
+/// In `snmp6`, each line has a name and a value.
+fn snmp6_counter(text: &str, name: &str) -> Option<u64> {
+    let mut words = text.split_whitespace().skip_while(|word| *word != name);
+    words.nth(1)?.parse().ok()
+}
+
+/// `stat/nf_conntrack` has a line with names, and one with hexadecimal values for each CPU.
+fn conntrack_counter(text: &str, name: &str) -> Option<u64> {
+    let mut lines = text.lines();
+    let column = lines.next()?.split_whitespace().position(|it| it == name)?;
+    lines
+        .map(|line| u64::from_str_radix(line.split_whitespace().nth(column)?, 16).ok())
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::DropReason;
+
+    use super::*;
+
+    #[test]
+    fn counters_are_found_in_each_format_of_the_kernel() {
+        let snmp = "Icmp: InMsgs\nIcmp: 9\nIp: Forwarding FragFails\nIp: 1 7\n";
+        assert_eq!(snmp_counter(snmp, "Ip:", "FragFails"), Some(7));
+        assert_eq!(snmp_counter(snmp, "Ip:", "InMsgs"), None);
+
+        let snmp6 = "Ip6FragOKs   \t3\nIp6FragFails   \t4\n";
+        assert_eq!(snmp6_counter(snmp6, "Ip6FragFails"), Some(4));
+
+        let conntrack =
+            "entries  drop early_drop\n00000005  0000000a 00000001\n00000005  00000010 00000001\n";
+        assert_eq!(conntrack_counter(conntrack, "drop"), Some(26));
+        assert_eq!(conntrack_counter("", "drop"), None);
+    }
+
+    #[test]
+    fn a_sum_keeps_the_count_of_a_removed_port() {
+        let sum = Mutex::default();
+        assert_eq!([5, 2, 3].map(|present| grow(&sum, present)), [5, 5, 6]);
+    }
+
+    #[test]
+    fn reasons_are_named_in_snake_case() {
+        let named = by_name([(DropReason::UnknownVtep, 1)].into_iter());
+        assert_eq!(named.get("unknown_vtep"), Some(&1));
+    }
+}
