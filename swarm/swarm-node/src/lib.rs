@@ -52,8 +52,11 @@ pub use node::{
     Attachment, Event, Events, GatewayEndpoint, LocalState, LocalStatus, ManagerHealth, Member,
     NetworkPeer, Node, OwnTask, Peer, ReadLogError, StartError, read_log,
 };
+pub use node::{GossipStats, ManagerStats, NodeStats};
 pub use overlay_core::MacAddr;
-pub use overlay_dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};
+pub use overlay_dataplane::{
+    DataPlaneFailure, DataPlaneStats, FailedObject, Traffic, check_kernel, has_privileges,
+};
 pub use rpc::{LogItem, LogOptions, TaskLine, TaskLogs};
 pub use swarm_runtime as runtime;
 pub use swarm_state::{

@@ -27,6 +27,7 @@ mod role;
 mod runnable;
 mod standby;
 mod state_file;
+mod stats;
 mod status;
 mod stored_log;
 mod temporary_states;
@@ -66,6 +67,7 @@ pub use gateway::GatewayEndpoint;
 use join::JoinError;
 pub use own_tasks::OwnTask;
 use state_file::StateFile;
+pub use stats::{GossipStats, ManagerStats, NodeStats};
 pub use status::{LocalState, LocalStatus, ManagerHealth, NetworkPeer};
 pub use stored_log::{ReadLogError, read_log};
 

@@ -9,6 +9,7 @@
 mod describe;
 mod endpoints;
 mod profiles;
+mod traffic;
 mod workloads;
 
 use std::{
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 use self::{
     endpoints::Endpoints,
     profiles::Profiles,
+    traffic::TrafficMeter,
     workloads::{port_limit, published_port},
 };
 pub(super) use self::{
@@ -39,6 +41,7 @@ use crate::HostPort;
 /// The data plane of this node, and what it has been told.
 pub(crate) struct NodeNetwork {
     pub(crate) data_plane: DataPlane,
+    pub(crate) traffic: TrafficMeter,
     config: WorkerConfig,
     described: Mutex<Described>,
     /// Changes whenever endpoints or the assignment have changed.
@@ -70,6 +73,7 @@ impl NodeNetwork {
 
         Ok(Self {
             data_plane: DataPlane::start(settings)?,
+            traffic: TrafficMeter::default(),
             config: config.clone(),
             described: Mutex::default(),
             changes: watch::Sender::default(),
@@ -187,7 +191,12 @@ impl NodeNetwork {
         local: LocalWorkload,
     ) -> Result<Vec<PublishedPort>, UpdateError> {
         let mut described = self.described();
-        let workload = local.describe(id, described.assignment.as_deref());
+        let assignment = described.assignment.as_deref();
+        let workload = local.describe(id, assignment);
+        if let LocalDevice::Namespace(netns) = &local.device {
+            // Workloads are adopted before the data plane is enabled.
+            self.traffic.add(id, netns, assignment, !self.is_enabled());
+        }
         described.workloads.insert(id, local);
 
         let host_ports = workload.host_ports.clone();
@@ -197,6 +206,8 @@ impl NodeNetwork {
     }
 
     pub(super) fn detach(&self, id: TaskId) {
+        self.traffic.remove(id);
+
         let mut described = self.described();
         if described.workloads.remove(&id).is_some() {
             self.data_plane

@@ -1,0 +1,91 @@
+//! The counters and measurements of a node, for monitoring.
+
+use std::collections::BTreeMap;
+
+use overlay_dataplane::{DataPlaneStats, Traffic};
+use overlay_gossip::{MemberState, tokio::Agent};
+
+use super::Node;
+use crate::rpc::ListenerStats;
+
+/// The counters and measurements of a node, from [`Node::stats`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeStats {
+    /// `None` on a worker.
+    pub manager: Option<ManagerStats>,
+    /// `None` until the node has the keys of the gossip.
+    pub gossip: Option<GossipStats>,
+    /// DNS queries and dropped packets.
+    pub data_plane: DataPlaneStats,
+    /// The traffic of this node's tasks and attachments, by the name of their service. It does not
+    /// decrease when a task ends. Virtual machines and tasks in the host's network are not counted.
+    pub services: BTreeMap<String, Traffic>,
+}
+
+/// The part of [`NodeStats`] that only managers have.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ManagerStats {
+    /// The Raft group as this manager sees it.
+    pub raft: overlay_raft::Status,
+    /// How long it waits for its disk.
+    pub raft_health: overlay_raft::Health,
+    /// Its elections and snapshots.
+    pub raft_counters: overlay_raft::Stats,
+    /// The connections to its port 2377.
+    pub connections: ListenerStats,
+}
+
+/// The gossip in [`NodeStats`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GossipStats {
+    /// The number of members by state: `alive`, `suspect`, `dead` and `left`.
+    pub members: BTreeMap<&'static str, usize>,
+    /// Its datagrams and probes.
+    pub counters: overlay_gossip::Stats,
+}
+
+impl Node {
+    /// The counters since the node became active; `None` while it is not.
+    ///
+    /// It reads two files in the namespace of each task. With hundreds of tasks it blocks for tens
+    /// of milliseconds, so call it with `spawn_blocking`.
+    #[must_use]
+    pub fn stats(&self) -> Option<NodeStats> {
+        let node = self.active()?;
+        let network = &node.worker.network;
+
+        let manager = node.manager.as_ref().map(|manager| ManagerStats {
+            raft_health: manager.raft.health(),
+            raft_counters: manager.raft.stats(),
+            connections: manager.listener_stats(),
+            raft: manager.raft.status().borrow().clone(),
+        });
+        let assignment = node.worker.cluster.assignment();
+        let services = assignment.map(|assignment| network.traffic.totals(&assignment));
+
+        Some(NodeStats {
+            manager,
+            gossip: node.worker.cluster.gossip().map(|it| gossip_stats(&it)),
+            data_plane: network.data_plane.stats(),
+            services: services.unwrap_or_default(),
+        })
+    }
+}
+
+fn gossip_stats(agent: &Agent) -> GossipStats {
+    let members = agent.members();
+    let count = |state| members.iter().filter(|it| it.state == state).count();
+
+    GossipStats {
+        members: BTreeMap::from([
+            ("alive", count(MemberState::Alive)),
+            ("suspect", count(MemberState::Suspect)),
+            ("dead", count(MemberState::Dead)),
+            ("left", count(MemberState::Left)),
+        ]),
+        counters: agent.stats(),
+    }
+}

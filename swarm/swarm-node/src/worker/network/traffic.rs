@@ -1,0 +1,161 @@
+//! Adds up the traffic of this node's workloads by service.
+//!
+//! The kernel counts in each namespace, and its counters end with the workload. So the total of a
+//! service grows by the increase since the last reading, and a namespace is read once more before
+//! it ends. Nothing is read while nobody asks for the totals.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use overlay_dataplane::{NetNs, Traffic};
+use swarm_state::{Assignment, TaskId};
+
+use crate::clock;
+
+/// The traffic of the services on this node.
+#[derive(Debug, Default)]
+pub(crate) struct TrafficMeter(Mutex<Accounts>);
+
+#[derive(Debug, Default)]
+struct Accounts {
+    /// By inode. Several attachments can have one namespace, which must count only once.
+    namespaces: BTreeMap<u64, Namespace>,
+    /// By the name of the service.
+    totals: BTreeMap<String, Traffic>,
+    last_request: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Namespace {
+    netns: Arc<NetNs>,
+    workloads: BTreeSet<TaskId>,
+    service: Option<String>,
+    /// What has been counted. `None` if the next reading only sets the starting point.
+    counted: Option<Traffic>,
+}
+
+impl TrafficMeter {
+    /// Begins to count for a workload. `is_adopted`: an earlier daemon has started it.
+    pub(super) fn add(
+        &self,
+        id: TaskId,
+        netns: &Arc<NetNs>,
+        assignment: Option<&Assignment>,
+        is_adopted: bool,
+    ) {
+        let mut accounts = self.accounts();
+        let entry = accounts.namespaces.entry(netns.inode());
+        let namespace = entry.or_insert_with(|| Namespace {
+            netns: Arc::clone(netns),
+            workloads: BTreeSet::new(),
+            service: None,
+            // The earlier daemon has reported the past. Again, it would look like a burst.
+            counted: (!is_adopted).then(Traffic::default),
+        });
+
+        namespace.workloads.insert(id);
+        namespace.find_service(assignment);
+    }
+
+    /// Counts the last traffic of a workload. Call it before its interfaces are removed.
+    pub(super) fn remove(&self, id: TaskId) {
+        let accounts = &mut *self.accounts();
+        let is_watched = accounts
+            .last_request
+            .is_some_and(|time| clock::instant().duration_since(time) < WATCH_TIME);
+
+        accounts.namespaces.retain(|_, namespace| {
+            namespace.workloads.remove(&id);
+            if !namespace.workloads.is_empty() {
+                return true;
+            }
+
+            if is_watched && let Ok(Some(reading)) = namespace.netns.run(Traffic::read) {
+                namespace.count(reading, &mut accounts.totals);
+            }
+            false
+        });
+    }
+
+    /// Reads all namespaces, and returns the totals by the name of the service. It blocks.
+    pub(crate) fn totals(&self, assignment: &Assignment) -> BTreeMap<String, Traffic> {
+        self.read_namespaces(assignment);
+
+        let accounts = &mut *self.accounts();
+        accounts.last_request = Some(clock::instant());
+        let totals = accounts.totals.clone();
+
+        // A service that this node no longer knows is reported for the last time.
+        let assigned = assignment.services.iter().map(|service| &service.name);
+        let running = accounts.namespaces.values().flat_map(|it| &it.service);
+        let known: BTreeSet<&String> = assigned.chain(running).collect();
+        accounts.totals.retain(|name, _| known.contains(name));
+
+        totals
+    }
+
+    fn read_namespaces(&self, assignment: &Assignment) {
+        let inodes: Vec<u64> = self.accounts().namespaces.keys().copied().collect();
+
+        // One thread enters all namespaces, and ends afterwards. It takes the lock for each of
+        // them, so that tasks can start and end meanwhile.
+        let read_all = || {
+            for inode in inodes {
+                let accounts = &mut *self.accounts();
+                let Some(namespace) = accounts.namespaces.get_mut(&inode) else {
+                    continue;
+                };
+
+                namespace.find_service(Some(assignment));
+                if namespace.service.is_some()
+                    && namespace.netns.enter().is_ok()
+                    && let Some(reading) = Traffic::read()
+                {
+                    namespace.count(reading, &mut accounts.totals);
+                }
+            }
+        };
+
+        if let Err(error) = NetNs::current().and_then(|host| host.run(read_all)) {
+            tracing::debug!(%error, "cannot read the traffic of the tasks");
+        }
+    }
+
+    fn accounts(&self) -> MutexGuard<'_, Accounts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Namespace {
+    /// The name is kept, because a service can be removed before its tasks end.
+    fn find_service(&mut self, assignment: Option<&Assignment>) {
+        if self.service.is_none()
+            && let Some(assignment) = assignment
+        {
+            let mut workloads = self.workloads.iter();
+            self.service = workloads.find_map(|id| service_name(assignment, *id));
+        }
+    }
+
+    fn count(&mut self, reading: Traffic, totals: &mut BTreeMap<String, Traffic>) {
+        let counted = self.counted.replace(reading).unwrap_or(reading);
+        if let Some(service) = &self.service {
+            let total = totals.entry(service.clone()).or_default();
+            total.add_increase(&counted, &reading);
+        }
+    }
+}
+
+fn service_name(assignment: &Assignment, workload: TaskId) -> Option<String> {
+    match assignment.task(workload) {
+        Some(task) => Some(task.service_name.clone()).filter(|name| !name.is_empty()),
+        None => assignment.attachment(workload)?.service_name.clone(),
+    }
+}
+
+/// For this long after a request for the totals, ending workloads are read. After 5 minutes,
+/// Prometheus no longer uses a sample.
+const WATCH_TIME: Duration = Duration::from_secs(300);
