@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +49,10 @@ pub(crate) struct DaemonArgs {
     /// Container engine that runs images: the unix socket of Docker or Podman, `auto` or `none`
     #[arg(long, value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
+    /// Serves Prometheus metrics at /metrics of this address, such as 127.0.0.1:9323 or [::]:9323.
+    /// Everyone who reaches it can read the names of nodes, services and networks [default: off]
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
     /// Runs the built-in stand-in for `huyinghuan/helloworld` without trying to pull that image
     #[arg(long, hide = true)]
     prefer_stand_in: bool,
@@ -97,7 +102,7 @@ impl DaemonArgs {
     pub(crate) fn run(self, connection: &ConnectionArgs) -> Result<(), DaemonError> {
         self.log.clone().init();
 
-        let listen = ListenConfig::new(connection, self.group.as_deref())?;
+        let listen = ListenConfig::new(connection, self.group.as_deref(), self.metrics)?;
         if !nix::unistd::geteuid().is_root() {
             return Err(DaemonError::NotRoot);
         }

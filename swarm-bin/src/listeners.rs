@@ -19,6 +19,7 @@ pub(crate) struct ListenConfig {
     group_id: Option<u32>,
     ports: Vec<SocketAddr>,
     tls: Option<MutualTls>,
+    metrics: Option<SocketAddr>,
 }
 
 /// A file that exists while the daemon runs.
@@ -47,10 +48,21 @@ pub(crate) enum ListenError {
     Socket { path: PathBuf, source: io::Error },
     #[error("cannot listen on tcp://{address}: {source}")]
     Port { address: String, source: io::Error },
+    #[error(
+        "cannot serve metrics on {address}: {source}; use another address with --metrics IP:PORT"
+    )]
+    Metrics {
+        address: SocketAddr,
+        source: io::Error,
+    },
 }
 
 impl ListenConfig {
-    pub(crate) fn new(args: &ConnectionArgs, group: Option<&str>) -> Result<Self, ListenError> {
+    pub(crate) fn new(
+        args: &ConnectionArgs,
+        group: Option<&str>,
+        metrics: Option<SocketAddr>,
+    ) -> Result<Self, ListenError> {
         let mut sockets = Vec::new();
         let mut ports = Vec::new();
         for host in &args.hosts {
@@ -85,6 +97,7 @@ impl ListenConfig {
             group_id,
             ports,
             tls,
+            metrics,
         })
     }
 
@@ -108,6 +121,12 @@ impl ListenConfig {
             if self.tls.is_none() {
                 tracing::warn!(%address, "without TLS, every user of this host can become root through this port");
             }
+        }
+
+        if let Some(address) = self.metrics {
+            let listener = Listener::metrics(address).await;
+            listeners.push(listener.map_err(|source| ListenError::Metrics { address, source })?);
+            tracing::info!("serving metrics at http://{address}/metrics");
         }
 
         for path in &self.sockets {

@@ -24,6 +24,7 @@ mod findings;
 mod handbook;
 mod handovers;
 mod machine;
+mod metrics;
 mod one_socket;
 mod plugins;
 mod readme;

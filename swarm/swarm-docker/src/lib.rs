@@ -33,6 +33,7 @@ mod filters;
 mod ipam;
 mod json;
 mod logs;
+pub mod metrics;
 mod networks;
 mod nodes;
 mod routes;

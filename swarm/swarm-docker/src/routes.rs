@@ -10,7 +10,8 @@ use crate::app::AppState;
 use crate::error::ApiError;
 use crate::{
     attached, attachments, backup, configs, containers, diagnosis, distribution, engine, events,
-    ipam, logs, networks, nodes, secrets, services, swarm, system, tasks, unsupported, web,
+    ipam, logs, metrics, networks, nodes, secrets, services, swarm, system, tasks, unsupported,
+    web,
 };
 
 /// Returns all routes, without the prefix `/v1.NN`.
@@ -58,6 +59,7 @@ fn system_routes(app: &AppState) -> Router<AppState> {
         .route("/version", get(system::version))
         .route("/info", get(system::info))
         .route("/counters", get(system::counters)) // extension
+        .merge(metrics::router(app.node.clone())) // extension
         .route("/events", get(events::events).route_layer(with_engine))
 }
 

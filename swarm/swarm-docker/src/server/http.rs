@@ -42,6 +42,8 @@ pub(super) enum Access {
     Certificate(MutualTls),
     /// The router checks a token, and is meant for browsers.
     Token,
+    /// Nothing: the listener does not have the API.
+    Public,
 }
 
 impl HttpServer {
@@ -110,7 +112,7 @@ impl Access {
     /// Refuses the requests of web pages. A browser can reach the loopback address, and it may have
     /// the user's certificate.
     fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
-        if matches!(self, Self::FilePermissions | Self::Token) {
+        if matches!(self, Self::FilePermissions | Self::Public | Self::Token) {
             return Ok(());
         }
 

@@ -23,6 +23,8 @@ pub(super) enum Transport {
     Unix(UnixListener),
     Loopback(TcpListener),
     Tls(TcpListener, MutualTls),
+    /// It has the metrics instead of the API.
+    Metrics(TcpListener),
 }
 
 /// The certificate of a server, and the authority whose clients it accepts.
@@ -62,6 +64,15 @@ impl Listener {
         }))
     }
 
+    /// Listens on a TCP port that serves only `GET /metrics`, to every client and without TLS.
+    ///
+    /// # Errors
+    ///
+    /// Those of `bind`.
+    pub async fn metrics(address: SocketAddr) -> io::Result<Self> {
+        Ok(Self(Transport::Metrics(TcpListener::bind(address).await?)))
+    }
+
     /// The path of a unix socket.
     pub(super) fn path(&self) -> Option<PathBuf> {
         let Transport::Unix(listener) = &self.0 else {
@@ -73,7 +84,9 @@ impl Listener {
     pub(super) async fn accept(&self) -> io::Result<Box<dyn Socket>> {
         match &self.0 {
             Transport::Unix(listener) => Ok(Box::new(listener.accept().await?.0)),
-            Transport::Loopback(listener) | Transport::Tls(listener, _) => {
+            Transport::Loopback(listener)
+            | Transport::Tls(listener, _)
+            | Transport::Metrics(listener) => {
                 let (socket, _) = listener.accept().await?;
                 socket.set_nodelay(true)?;
 

@@ -21,7 +21,7 @@ use tokio::time::{interval, sleep, timeout};
 
 use crate::app::AppState;
 use crate::attachments::DetachNotes;
-use crate::{routes, version};
+use crate::{metrics, routes, version};
 pub(crate) use connections::Connection;
 use connections::Connections;
 pub(crate) use http::names_loopback;
@@ -81,13 +81,14 @@ pub async fn serve_all(node: Node, listeners: Vec<Listener>, shutdown: impl Futu
 
     let (shutdown_sender, shutdown_started) = watch::channel(());
     let servers = listeners.into_iter().map(|listener| {
-        let access = match &listener.0 {
-            Transport::Unix(_) => Access::FilePermissions,
-            Transport::Loopback(_) => Access::Loopback,
-            Transport::Tls(_, tls) => Access::Certificate(tls.clone()),
+        let (router, access) = match &listener.0 {
+            Transport::Unix(_) => (router.clone(), Access::FilePermissions),
+            Transport::Loopback(_) => (router.clone(), Access::Loopback),
+            Transport::Tls(_, tls) => (router.clone(), Access::Certificate(tls.clone())),
+            Transport::Metrics(_) => (metrics::router(app.node.clone()), Access::Public),
         };
         let server = HttpServer {
-            router: router.clone(),
+            router,
             access,
             shutdown: shutdown_started.clone(),
         };

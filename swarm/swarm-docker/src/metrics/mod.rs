@@ -1,0 +1,135 @@
+//! The metrics of a node for Prometheus. They are computed for each scrape.
+//!
+//! The API has them at `GET /metrics`, and [`Listener::metrics`](crate::Listener::metrics) opens a
+//! port with nothing else. A program with its own server uses [`router`] or [`encode`]. One with
+//! its own metrics registers a [`NodeCollector`]:
+//!
+//! ```no_run
+//! use prometheus_client::registry::Registry;
+//! use swarm_docker::metrics::NodeCollector;
+//!
+//! # fn example(node: swarm_node::Node) {
+//! let mut registry = Registry::default();
+//! registry.register_collector(Box::new(NodeCollector::new(node)));
+//! # }
+//! ```
+//!
+//! `docs/handbook/metrics.md` lists the metrics.
+
+mod cluster;
+mod network;
+mod node;
+mod protocols;
+mod writer;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
+use prometheus_client::registry::Registry;
+use swarm_node::Node;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::{Interval, MissedTickBehavior, interval};
+
+use writer::Writer;
+
+/// The metrics of a node, for a registry of `prometheus-client`. Encoding them blocks as
+/// [`Node::stats`] does.
+#[derive(Clone, Debug)]
+pub struct NodeCollector {
+    node: Node,
+}
+
+impl NodeCollector {
+    /// Collects the metrics of this node.
+    #[must_use]
+    pub const fn new(node: Node) -> Self {
+        Self { node }
+    }
+}
+
+impl Collector for NodeCollector {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let out = &mut Writer::new(encoder);
+        let report = self.node.report();
+        node::write(out, &self.node, &report.findings)?;
+
+        let Some(stats) = self.node.stats() else {
+            return Ok(());
+        };
+        network::write(out, &stats)?;
+        if let Some(assignment) = self.node.assignment() {
+            network::write_links(out, &report.links, &assignment)?;
+        }
+        if let Some(gossip) = &stats.gossip {
+            protocols::write_gossip(out, gossip)?;
+        }
+
+        let Some(manager) = &stats.manager else {
+            return Ok(());
+        };
+        protocols::write_manager(out, manager)?;
+
+        // Without a leader, this manager's state may be outdated and contradict that of the others.
+        if manager.raft.leader.is_some()
+            && let Ok(written) = self.node.read(|state| cluster::write(out, state))
+        {
+            written?;
+        }
+        Ok(())
+    }
+}
+
+/// The metrics of a node in the text format of Prometheus. It blocks as [`Node::stats`] does.
+///
+/// # Errors
+///
+/// A value cannot be written in this format.
+pub fn encode(node: &Node) -> Result<String, fmt::Error> {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(NodeCollector::new(node.clone())));
+
+    let mut text = String::new();
+    prometheus_text::encode(&mut text, &registry)?;
+    Ok(text)
+}
+
+/// Returns a router with `GET /metrics`. It answers one request at a time, and at most five per
+/// second.
+///
+/// # Panics
+///
+/// Outside of a tokio runtime.
+pub fn router<S: Clone + Send + Sync + 'static>(node: Node) -> Router<S> {
+    let mut turns = interval(MIN_SCRAPE_INTERVAL);
+    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let turns = Arc::new(Mutex::new(turns));
+
+    Router::new().route("/metrics", get(move || scrape(node, turns)))
+}
+
+async fn scrape(node: Node, turns: Arc<Mutex<Interval>>) -> Response {
+    // Clients need no credentials, so they must not be able to occupy the node's blocking threads.
+    // The thread keeps the turn, also if its client disconnects.
+    let mut turn = turns.lock_owned().await;
+    turn.tick().await;
+    let encoded = spawn_blocking(move || {
+        let _turn = turn;
+        encode(&node)
+    });
+
+    let Ok(Ok(text)) = encoded.await else {
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    };
+    let content_type = (header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE);
+    ([content_type], text).into_response()
+}
+
+const MIN_SCRAPE_INTERVAL: Duration = Duration::from_millis(200);

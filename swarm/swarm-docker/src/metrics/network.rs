@@ -1,0 +1,118 @@
+//! The metrics of this node's network: traffic, DNS, drops and tunnels.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use swarm_node::diagnosis::{Link, LinkState};
+use swarm_node::{DataPlaneStats, NodeStats, Traffic};
+use swarm_state::Assignment;
+
+use super::writer::{Writer, by};
+
+pub(super) fn write(out: &mut Writer<'_>, stats: &NodeStats) -> fmt::Result {
+    write_traffic(out, &stats.services)?;
+    write_drops(out, &stats.data_plane)?;
+
+    out.counters(
+        "swarm_dns_queries",
+        "DNS queries of this node's tasks and attachments.",
+        by("outcome", stats.data_plane.dns_queries.clone()),
+    )
+}
+
+pub(super) fn write_links(
+    out: &mut Writer<'_>,
+    links: &[Link],
+    assignment: &Assignment,
+) -> fmt::Result {
+    let nodes = assignment.nodes.iter();
+    let names: BTreeMap<_, _> = nodes.map(|it| (it.id, it.hostname.as_str())).collect();
+
+    let mut up = Vec::new();
+    let mut round_trips = Vec::new();
+    let mut mtus = Vec::new();
+    for link in links.iter().filter(|it| it.state != LinkState::Unknown) {
+        let Some(name) = names.get(&link.peer) else {
+            continue;
+        };
+
+        // Two nodes can have the same host name.
+        let labels = [("peer", *name), ("peer_id", link.peer.as_str())];
+        let is_up = link.state == LinkState::Up;
+        up.push((labels, u32::from(is_up)));
+
+        if is_up {
+            let round_trip = link.round_trip_us.map(Duration::from_micros);
+            round_trips.extend(round_trip.map(|time| (labels, time.as_secs_f64())));
+            mtus.extend(link.mtu.map(|mtu| (labels, u32::from(mtu))));
+        }
+    }
+
+    out.gauges(
+        "swarm_link_up",
+        "1 if probes through the tunnel to a peer are answered.",
+        up,
+    )?;
+    out.gauges(
+        "swarm_link_round_trip_seconds",
+        "Round-trip time of the last probe through the tunnel to a peer.",
+        round_trips,
+    )?;
+    out.gauges(
+        "swarm_link_mtu_bytes",
+        "The largest IP packet that arrives at a peer, with the headers of the tunnel.",
+        mtus,
+    )
+}
+
+fn write_traffic(out: &mut Writer<'_>, services: &BTreeMap<String, Traffic>) -> fmt::Result {
+    let samples = |counter: fn(&Traffic) -> u64| {
+        let services = services.iter();
+        by(
+            "service",
+            services.map(move |(name, it)| (name, counter(it))),
+        )
+    };
+
+    out.counters(
+        "swarm_service_accepted_connections",
+        "TCP connections to the tasks of a service on this node.",
+        samples(|it| it.accepted_connections),
+    )?;
+    out.counters(
+        "swarm_service_opened_connections",
+        "TCP connections that the tasks of a service on this node have tried to open.",
+        samples(|it| it.opened_connections),
+    )?;
+    out.counters(
+        "swarm_service_received_bytes",
+        "Bytes that the tasks of a service on this node have received, with headers.",
+        samples(|it| it.received_bytes),
+    )?;
+    out.counters(
+        "swarm_service_sent_bytes",
+        "Bytes that the tasks of a service on this node have sent, with headers.",
+        samples(|it| it.sent_bytes),
+    )
+}
+
+fn write_drops(out: &mut Writer<'_>, stats: &DataPlaneStats) -> fmt::Result {
+    let layers = [
+        ("kernel", &stats.kernel_drops),
+        ("user_plane", &stats.user_plane_drops),
+        ("encryption", &stats.encryption_drops),
+    ];
+
+    let mut samples = Vec::new();
+    for (layer, drops) in layers {
+        for (reason, count) in drops {
+            samples.push(([("layer", layer), ("reason", reason.as_str())], *count));
+        }
+    }
+    out.counters(
+        "swarm_dropped_packets",
+        "Packets that this host has dropped.",
+        samples,
+    )
+}
