@@ -35,6 +35,12 @@ pub fn main() -> ExitCode {
     })
 }
 
+/// The definition of the command line, from which man pages and shell completions are generated.
+#[must_use]
+pub fn command() -> clap::Command {
+    Cli::command()
+}
+
 /// Docker Swarm's overlay network in one program: daemon, client and demo
 #[derive(Debug, Parser)]
 #[command(

@@ -14,7 +14,7 @@
 //! | `doctor` | checks the swarm, or what this computer supports |
 //!
 //! The library only has [`main`], for programs that must contain the daemon, such as the
-//! benchmarks. To embed a node, use `swarm-node` and `swarm-docker`.
+//! benchmarks, and [`command`] for the man pages. To embed a node, use `swarm-node` and `swarm-docker`.
 #![forbid(unsafe_code)]
 
 mod args;
@@ -24,4 +24,4 @@ mod logging;
 mod raft_log;
 mod web;
 
-pub use args::main;
+pub use args::{command, main};

@@ -26,6 +26,7 @@ mod handovers;
 mod machine;
 mod metrics;
 mod one_socket;
+mod package;
 mod plugins;
 mod readme;
 mod recovery;
