@@ -21,6 +21,8 @@
 //! | [`nft`] | nf_tables |
 //! | [`notifications`] | notifications about changes of links, addresses, routes and nf_tables |
 //! | [`conntrack`] | connection tracking: list and delete entries |
+//! | [`firewall`] | which rule of another program drops a packet |
+//! | [`sockets`] | the sockets on which programs listen |
 //! | [`userspace`] | the user-space data plane: overlay networks without VXLAN devices, also encrypted |
 //! | [`keeper`] | sockets that stay open while a program restarts |
 //! | [`userns`] | user namespaces: root privileges for ordinary users |
@@ -30,6 +32,7 @@
 //! Of the libraries of this project only this one has `unsafe` code.
 
 pub mod conntrack;
+pub mod firewall;
 pub mod keeper;
 pub mod link;
 pub mod mount;
@@ -38,6 +41,7 @@ pub mod netns;
 pub mod nft;
 pub mod notifications;
 pub mod process;
+pub mod sockets;
 pub mod userns;
 pub mod userspace;
 

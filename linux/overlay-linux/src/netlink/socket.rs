@@ -64,7 +64,8 @@ impl Socket {
         body: &[&[u8]],
         each: impl FnMut(Message<'_>),
     ) -> Result<(), RequestError> {
-        self.exchange(kind, flags | NLM_F_ACK, body, each)
+        self.exchange(kind, flags | NLM_F_ACK, body, each)?;
+        Ok(())
     }
 
     /// Requests a list and passes each message of it to `each`.
@@ -74,16 +75,31 @@ impl Socket {
         body: &[&[u8]],
         each: impl FnMut(Message<'_>),
     ) -> Result<(), RequestError> {
-        self.exchange(kind, NLM_F_DUMP, body, each)
+        self.exchange(kind, NLM_F_DUMP, body, each)?;
+        Ok(())
     }
 
+    /// Like [`list`](Self::list), for subsystems that report an error at the end of the list.
+    pub(crate) fn list_checked(
+        &mut self,
+        kind: u16,
+        body: &[&[u8]],
+        each: impl FnMut(Message<'_>),
+    ) -> io::Result<()> {
+        match self.exchange(kind, NLM_F_DUMP, body, each)? {
+            Some(errno) => Err(errno.into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the error with which a list has ended, if any.
     fn exchange(
         &mut self,
         kind: u16,
         flags: u16,
         body: &[&[u8]],
         mut each: impl FnMut(Message<'_>),
-    ) -> Result<(), RequestError> {
+    ) -> Result<Option<Errno>, RequestError> {
         let sequence = self.next_sequence();
         let mut bytes = Vec::new();
         put_request(&mut bytes, kind, flags, sequence, body).ok_or(io::ErrorKind::InvalidInput)?;
@@ -99,12 +115,12 @@ impl Socket {
                 interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
                 match message.kind {
                     NLMSG_DONE if interrupted => return Err(RequestError::Interrupted),
-                    NLMSG_DONE => return Ok(()),
+                    NLMSG_DONE => return Ok(ErrorReply::parse(message).and_then(|it| it.errno)),
                     NLMSG_ERROR => {
                         let ErrorReply { errno, reason } =
                             ErrorReply::parse(message).ok_or(RequestError::Malformed)?;
                         return match errno {
-                            None => Ok(()),
+                            None => Ok(None),
                             Some(errno) => Err(RequestError::Rejected { errno, reason }),
                         };
                     }

@@ -30,6 +30,7 @@ mod error;
 mod expression;
 mod field;
 mod fingerprint;
+mod firewall_rules;
 mod forwarding;
 mod handle;
 mod instruction;

@@ -267,7 +267,7 @@ pub enum Hook {
 }
 
 impl Hook {
-    pub(super) fn number(&self, family: Family) -> u32 {
+    pub(crate) fn number(&self, family: Family) -> u32 {
         match self {
             Self::Prerouting => 0,
             Self::Input => 1,

@@ -17,6 +17,7 @@ extern crate test_harness;
 
 mod common;
 mod conntrack;
+mod firewall;
 mod hosts;
 mod keeper;
 mod link_plan;

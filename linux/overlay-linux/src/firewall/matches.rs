@@ -1,0 +1,112 @@
+//! The matches and targets of iptables. Both iptables-legacy and iptables-nft store them as the
+//! structures of the kernel's headers `xt_*.h`.
+
+use super::rules::{ByteRange, Condition, Field, Verdict};
+
+/// The conditions of a match, such as `-m conntrack --ctstate NEW`.
+pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Condition> {
+    let known = match (name, revision) {
+        ("comment", _) => Some(Vec::new()),
+        ("tcp", 0) => tcp(data),
+        ("udp", 0) => data.get(8).and_then(|inverted| ports(data, *inverted)),
+        ("multiport", 1) => multiport(data),
+        ("state", 0) => data.get(..4).map(|bits| any_bit(Field::State, bits, false)),
+        ("conntrack", 2 | 3) => conntrack(data),
+        _ => None,
+    };
+    known.unwrap_or_else(|| vec![Condition::Unknown])
+}
+
+/// The verdict of a target; `None` if the next rule follows, as after `LOG`.
+pub(crate) fn verdict(target: &str) -> Option<Verdict> {
+    match target {
+        "REJECT" => Some(Verdict::Drop),
+        "NFQUEUE" | "SYNPROXY" | "TPROXY" => Some(Verdict::Accept),
+        _ => None,
+    }
+}
+
+/// `struct xt_tcp`
+fn tcp(data: &[u8]) -> Option<Vec<Condition>> {
+    let [option, mask, flags, inverted] = *data.get(8..)?.first_chunk()?;
+    if option != 0 {
+        return None;
+    }
+
+    let field = Field::Transport { offset: 13, len: 1 };
+    let mut conditions = ports(data, inverted)?;
+    conditions.push(Condition::equals(
+        field,
+        &[flags],
+        &[mask],
+        inverted & 4 != 0,
+    ));
+    Some(conditions)
+}
+
+/// The ranges of source and destination ports, with which `xt_tcp` and `xt_udp` begin.
+fn ports(data: &[u8], inverted: u8) -> Option<Vec<Condition>> {
+    let source = port_range(u16_at(data, 0)?, u16_at(data, 2)?);
+    let destination = port_range(u16_at(data, 4)?, u16_at(data, 6)?);
+
+    Some(vec![
+        port_in(SOURCE_PORT, vec![source], inverted & 1 != 0),
+        port_in(DESTINATION_PORT, vec![destination], inverted & 2 != 0),
+    ])
+}
+
+/// `struct xt_multiport_v1`
+fn multiport(data: &[u8]) -> Option<Vec<Condition>> {
+    let [direction, count] = *data.first_chunk()?;
+    let field = [SOURCE_PORT, DESTINATION_PORT].get(usize::from(direction))?;
+
+    let mut ranges = Vec::new();
+    let mut index = 0;
+    while index < usize::from(count) {
+        let begins_range = *data.get(32 + index)? != 0;
+        let last = index + usize::from(begins_range);
+
+        let first_port = u16_at(data, 2 + 2 * index)?;
+        ranges.push(port_range(first_port, u16_at(data, 2 + 2 * last)?));
+        index = last + 1;
+    }
+    Some(vec![port_in(*field, ranges, *data.get(47)? != 0)])
+}
+
+/// `struct xt_conntrack_mtinfo2` and `3`, if only the state is compared.
+fn conntrack(data: &[u8]) -> Option<Vec<Condition>> {
+    const STATE: u16 = 1;
+    const WRITTEN_AS_STATE_MATCH: u16 = 1 << 13;
+
+    if u16_at(data, 146)? & !WRITTEN_AS_STATE_MATCH != STATE {
+        return None;
+    }
+
+    let is_negated = u16_at(data, 148)? & STATE != 0;
+    let bits = u32::from(u16_at(data, 150)?).to_ne_bytes();
+    Some(any_bit(Field::StateAndNat, &bits, is_negated))
+}
+
+fn any_bit(field: Field, bits: &[u8], is_negated: bool) -> Vec<Condition> {
+    vec![Condition::equals(field, &[0; 4], bits, !is_negated)]
+}
+
+fn port_in(field: Field, ranges: Vec<ByteRange>, is_negated: bool) -> Condition {
+    Condition::InRanges {
+        field,
+        mask: vec![0xff; 2],
+        ranges,
+        is_negated,
+    }
+}
+
+fn port_range(first: u16, last: u16) -> ByteRange {
+    ByteRange::inclusive(&first.to_be_bytes(), &last.to_be_bytes())
+}
+
+pub(super) fn u16_at(data: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(*data.get(offset..)?.first_chunk()?))
+}
+
+const SOURCE_PORT: Field = Field::Transport { offset: 0, len: 2 };
+const DESTINATION_PORT: Field = Field::Transport { offset: 2, len: 2 };

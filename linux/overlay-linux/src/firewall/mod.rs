@@ -1,0 +1,120 @@
+//! Reads the firewall rules of other programs, and finds the one that drops a packet.
+//!
+//! ```text
+//!   iptables-legacy ── getsockopt ──┐
+//!                                   ├─▶ tables of rules ── find_drop(packet) ──▶ Blocker
+//!   nf_tables ──────── netlink ─────┘
+//! ```
+//!
+//! It understands conditions on devices, addresses, protocols, ports and conntrack states. Any other
+//! condition may be true or false, and a packet counts as dropped only if it is in both cases.
+
+mod legacy;
+pub(crate) mod matches;
+mod packet;
+pub(crate) mod rules;
+
+use std::{fmt, io};
+
+use crate::{
+    link::IpVersion,
+    nft::{Hook, Nft},
+};
+pub use packet::{Device, FlowState, Packet, Transport};
+use rules::Table;
+
+/// The filter rules of a namespace at one time, without the tables of [`Nft`]'s default owner.
+///
+/// ```no_run
+/// use overlay_linux::firewall::{Device, Firewall, Packet, Transport};
+/// use overlay_linux::{link::IpVersion, nft::Hook};
+///
+/// let ssh = Packet {
+///     input: Some(Device::named("eth0")),
+///     ..Packet::new(IpVersion::V4, Transport::Tcp, 22)
+/// };
+/// if let Some(blocker) = Firewall::read()?.find_drop(&Hook::Input, &ssh) {
+///     println!("{blocker} drops SSH");
+/// }
+/// # Ok::<(), std::io::Error>(())
+/// ```
+#[derive(Debug)]
+pub struct Firewall {
+    tables: Vec<Table>,
+}
+
+/// The rule or policy that drops a packet.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub struct Blocker {
+    /// The program that changes the table.
+    pub tool: Tool,
+    /// The table's name, as the tool expects it: `filter` or `inet firewalld`.
+    pub table: String,
+    /// The chain at the hook. A rule at its beginning can accept the packet.
+    pub base_chain: String,
+    /// The chain with the rule, and its position from 1; `None`: the policy of the base chain.
+    pub rule: Option<(String, usize)>,
+}
+
+/// A program that changes firewall rules. It is displayed as its command.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Tool {
+    /// `iptables-legacy` or `ip6tables-legacy`.
+    IptablesLegacy(IpVersion),
+    /// `iptables-nft` or `ip6tables-nft`.
+    IptablesNft(IpVersion),
+    /// `nft`.
+    Nft,
+}
+
+impl Firewall {
+    /// Reads the rules of the calling thread's namespace. It loads no table of iptables-legacy.
+    ///
+    /// # Errors
+    /// The process has no privilege, or the rules have changed while they were read.
+    pub fn read() -> io::Result<Self> {
+        let mut nft = Nft::open().map_err(io::Error::other)?;
+        let mut tables = nft.firewall_tables().map_err(io::Error::other)?;
+
+        for version in [IpVersion::V4, IpVersion::V6] {
+            tables.extend(legacy::read_tables(version)?);
+        }
+        Ok(Self { tables })
+    }
+
+    /// Whether there are no filter tables.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.tables.is_empty()
+    }
+
+    /// The first rule or policy that certainly drops the packet at this hook.
+    #[must_use]
+    pub fn find_drop(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
+        let mut tables = self.tables.iter();
+        tables.find_map(|table| table.find_drop(hook, packet))
+    }
+}
+
+impl fmt::Display for Blocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.rule {
+            Some((chain, position)) => write!(f, "rule {position} of the chain {chain}")?,
+            None => write!(f, "the policy DROP of the chain {}", self.base_chain)?,
+        }
+        write!(f, " ({}, table {})", self.tool, self.table)
+    }
+}
+
+impl fmt::Display for Tool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::IptablesLegacy(IpVersion::V4) => "iptables-legacy",
+            Self::IptablesLegacy(IpVersion::V6) => "ip6tables-legacy",
+            Self::IptablesNft(IpVersion::V4) => "iptables-nft",
+            Self::IptablesNft(IpVersion::V6) => "ip6tables-nft",
+            Self::Nft => "nft",
+        })
+    }
+}

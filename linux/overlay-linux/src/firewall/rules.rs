@@ -1,0 +1,222 @@
+//! Rules of both iptables and nf_tables in one form, and their evaluation.
+
+use std::{
+    collections::BTreeMap,
+    ops::{Bound, RangeBounds},
+};
+
+use super::{Blocker, Packet, Tool};
+use crate::{
+    link::IpVersion,
+    nft::{Family, Hook},
+};
+
+#[derive(Debug)]
+pub(crate) struct Table {
+    pub(crate) tool: Tool,
+    pub(crate) name: String,
+    /// `None`: it sees both versions.
+    pub(crate) version: Option<IpVersion>,
+    pub(crate) base_chains: Vec<BaseChain>,
+    pub(crate) chains: BTreeMap<String, Vec<Rule>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct BaseChain {
+    pub(crate) name: String,
+    /// The kernel's number of the hook.
+    pub(crate) hook: u32,
+    pub(crate) drops_by_default: bool,
+}
+
+/// A rule with a verdict. Others are left out.
+#[derive(Debug)]
+pub(crate) struct Rule {
+    /// In its chain, from 1.
+    pub(crate) position: usize,
+    pub(crate) conditions: Vec<Condition>,
+    pub(crate) verdict: Verdict,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Verdict {
+    Accept,
+    /// Also a rejection.
+    Drop,
+    Return,
+    Jump(String),
+    Goto(String),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Condition {
+    /// The masked field is in one of the ranges. Bytes after the end of the mask do not count.
+    InRanges {
+        field: Field,
+        mask: Vec<u8>,
+        ranges: Vec<ByteRange>,
+        is_negated: bool,
+    },
+    Unknown,
+}
+
+/// Values are compared byte by byte, as in the kernel.
+#[derive(Clone, Debug)]
+pub(crate) struct ByteRange(pub(crate) Bound<Vec<u8>>, pub(crate) Bound<Vec<u8>>);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Field {
+    InputName,
+    OutputName,
+    InputIndex,
+    OutputIndex,
+    Family,
+    Protocol,
+    /// `ct state`, and `-m state`.
+    State,
+    /// `ct status`.
+    Status,
+    /// `-m conntrack --ctstate`.
+    StateAndNat,
+    Network {
+        offset: usize,
+        len: usize,
+    },
+    Transport {
+        offset: usize,
+        len: usize,
+    },
+}
+
+/// What a chain does with a packet. If that depends on unknown conditions, it is the most
+/// permissive of the possibilities.
+enum Outcome<'t> {
+    Accepted,
+    Returned,
+    Dropped { chain: &'t str, position: usize },
+}
+
+impl Table {
+    pub(super) fn find_drop(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
+        if self.version.is_some_and(|it| it != packet.version) {
+            return None;
+        }
+
+        let hook = hook.number(Family::Inet);
+        for base in self.base_chains.iter().filter(|it| it.hook == hook) {
+            let rule = match self.evaluate(&base.name, packet, 0) {
+                Outcome::Dropped { chain, position } => Some((chain.to_owned(), position)),
+                Outcome::Returned if base.drops_by_default => None,
+                Outcome::Returned | Outcome::Accepted => continue,
+            };
+            return Some(Blocker {
+                tool: self.tool,
+                table: self.name.clone(),
+                base_chain: base.name.clone(),
+                rule,
+            });
+        }
+        None
+    }
+
+    fn evaluate<'t>(&'t self, chain: &'t str, packet: &Packet, depth: usize) -> Outcome<'t> {
+        if depth > MAX_DEPTH {
+            return Outcome::Accepted;
+        }
+
+        let mut may_have_returned = false;
+        for rule in self.chains.get(chain).into_iter().flatten() {
+            let applies = rule.applies_to(packet);
+            if applies == Some(false) {
+                continue;
+            }
+
+            let position = rule.position;
+            let outcome = match &rule.verdict {
+                Verdict::Accept => Outcome::Accepted,
+                Verdict::Drop => Outcome::Dropped { chain, position },
+                Verdict::Return => Outcome::Returned,
+                Verdict::Goto(next) => self.evaluate(next, packet, depth + 1),
+                Verdict::Jump(next) => match self.evaluate(next, packet, depth + 1) {
+                    Outcome::Returned => continue,
+                    outcome @ (Outcome::Accepted | Outcome::Dropped { .. }) => outcome,
+                },
+            };
+
+            let is_certain = applies.is_some();
+            match outcome {
+                Outcome::Returned if !is_certain => may_have_returned = true,
+                Outcome::Dropped { .. } if !is_certain => {}
+                Outcome::Dropped { .. } if may_have_returned => return Outcome::Returned,
+                Outcome::Accepted | Outcome::Returned | Outcome::Dropped { .. } => return outcome,
+            }
+        }
+        Outcome::Returned
+    }
+}
+
+impl Rule {
+    /// `None` if that is not known.
+    fn applies_to(&self, packet: &Packet) -> Option<bool> {
+        let mut applies = Some(true);
+        for condition in &self.conditions {
+            match condition.holds_for(packet) {
+                Some(true) => {}
+                Some(false) => return Some(false),
+                None => applies = None,
+            }
+        }
+        applies
+    }
+}
+
+impl Condition {
+    /// The bits of the mask are the same in the field and in the value.
+    pub(crate) fn equals(field: Field, value: &[u8], mask: &[u8], is_negated: bool) -> Self {
+        Self::InRanges {
+            field,
+            mask: mask.to_vec(),
+            ranges: vec![ByteRange::only(&masked(value, mask))],
+            is_negated,
+        }
+    }
+
+    fn holds_for(&self, packet: &Packet) -> Option<bool> {
+        let Self::InRanges {
+            field,
+            mask,
+            ranges,
+            is_negated,
+        } = self
+        else {
+            return None;
+        };
+
+        let value = masked(&packet.load(*field)?, mask);
+        Some(ranges.iter().any(|range| range.contains(&value)) != *is_negated)
+    }
+}
+
+impl ByteRange {
+    pub(crate) fn only(value: &[u8]) -> Self {
+        Self::inclusive(value, value)
+    }
+
+    pub(crate) fn inclusive(first: &[u8], last: &[u8]) -> Self {
+        Self(
+            Bound::Included(first.to_vec()),
+            Bound::Included(last.to_vec()),
+        )
+    }
+
+    fn contains(&self, value: &Vec<u8>) -> bool {
+        RangeBounds::<Vec<u8>>::contains(&(self.0.as_ref(), self.1.as_ref()), value)
+    }
+}
+
+pub(crate) fn masked(value: &[u8], mask: &[u8]) -> Vec<u8> {
+    value.iter().zip(mask).map(|(a, b)| a & b).collect()
+}
+
+/// nf_tables allows 16 levels of chains.
+const MAX_DEPTH: usize = 16;

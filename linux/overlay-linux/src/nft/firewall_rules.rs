@@ -1,0 +1,410 @@
+//! Reads the filter rules of other owners for [`Firewall`](crate::firewall::Firewall).
+//!
+//! A rule is a sequence of instructions that load fields into registers and compare them. Each
+//! comparison becomes a condition on the field that its register holds.
+
+use std::{collections::BTreeMap, ops::Bound};
+
+use super::error::NftError;
+use super::handle::Nft;
+use super::ruleset::{Family, TableKey};
+use super::uapi::*;
+use crate::firewall::rules::{
+    BaseChain, ByteRange, Condition, Field, Rule, Table, Verdict, masked,
+};
+use crate::firewall::{Tool, matches};
+use crate::link::IpVersion;
+use crate::netlink::{Attributes, attributes, find, find_str, find_u32};
+
+/// Decodes one rule.
+struct Decoder<'n> {
+    nft: &'n mut Nft,
+    table: &'n TableKey,
+    position: usize,
+    /// Registers with unknown content are missing.
+    registers: BTreeMap<u32, Loaded>,
+    conditions: Vec<Condition>,
+    /// A verdict map has a rule for each element.
+    rules: Vec<Rule>,
+}
+
+#[derive(Clone)]
+struct Loaded {
+    field: Field,
+    mask: Vec<u8>,
+}
+
+/// An element of a set or of a verdict map.
+struct Element {
+    range: ByteRange,
+    verdict: Option<Verdict>,
+}
+
+impl Nft {
+    /// The tables of other owners that filter IP packets.
+    pub(crate) fn firewall_tables(&mut self) -> Result<Vec<Table>, NftError> {
+        let mut keys = Vec::new();
+        let foreign = self.table_names()?.foreign;
+        if !foreign.is_empty() {
+            let all = Attributes::default();
+            self.list("list tables", NFT_MSG_GETTABLE, 0, &all, |family, table| {
+                keys.extend(active_table(family, table).filter(|key| foreign.contains(key)));
+            })?;
+        }
+
+        let mut tables = Vec::new();
+        for key in keys {
+            let chains = self.list_in(&key, "list chains", NFT_MSG_GETCHAIN)?;
+            let base_chains: Vec<_> = chains.iter().filter_map(|it| filter_chain(it)).collect();
+            if !base_chains.is_empty() {
+                tables.push(self.read_filter(&key, base_chains)?);
+            }
+        }
+        Ok(tables)
+    }
+
+    fn read_filter(
+        &mut self,
+        key: &TableKey,
+        base_chains: Vec<BaseChain>,
+    ) -> Result<Table, NftError> {
+        let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
+        let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+        for rule in self.list_in(key, "list rules", NFT_MSG_GETRULE)? {
+            let chain = find_str(&rule, NFTA_RULE_CHAIN).unwrap_or_default();
+            let position = positions.entry(chain.clone()).or_default();
+            *position += 1;
+
+            let decoder = Decoder {
+                nft: self,
+                table: key,
+                position: *position,
+                registers: BTreeMap::new(),
+                conditions: Vec::new(),
+                rules: Vec::new(),
+            };
+            chains
+                .entry(chain)
+                .or_default()
+                .extend(decoder.decode(&rule));
+        }
+
+        let version = match key.family {
+            Family::Ip => Some(IpVersion::V4),
+            Family::Ip6 => Some(IpVersion::V6),
+            Family::Inet | Family::Netdev | Family::Bridge => None,
+        };
+
+        // iptables may refuse to work with its tables after `nft` has changed them.
+        let has_iptables_names = ["filter", "mangle", "raw"].contains(&key.name.as_str())
+            && base_chains
+                .iter()
+                .all(|it| it.name == it.name.to_uppercase());
+        let (tool, name) = match version {
+            Some(version) if has_iptables_names => (Tool::IptablesNft(version), key.name.clone()),
+            _ => (Tool::Nft, key.to_string()),
+        };
+
+        Ok(Table {
+            tool,
+            name,
+            version,
+            base_chains,
+            chains,
+        })
+    }
+
+    /// The attributes of a table's chains or rules.
+    fn list_in(
+        &mut self,
+        table: &TableKey,
+        operation: &'static str,
+        kind: u16,
+    ) -> Result<Vec<Vec<u8>>, NftError> {
+        let mut filter = Attributes::default();
+        filter.put_str(NFTA_CHAIN_TABLE, &table.name);
+
+        let mut objects = Vec::new();
+        self.list(
+            operation,
+            kind,
+            table.family.number(),
+            &filter,
+            |_, object| {
+                // The kernel does not apply the filter to every type of object.
+                if find_str(object, NFTA_CHAIN_TABLE).as_ref() == Some(&table.name) {
+                    objects.push(object.to_vec());
+                }
+            },
+        )?;
+        Ok(objects)
+    }
+}
+
+impl Decoder<'_> {
+    fn decode(mut self, rule: &[u8]) -> Vec<Rule> {
+        let instructions = find(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default();
+        for (_, instruction) in attributes(instructions) {
+            let name = find_str(instruction, NFTA_EXPR_NAME).unwrap_or_default();
+            let data = find(instruction, NFTA_EXPR_DATA).unwrap_or_default();
+            if self.instruction(&name, data).is_some() {
+                continue;
+            }
+
+            // It may have written any register, and an unknown verdict map may accept the packet.
+            self.registers.clear();
+            self.conditions.push(Condition::Unknown);
+            if name == "lookup" && find_u32(data, NFTA_LOOKUP_DREG) == Some(NFT_REG_VERDICT) {
+                self.add_rule(None, Verdict::Accept);
+            }
+        }
+        self.rules
+    }
+
+    /// `None` if the instruction is not understood.
+    fn instruction(&mut self, name: &str, data: &[u8]) -> Option<()> {
+        match name {
+            "counter" | "log" => {}
+            "meta" | "ct" | "payload" => {
+                let (register, field, len) = load(name, data)?;
+                let mask = vec![0xff; len];
+                self.registers.insert(register, Loaded { field, mask });
+            }
+            "bitwise" => self.bitwise(data)?,
+            "cmp" => self.compare(data)?,
+            "range" => self.range(data)?,
+            "lookup" => self.lookup(data)?,
+            "match" => {
+                let name = find_str(data, NFTA_MATCH_NAME)?;
+                let revision = find_u32(data, NFTA_MATCH_REV)?;
+                let info = find(data, NFTA_MATCH_INFO)?;
+                self.conditions
+                    .extend(matches::conditions(&name, revision, info));
+            }
+            "target" => self.add_rule(None, matches::verdict(&find_str(data, NFTA_TARGET_NAME)?)?),
+            "immediate" => self.add_rule(None, verdict(find(data, NFTA_IMMEDIATE_DATA)?)?),
+            "reject" => self.add_rule(None, Verdict::Drop),
+            "queue" | "synproxy" => self.add_rule(None, Verdict::Accept),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn bitwise(&mut self, data: &[u8]) -> Option<()> {
+        let mut loaded = self.register(data, NFTA_BITWISE_SREG)?;
+        if value(data, NFTA_BITWISE_XOR)?.iter().any(|byte| *byte != 0) {
+            return None;
+        }
+
+        loaded.mask = masked(&loaded.mask, value(data, NFTA_BITWISE_MASK)?);
+        self.registers
+            .insert(find_u32(data, NFTA_BITWISE_DREG)?, loaded);
+        Some(())
+    }
+
+    fn compare(&mut self, data: &[u8]) -> Option<()> {
+        let loaded = self.register(data, NFTA_CMP_SREG)?;
+        let value = value(data, NFTA_CMP_DATA)?;
+        let operator = find_u32(data, NFTA_CMP_OP)?;
+
+        let range = match operator {
+            NFT_CMP_EQ | NFT_CMP_NEQ => ByteRange::only(value),
+            NFT_CMP_LTE | NFT_CMP_GT => {
+                ByteRange(Bound::Unbounded, Bound::Included(value.to_vec()))
+            }
+            NFT_CMP_GTE | NFT_CMP_LT => {
+                ByteRange(Bound::Included(value.to_vec()), Bound::Unbounded)
+            }
+            _ => return None,
+        };
+        let is_negated = matches!(operator, NFT_CMP_NEQ | NFT_CMP_GT | NFT_CMP_LT);
+
+        // A name with a wildcard is shorter than its field.
+        let prefix = Loaded {
+            mask: loaded.mask.get(..value.len())?.to_vec(),
+            ..loaded
+        };
+        self.conditions.push(prefix.is_in(vec![range], is_negated));
+        Some(())
+    }
+
+    fn range(&mut self, data: &[u8]) -> Option<()> {
+        let loaded = self.register(data, NFTA_RANGE_SREG)?;
+        let first = value(data, NFTA_RANGE_FROM_DATA)?;
+        let range = ByteRange::inclusive(first, value(data, NFTA_RANGE_TO_DATA)?);
+
+        let is_negated = find_u32(data, NFTA_RANGE_OP)? == NFT_RANGE_NEQ;
+        self.conditions.push(loaded.is_in(vec![range], is_negated));
+        Some(())
+    }
+
+    fn lookup(&mut self, data: &[u8]) -> Option<()> {
+        let loaded = self.register(data, NFTA_LOOKUP_SREG)?;
+        let set = find_str(data, NFTA_LOOKUP_SET)?;
+
+        // Named sets of addresses can be block lists with millions of elements.
+        let is_address = matches!(loaded.field, Field::Network { len: 4.., .. });
+        if is_address && !set.starts_with("__") {
+            return None;
+        }
+        let elements = self.elements(&set, loaded.mask.len())?;
+
+        match find_u32(data, NFTA_LOOKUP_DREG) {
+            None => {
+                let flags = find_u32(data, NFTA_LOOKUP_FLAGS).unwrap_or(0);
+                let ranges = elements.into_iter().map(|it| it.range).collect();
+                self.conditions
+                    .push(loaded.is_in(ranges, flags & NFT_LOOKUP_F_INV != 0));
+            }
+            Some(NFT_REG_VERDICT) => {
+                for Element { range, verdict } in elements {
+                    if let Some(verdict) = verdict {
+                        self.add_rule(Some(loaded.is_in(vec![range], false)), verdict);
+                    }
+                }
+            }
+            Some(_) => return None,
+        }
+        Some(())
+    }
+
+    /// `None` if the keys have another length, as those of concatenations.
+    fn elements(&mut self, set: &str, key_len: usize) -> Option<Vec<Element>> {
+        let mut filter = Attributes::default();
+        filter
+            .put_str(NFTA_SET_ELEM_LIST_TABLE, &self.table.name)
+            .put_str(NFTA_SET_ELEM_LIST_SET, set);
+
+        let mut listed = Vec::new();
+        let family = self.table.family.number();
+        let result = self.nft.list(
+            "list elements",
+            NFT_MSG_GETSETELEM,
+            family,
+            &filter,
+            |_, message| {
+                let list = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
+                listed.extend(attributes(list).map(|(_, element)| element.to_vec()));
+            },
+        );
+        result.ok()?;
+
+        // An interval is stored as its first key, and the key after its last one.
+        let mut starts = Vec::new();
+        let mut ends = Vec::new();
+        for element in &listed {
+            let key = value(element, NFTA_SET_ELEM_KEY).filter(|key| key.len() == key_len)?;
+            let flags = find_u32(element, NFTA_SET_ELEM_FLAGS).unwrap_or(0);
+            if flags & NFT_SET_ELEM_INTERVAL_END == 0 {
+                starts.push((key, find(element, NFTA_SET_ELEM_DATA).and_then(verdict)));
+            } else {
+                ends.push(key);
+            }
+        }
+        ends.sort_unstable();
+
+        let elements = starts.into_iter().map(|(key, verdict)| {
+            let end = match ends.get(ends.partition_point(|end| *end <= key)) {
+                Some(end) => Bound::Excluded(end.to_vec()),
+                None if ends.is_empty() => Bound::Included(key.to_vec()),
+                None => Bound::Unbounded,
+            };
+            let range = ByteRange(Bound::Included(key.to_vec()), end);
+            Element { range, verdict }
+        });
+        Some(elements.collect())
+    }
+
+    fn register(&self, data: &[u8], attribute: u16) -> Option<Loaded> {
+        self.registers.get(&find_u32(data, attribute)?).cloned()
+    }
+
+    fn add_rule(&mut self, last_condition: Option<Condition>, verdict: Verdict) {
+        let conditions = self.conditions.iter().cloned().chain(last_condition);
+        self.rules.push(Rule {
+            position: self.position,
+            conditions: conditions.collect(),
+            verdict,
+        });
+    }
+}
+
+impl Loaded {
+    fn is_in(&self, ranges: Vec<ByteRange>, is_negated: bool) -> Condition {
+        Condition::InRanges {
+            field: self.field,
+            mask: self.mask.clone(),
+            ranges,
+            is_negated,
+        }
+    }
+}
+
+/// The key of a table that sees IP packets.
+fn active_table(family: u8, table: &[u8]) -> Option<TableKey> {
+    let family = Family::from_number(family)?;
+    let name = find_str(table, NFTA_TABLE_NAME)?;
+
+    let is_dormant = find_u32(table, NFTA_TABLE_FLAGS)? & NFT_TABLE_F_DORMANT != 0;
+    let is_ip = matches!(family, Family::Ip | Family::Ip6 | Family::Inet);
+    (is_ip && !is_dormant).then_some(TableKey { family, name })
+}
+
+fn filter_chain(chain: &[u8]) -> Option<BaseChain> {
+    if find_str(chain, NFTA_CHAIN_TYPE)? != "filter" {
+        return None;
+    }
+
+    Some(BaseChain {
+        name: find_str(chain, NFTA_CHAIN_NAME)?,
+        hook: find_u32(find(chain, NFTA_CHAIN_HOOK)?, NFTA_HOOK_HOOKNUM)?,
+        drops_by_default: find_u32(chain, NFTA_CHAIN_POLICY)? == NF_DROP.cast_unsigned(),
+    })
+}
+
+/// The register that an instruction loads, with the field and its length.
+fn load(instruction: &str, data: &[u8]) -> Option<(u32, Field, usize)> {
+    if instruction == "payload" {
+        let offset = find_u32(data, NFTA_PAYLOAD_OFFSET)? as usize;
+        let len = find_u32(data, NFTA_PAYLOAD_LEN)? as usize;
+        let field = match find_u32(data, NFTA_PAYLOAD_BASE)? {
+            NFT_PAYLOAD_NETWORK_HEADER => Field::Network { offset, len },
+            NFT_PAYLOAD_TRANSPORT_HEADER => Field::Transport { offset, len },
+            _ => return None,
+        };
+        return Some((find_u32(data, NFTA_PAYLOAD_DREG)?, field, len));
+    }
+
+    // The attributes of `ct` have the same numbers.
+    let (field, len) = match (instruction, find_u32(data, NFTA_META_KEY)?) {
+        ("meta", NFT_META_IIFNAME) => (Field::InputName, 16),
+        ("meta", NFT_META_OIFNAME) => (Field::OutputName, 16),
+        ("meta", NFT_META_IIF) => (Field::InputIndex, 4),
+        ("meta", NFT_META_OIF) => (Field::OutputIndex, 4),
+        ("meta", NFT_META_NFPROTO) => (Field::Family, 1),
+        ("meta", NFT_META_L4PROTO) => (Field::Protocol, 1),
+        ("ct", NFT_CT_STATE) => (Field::State, 4),
+        ("ct", NFT_CT_STATUS) => (Field::Status, 4),
+        _ => return None,
+    };
+    Some((find_u32(data, NFTA_META_DREG)?, field, len))
+}
+
+fn value(data: &[u8], attribute: u16) -> Option<&[u8]> {
+    find(find(data, attribute)?, NFTA_DATA_VALUE)
+}
+
+/// `None` for a value, and if the next rule follows.
+fn verdict(data: &[u8]) -> Option<Verdict> {
+    let verdict = find(data, NFTA_DATA_VERDICT)?;
+    let chain = find_str(verdict, NFTA_VERDICT_CHAIN);
+
+    match find_u32(verdict, NFTA_VERDICT_CODE)?.cast_signed() {
+        NFT_CONTINUE => None,
+        NF_DROP => Some(Verdict::Drop),
+        NFT_RETURN => Some(Verdict::Return),
+        NFT_JUMP => chain.map(Verdict::Jump),
+        NFT_GOTO => chain.map(Verdict::Goto),
+        _ => Some(Verdict::Accept),
+    }
+}
