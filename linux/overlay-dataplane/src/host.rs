@@ -11,9 +11,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::{errno::Errno, net::if_::if_nametoindex};
 use overlay_linux::link::{Interface, LinkError, LinkName, Route};
 
-use crate::{
-    dns, gateway::GatewayBridge, link_names::GATEWAY_BRIDGE, links, underlay::is_reachable,
-};
+pub use crate::link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE};
+use crate::{dns, gateway::GatewayBridge, links, underlay::is_reachable};
 
 /// The networks of a host that the subnets of overlay networks should avoid. Both lists are sorted.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -6,11 +6,11 @@ use overlay_linux::link::LinkName;
 use crate::{NetNs, topology::LocalInterface};
 
 /// The host's device in the ingress network: a VXLAN device, or one end of a veth pair.
-pub(crate) const INGRESS_DEVICE: &str = "swarm-ingress";
+pub const INGRESS_DEVICE: &str = "swarm-ingress";
 /// The other end of that veth pair, if the user-space data plane forwards the ingress network.
 pub(crate) const INGRESS_PORT: &str = "swarm-ingress-u";
 /// The bridge that connects workloads with networks outside of the cluster.
-pub(crate) const GATEWAY_BRIDGE: &str = "swarm-gateway";
+pub const GATEWAY_BRIDGE: &str = "swarm-gateway";
 /// Matches all names of [`gateway_link_name`] in nf_tables rules.
 pub(crate) const GATEWAY_LINKS: &str = "vg.*";
 /// The link to a virtual machine, in the namespace of its router.

@@ -27,5 +27,7 @@ fn info_describes_the_engine_and_counts_the_containers_of_docker_ps() {
     node.sh("docker network create 'a b+c'; docker network rm 'a b+c'");
 
     node.stop("engine", "TERM");
-    node.eventually("docker info 2>&1 | grep 'WARNING.*engine'");
+    node.eventually("docker info 2>&1 | grep 'WARNING: the container engine does not work'");
+    node.start_engine();
+    node.eventually("! docker info 2>&1 | grep 'WARNING.*engine'");
 }

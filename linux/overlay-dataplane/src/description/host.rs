@@ -45,6 +45,14 @@ pub struct HostProfile {
     pub(crate) lacks_kernel_vxlan: bool,
 }
 
+impl HostProfile {
+    /// Whether clients can reach the host over IPv6.
+    #[must_use]
+    pub const fn has_ipv6_address(&self) -> bool {
+        self.has_ipv6_address
+    }
+}
+
 impl Host {
     /// A running host with this VTEP.
     #[must_use]

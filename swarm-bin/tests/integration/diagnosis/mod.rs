@@ -6,6 +6,7 @@
 
 mod hosts;
 mod links;
+mod tasks;
 
 use std::time::{Duration, Instant};
 

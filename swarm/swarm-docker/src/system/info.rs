@@ -37,10 +37,8 @@ async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
 
     let warnings = match engine_info(app).await {
         Ok(theirs) => copy_engine_fields(&mut info, theirs),
-        Err(reason) => vec![format!(
-            "WARNING: {}",
-            engine.failure.as_ref().unwrap_or(&reason)
-        )],
+        Err(_) if engine.failure.is_some() => Vec::new(), // the node has a finding
+        Err(reason) => vec![format!("WARNING: {reason}")],
     };
 
     // An extension. The `docker` command does not print it, but it prints the driver's status.

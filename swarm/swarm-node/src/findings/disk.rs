@@ -17,6 +17,8 @@ use crate::clock;
 
 /// With less free space, the next write of the Raft log or of an assignment may fail.
 const MIN_FREE_BYTES: u128 = 1 << 20;
+/// With less, one image or a day of logs can fill the disk.
+const LOW_FREE_BYTES: u128 = 500 << 20;
 
 /// Examines the file system of the data directory. Blocks while a network file system is away.
 pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
@@ -31,7 +33,16 @@ pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
         ));
     }
 
-    let missing = missing_resource(&file_system)?;
+    let Some(missing) = missing_resource(&file_system) else {
+        let left = scarce_resource(&file_system)?;
+        return Some(Finding::new(
+            Cause::NearlyFullDisk,
+            format!(
+                "the disk of {dir} is nearly full ({left} left); then this node cannot save its state"
+            ),
+            "Delete other files on that disk, or enlarge it",
+        ));
+    };
     Some(Finding::new(
         Cause::FullDisk,
         format!("the disk of {dir} is full ({missing}), so this node cannot save its state"),
@@ -71,22 +82,39 @@ pub(crate) async fn report_if_hanging<T>(
 
 /// What the file system has run out of, if anything.
 fn missing_resource(file_system: &Statvfs) -> Option<&'static str> {
-    // Root may also use the blocks that the file system reserves.
-    let free_blocks = if geteuid().is_root() {
-        file_system.blocks_free()
-    } else {
-        file_system.blocks_available()
-    };
-    let free_bytes = u128::from(free_blocks) * u128::from(file_system.fragment_size());
-
     // A file system without a limit reports a total of 0.
-    if file_system.blocks() > 0 && free_bytes < MIN_FREE_BYTES {
+    if file_system.blocks() > 0 && free_bytes(file_system) < MIN_FREE_BYTES {
         Some("no space left")
     } else if file_system.files() > 0 && file_system.files_free() == 0 {
         Some("no inodes left")
     } else {
         None
     }
+}
+
+/// What is left of a resource that is low both in absolute terms and for the size of the disk.
+fn scarce_resource(file_system: &Statvfs) -> Option<String> {
+    let total_bytes = u128::from(file_system.blocks()) * u128::from(file_system.fragment_size());
+    let free_bytes = free_bytes(file_system);
+    let free_inodes = file_system.files_free();
+
+    if free_bytes < LOW_FREE_BYTES.min(total_bytes / 10) {
+        Some(format!("{} MiB", free_bytes >> 20))
+    } else if free_inodes < (file_system.files() / 10).min(1000) {
+        Some(format!("{free_inodes} inodes"))
+    } else {
+        None
+    }
+}
+
+fn free_bytes(file_system: &Statvfs) -> u128 {
+    // Root may also use the blocks that the file system reserves.
+    let free_blocks = if geteuid().is_root() {
+        file_system.blocks_free()
+    } else {
+        file_system.blocks_available()
+    };
+    u128::from(free_blocks) * u128::from(file_system.fragment_size())
 }
 
 #[cfg(test)]

@@ -6,8 +6,10 @@
 pub(crate) mod data_plane;
 pub(crate) mod disk;
 pub(crate) mod duplicates;
+pub(crate) mod host;
 pub(crate) mod leader_contact;
 pub(crate) mod links;
+pub(crate) mod listening;
 pub(crate) mod log;
 pub(crate) mod names;
 pub(crate) mod raft_health;
@@ -100,6 +102,28 @@ pub enum Cause {
     StuckManager,
     /// Sockets may not stay open while the daemon restarts. Lasts until that restart.
     SocketsNotKept,
+    /// The file system of the data directory will soon be full.
+    NearlyFullDisk,
+    /// The host's firewall drops traffic of the swarm.
+    HostFirewall,
+    /// The host does not route the packets of a device.
+    ForwardingDisabled,
+    /// The conntrack table of the host or of a workload is full, or nearly.
+    FullConntrack,
+    /// The host's table of ARP or IPv6 neighbours overflows.
+    FullNeighbourTable,
+    /// The daemon has nearly reached its limit of file descriptors.
+    TooManyOpenFiles,
+    /// The host's clock differs from that of the leader.
+    ClockSkew,
+    /// The node's certificate is not valid, or will soon expire, and is not renewed.
+    ExpiringCertificate,
+    /// The node's container engine does not work.
+    FailedEngine,
+    /// Tasks do not listen on the target of a published port.
+    ClosedTargetPort,
+    /// Tasks listen only on a loopback address.
+    LoopbackOnly,
 }
 
 impl Finding {

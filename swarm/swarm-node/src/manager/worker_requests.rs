@@ -5,7 +5,7 @@ use swarm_state::{AttachRequest, NodeId, Operation, ReplyValue, RequestError, Re
 
 use super::raft_member::Manager;
 use crate::{
-    Network, Service,
+    Network, Service, clock,
     rpc::session::{MAX_IMAGES_PER_REQUEST, MAX_TASKS_PER_REQUEST, Request, Response},
 };
 
@@ -22,6 +22,13 @@ pub(super) async fn answer(
         Request::FindService(name) => manager.read(|state| {
             let service = state.attachable_service(&name)?;
             Ok(Response::Service(Service::new(state, service)))
+        }),
+        Request::Time => manager.read(|state| {
+            let leader = state.node(manager.node).map(|it| it.display_name());
+            Ok(Response::Time {
+                time: clock::now(),
+                leader: leader.unwrap_or_default().to_owned(),
+            })
         }),
         Request::FindObsoleteImages(mut images) => {
             images.truncate(MAX_IMAGES_PER_REQUEST);

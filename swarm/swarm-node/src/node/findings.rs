@@ -8,7 +8,7 @@ use std::{
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{Inner, Node, duplicate, lock};
-use crate::findings::{Cause, Finding, disk, log::FindingLog, raft_health, swarm};
+use crate::findings::{Cause, Finding, disk, host, log::FindingLog, raft_health, swarm};
 
 /// The log lags at most this long behind [`Node::findings`], and that behind the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +26,7 @@ impl Node {
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         findings.extend(lock(&self.inner.disk_finding).clone());
+        findings.extend(self.engine().as_ref().and_then(host::examine_engine));
 
         if let Some(node) = self.active() {
             let identity = node.worker.managers.credentials().identity;
@@ -40,6 +41,8 @@ impl Node {
                 findings.retain(|known| known.cause != finding.cause);
                 findings.push(finding);
             }
+
+            findings.extend(node.worker.host_findings());
 
             let keeper_failure = node.worker.network.data_plane.keeper_failure();
             findings.extend(keeper_failure.as_deref().map(unkept_sockets));

@@ -117,6 +117,8 @@ pub(crate) enum Request {
     FindObsoleteImages(Vec<String>),
     /// Which of these tasks do not exist any more? At most [`MAX_TASKS_PER_REQUEST`].
     FindDeletedTasks(Vec<TaskId>),
+    /// What does the leader's clock show?
+    Time,
     /// Concerns the worker's own node. Answered by [`Response::Refused`].
     UpdateAttachments {
         detach: Vec<TaskId>,
@@ -131,6 +133,11 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     Network(Network),
     Service(Service),
+    /// With the name of the leader.
+    Time {
+        time: Timestamp,
+        leader: String,
+    },
     Images(Vec<String>),
     Tasks(Vec<TaskId>),
     Diagnosis(Diagnosis),

@@ -15,6 +15,7 @@ mod deleted_tasks;
 mod endpoint_io;
 mod gossip;
 pub(crate) mod health;
+mod host_checks;
 mod host_ports;
 pub(crate) mod host_routes;
 mod images;
@@ -24,8 +25,8 @@ mod listening;
 mod liveness;
 mod logs;
 mod managers;
+mod namespaces;
 mod network;
-mod network_failures;
 mod own_tasks;
 mod port_probes;
 mod questions;
@@ -35,8 +36,10 @@ mod saved;
 mod saved_endpoints;
 mod session;
 mod shared;
+mod socket_checks;
 mod standby;
 mod task_driver;
+mod task_errors;
 mod task_files;
 mod task_start;
 mod task_supervisor;
@@ -114,6 +117,9 @@ pub(crate) fn start(
         network,
         confirmations: Confirmations::new(),
         health: HealthTable::default(),
+        host_findings: watch::Sender::default(),
+        clock_finding: watch::Sender::default(),
+        unreachable_tasks: watch::Sender::default(),
         removed: watch::Sender::new(false),
         original: watch::Sender::new(None),
         duplicates: Duplicates::default(),
@@ -135,6 +141,8 @@ pub(crate) fn start(
         adopted,
     ));
     worker.spawn(host_routes::run(Arc::clone(&worker)));
+    worker.spawn(host_checks::run(Arc::clone(&worker)));
+    worker.spawn(socket_checks::run(Arc::clone(&worker)));
     worker.spawn(release_acks::run(Arc::clone(&worker)));
     worker.spawn(session::run(Arc::clone(&worker)));
     worker.spawn(deleted_tasks::run(Arc::clone(&worker)));

@@ -1,13 +1,14 @@
 //! The state that the background tasks of a worker share.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use ipnet::IpNet;
-use swarm_state::{Assignment, leader::Move};
+use swarm_state::{Assignment, TaskId, leader::Move};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
@@ -16,7 +17,10 @@ use super::{
     network::NodeNetwork, reports::Reports,
 };
 use crate::{
-    Finding, addresses::NodeAddresses, config::NodeConfig, findings::duplicates::Duplicates,
+    Finding,
+    addresses::NodeAddresses,
+    config::NodeConfig,
+    findings::{duplicates::Duplicates, listening::Unreachable},
     runtime::TaskRuntime,
 };
 
@@ -43,6 +47,12 @@ pub(crate) struct Worker {
     pub(crate) health: HealthTable,
     pub(crate) leader: LeaderRequests,
     pub(crate) attachments: Attachments,
+    /// The result of the last round of checks of the host.
+    pub(super) host_findings: watch::Sender<Vec<Finding>>,
+    /// The result of the last comparison with the leader's clock.
+    pub(super) clock_finding: watch::Sender<Option<Finding>>,
+    /// The local tasks whose programs do not listen where clients arrive.
+    pub(super) unreachable_tasks: watch::Sender<BTreeMap<TaskId, Unreachable>>,
     /// Whether the managers have removed the node from the swarm.
     pub(crate) removed: watch::Sender<bool>,
     /// The address of the original, when the leader has found this host to be a copy.

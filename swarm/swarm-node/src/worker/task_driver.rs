@@ -14,8 +14,8 @@ use super::{
     endpoint_io::{EndpointIo, Pending, complete, until},
     health::{HealthMonitor, HealthStatus},
     listening::PortWatcher,
-    network_failures::report_network_failures,
     shared::Worker,
+    task_errors::report_errors,
     task_start::{self, Prepared},
 };
 use crate::{
@@ -64,7 +64,7 @@ pub(super) async fn drive(
                 Event::Assigned(assigned.borrow_and_update().clone().map(Box::new))
             }
             Ok(()) = gossip.changed(), if !driver.has_gossip => Event::NodeNetwork,
-            never = complete(&mut driver.network_failures), if is_running => {
+            never = complete(&mut driver.errors), if is_running => {
                 match never {}
             }
         };
@@ -90,7 +90,7 @@ struct Driver {
     /// The next change of the task's health.
     health: Option<Pending<Event>>,
     ports: Option<PortWatcher>,
-    network_failures: Option<Pending<Infallible>>,
+    errors: Option<Pending<Infallible>>,
     /// The last report.
     status: TaskStatus,
 }
@@ -140,7 +140,7 @@ impl Driver {
             exit: None,
             health: None,
             ports: None,
-            network_failures: None,
+            errors: None,
             status: TaskStatus::default(),
             worker,
         };
@@ -242,8 +242,8 @@ impl Driver {
             }
 
             let worker = Arc::clone(&self.worker);
-            let failures = report_network_failures(worker, self.id, status.clone());
-            self.network_failures = Some(Box::pin(failures));
+            let errors = report_errors(worker, self.id, status.clone());
+            self.errors = Some(Box::pin(errors));
         }
 
         let TaskStatus { state, err, .. } = &status;

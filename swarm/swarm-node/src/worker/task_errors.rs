@@ -1,16 +1,16 @@
-//! Shows failures of the data plane as the error of the running tasks that they affect.
+//! Decides the error of a running task: a failure of the data plane, or else sockets that clients
+//! cannot reach.
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use overlay_dataplane::Report;
 use swarm_state::{TaskId, object::TaskStatus};
 use tokio::time::sleep;
 
 use super::shared::Worker;
 
 /// Reports the status `running` again whenever its error changes. The task keeps running, because
-/// its successor could be placed on the same node.
-pub(super) async fn report_network_failures(
+/// its successor could be placed on the same node, or have the same sockets.
+pub(super) async fn report_errors(
     worker: Arc<Worker>,
     id: TaskId,
     mut running: TaskStatus,
@@ -21,32 +21,43 @@ pub(super) async fn report_network_failures(
     }
 
     let mut reports = worker.network.data_plane.reports();
-    while reports
-        .wait_for(|it| error(id, it) != running.err)
-        .await
-        .is_ok()
-    {
-        sleep(MIN_FAILURE_DURATION).await;
+    let mut unreachable = worker.unreachable_tasks.subscribe();
+    loop {
+        if error(&worker, id) != running.err {
+            sleep(MIN_FAILURE_DURATION).await;
 
-        let err = error(id, &reports.borrow());
-        if err != running.err {
-            running.err = err;
-            worker.reports.set_task_status(id, running.clone());
+            let err = error(&worker, id);
+            if err != running.err {
+                running.err = err;
+                worker.reports.set_task_status(id, running.clone());
+            }
+        }
+
+        tokio::select! {
+            Ok(()) = reports.changed() => {}
+            Ok(()) = unreachable.changed() => {}
+            else => return pending().await,
         }
     }
-    pending().await
 }
 
-/// Empty if no failure affects the task. One of the whole host affects at least its published ports
-/// or its traffic to other networks.
-fn error(id: TaskId, report: &Report) -> String {
-    match report
+/// Empty if nothing is wrong.
+fn error(worker: &Worker, id: TaskId) -> String {
+    // A failure of the whole host affects at least the task's published ports or its traffic to
+    // other networks.
+    let report = Arc::clone(&worker.network.data_plane.reports().borrow());
+    if let Some(failure) = report
         .workload_failure(id.as_str())
         .or(report.host_failure())
     {
-        Some(failure) => format!("the network of the task is incomplete: {}", failure.reason),
-        None => String::new(),
+        return format!("the network of the task is incomplete: {}", failure.reason);
     }
+
+    let unreachable = worker.unreachable_tasks.borrow();
+    unreachable
+        .get(&id)
+        .map(ToString::to_string)
+        .unwrap_or_default()
 }
 
 /// Shorter failures are not written to the managers' log.

@@ -1,0 +1,247 @@
+//! Rules of the host's firewall that drop the swarm's traffic.
+//!
+//! The rules are evaluated for typical packets. A rule that closes one published port, or that
+//! blocks some clients, does not apply to those and is not reported.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use overlay_dataplane::host::{GATEWAY_BRIDGE, INGRESS_DEVICE};
+use overlay_linux::{
+    firewall::{Blocker, Device, Firewall, FlowState, Packet, Tool, Transport},
+    link::IpVersion,
+    nft::Hook,
+};
+
+use crate::findings::{Cause, Finding, names};
+
+/// A port on which this node and its peers talk to each other.
+#[derive(Debug)]
+pub(crate) struct NodePort {
+    pub(crate) transport: Transport,
+    pub(crate) number: u16,
+    /// The state of a first packet.
+    pub(crate) state: FlowState,
+    pub(crate) device: Device,
+    pub(crate) local: IpAddr,
+    /// The names and addresses of the peers that send to this node's port.
+    pub(crate) clients: Vec<(String, IpAddr)>,
+    /// Those to whose port this node sends.
+    pub(crate) servers: Vec<(String, IpAddr)>,
+}
+
+/// What one rule or policy drops of the traffic between nodes.
+#[derive(Default)]
+struct Blocked<'p> {
+    ports: BTreeSet<(u16, Transport)>,
+    peers: BTreeSet<&'p str>,
+}
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Direction {
+    Inbound,
+    Outbound,
+}
+
+/// The finding about packets that the host forwards between `uplink` and its workloads.
+pub(crate) fn examine_forwarded(
+    firewall: &Firewall,
+    uplink: &Device,
+    version: IpVersion,
+) -> Option<Finding> {
+    let remote = Some(match version {
+        IpVersion::V4 => IpAddr::from(REMOTE_IPV4),
+        IpVersion::V6 => IpAddr::from(REMOTE_IPV6),
+    });
+    let published = |output| Packet {
+        input: Some(uplink.clone()),
+        output: Some(Device::named(output)),
+        source: remote,
+        has_dnat: true,
+        ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
+    };
+    let outbound = Packet {
+        input: Some(Device::named(GATEWAY_BRIDGE)),
+        output: Some(uplink.clone()),
+        destination: remote,
+        ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
+    };
+
+    // Packets of a workload arrive on the bridge, and those for it leave through its own link.
+    let to_workload = Packet {
+        output: Some(Device::named(WORKLOAD_LINK)),
+        ..outbound.reply()
+    };
+    let from_workload = Packet {
+        input: Some(Device::named(GATEWAY_BRIDGE)),
+        ..published(WORKLOAD_LINK).reply()
+    };
+    let of_ports = [
+        published(INGRESS_DEVICE),
+        published(INGRESS_DEVICE).reply(),
+        published(WORKLOAD_LINK),
+        from_workload,
+    ];
+
+    let find_drop = |packet: &Packet| firewall.find_drop(&Hook::Forward, packet);
+    let of_ports = of_ports.iter().find_map(find_drop);
+    let of_tasks = [outbound, to_workload].iter().find_map(find_drop);
+    let (blocker, affected) = match (of_ports, of_tasks) {
+        (Some(blocker), Some(_)) => (
+            blocker,
+            "published ports and connections of tasks to other networks",
+        ),
+        (Some(blocker), None) => (blocker, "published ports"),
+        (None, Some(blocker)) => (blocker, "connections of tasks to other networks"),
+        (None, None) => return None,
+    };
+
+    let protocol = if version == IpVersion::V4 {
+        "IPv4"
+    } else {
+        "IPv6"
+    };
+    let problem = format!(
+        "this host's firewall drops forwarded {protocol} packets by {blocker}, so {affected} fail on this node"
+    );
+    let finding = Finding::new(Cause::HostFirewall, problem, forwarding_remedy(&blocker));
+    Some(finding.about(format!("forwarded {protocol}")))
+}
+
+/// The findings about the traffic between nodes.
+pub(crate) fn examine_ports(firewall: &Firewall, ports: &[NodePort]) -> Vec<Finding> {
+    let mut blockers: BTreeMap<(Blocker, Direction), Blocked<'_>> = BTreeMap::new();
+    for port in ports {
+        let inbound = port.clients.iter().map(|peer| (peer, Direction::Inbound));
+        let outbound = port.servers.iter().map(|peer| (peer, Direction::Outbound));
+
+        for ((name, addr), direction) in inbound.chain(outbound) {
+            if let Some(blocker) = port.find_drop(firewall, *addr, direction) {
+                let blocked = blockers.entry((blocker, direction)).or_default();
+                blocked.ports.insert((port.number, port.transport));
+                blocked.peers.insert(name);
+            }
+        }
+    }
+
+    let mut findings = Vec::new();
+    for ((blocker, direction), Blocked { ports, peers }) in blockers {
+        let list = names::list(ports.iter().map(port_name));
+        let preposition = if direction == Direction::Inbound {
+            "from"
+        } else {
+            "to"
+        };
+        let problem = format!(
+            "this host's firewall drops {list} {preposition} {} by {blocker}; the nodes of a swarm need these ports",
+            names::list(peers)
+        );
+
+        let finding = Finding::new(Cause::HostFirewall, problem, port_remedy(&blocker, &ports));
+        findings.push(finding.about(format!("{list} {preposition} peers")));
+    }
+    findings
+}
+
+impl NodePort {
+    fn find_drop(
+        &self,
+        firewall: &Firewall,
+        peer: IpAddr,
+        direction: Direction,
+    ) -> Option<Blocker> {
+        let mut packet = Packet::new(IpVersion::of(peer), self.transport, self.number);
+        packet.state = self.state;
+
+        if direction == Direction::Inbound {
+            packet.input = Some(self.device.clone());
+            packet.source = Some(peer);
+            packet.destination = Some(self.local);
+            let early = firewall.find_drop(&Hook::Prerouting, &packet);
+            early.or_else(|| firewall.find_drop(&Hook::Input, &packet))
+        } else {
+            packet.output = Some(self.device.clone());
+            packet.source = Some(self.local);
+            packet.destination = Some(peer);
+            firewall.find_drop(&Hook::Output, &packet)
+        }
+    }
+}
+
+fn forwarding_remedy(blocker: &Blocker) -> String {
+    // The data plane adds its rules to all other tables of nf_tables by itself.
+    let Tool::IptablesLegacy(_) = blocker.tool else {
+        return format!(
+            "Let other programs change that table: for firewalld, set NftablesTableOwner=no in \
+             /etc/firewalld/firewalld.conf and restart it. Or accept the packets from and to the \
+             devices {} there",
+            FORWARDED_DEVICES.replace('+', "*")
+        );
+    };
+
+    let insert = insert_command(blocker);
+    format!(
+        "Run \"for d in {FORWARDED_DEVICES}; do {insert} -i $d -j ACCEPT; {insert} -o $d -j ACCEPT; done\", {SAVE}"
+    )
+}
+
+fn port_remedy(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) -> String {
+    if blocker.table.ends_with("firewalld") {
+        let options = ports
+            .iter()
+            .map(|port| format!(" --add-port={}", port_name(port)));
+        let options: String = options.collect();
+        return format!("Run \"firewall-cmd --permanent{options}; firewall-cmd --reload\"");
+    }
+
+    let insert = insert_command(blocker);
+    let commands = ports.iter().map(|(number, transport)| {
+        let protocol = protocol_name(*transport);
+        match blocker.tool {
+            Tool::Nft => format!("{insert} {protocol} dport {number} accept"),
+            Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => {
+                format!("{insert} -p {protocol} --dport {number} -j ACCEPT")
+            }
+        }
+    });
+    format!(
+        "Run \"{}\", {SAVE}",
+        commands.collect::<Vec<_>>().join("; ")
+    )
+}
+
+/// The beginning of a command that adds a rule before all others of the base chain.
+fn insert_command(blocker: &Blocker) -> String {
+    let (tool, table, chain) = (blocker.tool, &blocker.table, &blocker.base_chain);
+    match tool {
+        Tool::Nft => format!("nft insert rule {table} {chain}"),
+        Tool::IptablesLegacy(_) | Tool::IptablesNft(_) if table == "filter" => {
+            format!("{tool} -I {chain}")
+        }
+        Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => format!("{tool} -t {table} -I {chain}"),
+    }
+}
+
+fn port_name((number, transport): &(u16, Transport)) -> String {
+    format!("{number}/{}", protocol_name(*transport))
+}
+
+const fn protocol_name(transport: Transport) -> &'static str {
+    match transport {
+        Transport::Tcp => "tcp",
+        Transport::Udp => "udp",
+    }
+}
+
+/// With the bridges of overlay networks, whose frames `br_netfilter` passes to the firewall.
+const FORWARDED_DEVICES: &str = "swarm-gateway swarm-ingress vg.+ ob0+";
+const WORKLOAD_LINK: &str = "vg.00000000";
+const SAVE: &str = "and add the same to the firewall's saved configuration";
+
+/// A host outside of the swarm, with addresses that are reserved for documentation.
+const REMOTE_IPV4: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
+const REMOTE_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
+/// No rule is likely to name it.
+const REMOTE_PORT: u16 = 49_153;

@@ -1,0 +1,283 @@
+//! Tasks that clients cannot reach, because of the sockets that their programs have.
+//!
+//! | the task | its sockets | it is reported after |
+//! |---|---|---|
+//! | has a target port | that port only on loopback | 8 s |
+//! | has a target port | other ports, the other protocol, or none | 16 s: the program may still start |
+//! | has only networks | TCP ports, but all on loopback | 16 s, unless the service has [`LOOPBACK_LABEL`] |
+
+use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
+
+use swarm_state::{
+    object::TaskPort,
+    spec::{PortConfig, Protocol, PublishMode},
+};
+
+use super::{Cause, Finding, names};
+
+/// A service with this label has no clients, or only programs in the same task.
+pub(crate) const LOOPBACK_LABEL: &str = "loopback-only";
+
+/// A socket on which a program waits for clients.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Listener {
+    pub(crate) addr: SocketAddr,
+    pub(crate) protocol: Protocol,
+}
+
+/// What is wrong with the sockets of one task.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Unreachable {
+    /// The published ports to whose targets no client can connect.
+    closed: Vec<PortConfig>,
+    listeners: Vec<Listener>,
+    /// The ports that clients could use, and that are not the target of a published port.
+    unused: BTreeSet<TaskPort>,
+}
+
+/// `None` if the task listens on the targets of its published ports. Without those, it needs either
+/// a port that others can reach, or none at all.
+pub(crate) fn examine(
+    published: &[PortConfig],
+    mut listeners: Vec<Listener>,
+) -> Option<Unreachable> {
+    // Nodes do not see the sockets of SCTP.
+    let mut closed = published.to_vec();
+    closed.retain(|port| port.protocol() != Protocol::Sctp);
+
+    let reachable = listeners.iter().filter(|it| !it.is_loopback());
+    let mut unused: BTreeSet<TaskPort> = reachable.map(Listener::port).collect();
+    let is_loopback_only = unused
+        .iter()
+        .all(|port| port.protocol == Protocol::Udp && is_ephemeral(*port))
+        && listeners
+            .iter()
+            .any(|it| it.protocol == Protocol::Tcp && !is_ephemeral(it.port()));
+
+    closed.retain(|port| !unused.contains(&target(port)));
+    if closed.is_empty() && !(published.is_empty() && is_loopback_only) {
+        return None;
+    }
+
+    // The sockets of UDP clients look like those of servers.
+    let targets: BTreeSet<TaskPort> = published.iter().map(target).collect();
+    let is_client = |port: TaskPort| {
+        port.protocol == Protocol::Udp && is_ephemeral(port) && !targets.contains(&port)
+    };
+    listeners.retain(|it| !is_client(it.port()));
+    unused.retain(|port| !is_client(*port) && !targets.contains(port));
+
+    Some(Unreachable {
+        closed,
+        listeners,
+        unused,
+    })
+}
+
+impl Unreachable {
+    /// How long it must last before it is reported.
+    pub(crate) fn grace(&self) -> Duration {
+        Duration::from_secs(if self.target_on_loopback().is_some() {
+            7
+        } else {
+            15
+        })
+    }
+
+    pub(crate) fn has_listeners(&self) -> bool {
+        !self.listeners.is_empty()
+    }
+
+    /// The finding of a service whose `tasks` on this node have this problem.
+    pub(crate) fn finding(&self, service: &str, tasks: &[&str]) -> Finding {
+        let problem = format!(
+            "clients cannot reach service {service} in {}: {self}",
+            names::list(tasks)
+        );
+        let cause = if self.closed.is_empty() || self.target_on_loopback().is_some() {
+            Cause::LoopbackOnly
+        } else {
+            Cause::ClosedTargetPort
+        };
+        Finding::new(cause, problem, self.remedy(service)).about(service)
+    }
+
+    fn remedy(&self, service: &str) -> String {
+        let Some(port) = self.closed.first() else {
+            return format!(
+                "{LISTEN_EVERYWHERE}. If the service needs no clients, run \"docker service update -d --label-add {LOOPBACK_LABEL} {service}\""
+            );
+        };
+        if self.target_on_loopback().is_some() {
+            return LISTEN_EVERYWHERE.to_owned();
+        }
+
+        let removal = format!("--publish-rm {}", publish_option(port, target(port)));
+        match self.likely_target(port) {
+            Some(likely) => format!(
+                "If {likely} is the right port, run \"docker service update -d {removal} --publish-add {} {service}\"",
+                publish_option(port, likely)
+            ),
+            None => format!(
+                "Let the program listen on {}, or change the target port. If the port is not needed, run \"docker service update -d {removal} {service}\"",
+                target(port)
+            ),
+        }
+    }
+
+    fn target_on_loopback(&self) -> Option<TaskPort> {
+        let mut targets = self.closed.iter().map(target);
+        targets.find(|port| self.listeners.iter().any(|it| it.port() == *port))
+    }
+
+    /// The only other port with the same protocol, or else the only other port.
+    fn likely_target(&self, port: &PortConfig) -> Option<TaskPort> {
+        let mut candidates = self.unused.clone();
+        if candidates.iter().any(|it| it.protocol == port.protocol()) {
+            candidates.retain(|it| it.protocol == port.protocol());
+        }
+        candidates
+            .first()
+            .copied()
+            .filter(|_| candidates.len() == 1)
+    }
+}
+
+/// The task's error. `docker service ps` shows its first 29 characters.
+impl fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let targets: BTreeSet<TaskPort> = self.closed.iter().map(target).collect();
+        if let Some(port) = self.target_on_loopback() {
+            write!(f, "only loopback listens on the target port {port}")?;
+        } else if targets.is_empty() {
+            write!(f, "only loopback ports are open")?;
+        } else {
+            let ports = names::list(targets.iter().map(ToString::to_string));
+            write!(f, "nothing listens on {ports} (target port)")?;
+        }
+
+        if self.listeners.is_empty() {
+            return write!(f, "; the task has no listening socket");
+        }
+        let sockets = self
+            .listeners
+            .iter()
+            .map(|it| format!("{}/{}", it.addr, it.protocol));
+        write!(f, "; the task listens on {}", names::list(sockets))
+    }
+}
+
+impl Listener {
+    const fn port(&self) -> TaskPort {
+        TaskPort {
+            number: self.addr.port(),
+            protocol: self.protocol,
+        }
+    }
+
+    const fn is_loopback(&self) -> bool {
+        self.addr.ip().is_loopback()
+    }
+}
+
+fn target(port: &PortConfig) -> TaskPort {
+    TaskPort {
+        number: port.target_port,
+        protocol: port.protocol(),
+    }
+}
+
+/// The value of `--publish-add` and `--publish-rm` for a published port with this target.
+fn publish_option(port: &PortConfig, target: TaskPort) -> String {
+    let mut option = format!("target={},protocol={}", target.number, target.protocol);
+    if port.published_port != 0 {
+        option = format!("published={},{option}", port.published_port);
+    }
+    if port.mode() == PublishMode::Host {
+        option.push_str(",mode=host");
+    }
+    option
+}
+
+/// Whether the kernel has probably selected the number, as for the port of a debugger.
+const fn is_ephemeral(port: TaskPort) -> bool {
+    port.number >= 32_768
+}
+
+const LISTEN_EVERYWHERE: &str =
+    "Configure the program to listen on 0.0.0.0 or :: instead of a loopback address";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tasks_that_clients_cannot_reach_are_reported() {
+        let cases: [(&[u16], &str, &str); 10] = [
+            (&[80], "[::]:80/tcp 127.0.0.1:9/tcp", ""),
+            (
+                &[80],
+                "",
+                "nothing listens on 80/tcp (target port); the task has no",
+            ),
+            (
+                &[80],
+                "[::1]:80/tcp",
+                "only loopback listens on the target port 80/tcp",
+            ),
+            (
+                &[80],
+                "0.0.0.0:80/udp 0.0.0.0:40000/udp",
+                "-add published=1,target=80,protocol=udp web",
+            ),
+            (
+                &[80],
+                "[::]:81/tcp [::]:81/udp",
+                "-add published=1,target=81,protocol=tcp web",
+            ),
+            (
+                &[80, 443],
+                "[::]:80/tcp",
+                "-d --publish-rm published=1,target=443,protocol=tcp web",
+            ),
+            (&[], "", ""),
+            (&[], "127.0.0.1:40000/tcp", ""),
+            (&[], "127.0.0.1:6060/tcp 0.0.0.0:80/tcp", ""),
+            (
+                &[],
+                "127.0.0.1:80/tcp 0.0.0.0:40000/udp",
+                "the task listens on 127.0.0.1:80/tcp.",
+            ),
+        ];
+
+        for (targets, sockets, expected) in cases {
+            let published: Vec<PortConfig> = targets.iter().copied().map(published).collect();
+            let listeners = sockets.split_whitespace().map(listener).collect();
+
+            let text =
+                examine(&published, listeners).map(|it| it.finding("web", &["web.1"]).to_string());
+            assert_eq!(text.is_none(), expected.is_empty(), "{sockets}: {text:?}");
+            assert!(text.as_deref().unwrap_or("").contains(expected), "{text:?}");
+        }
+    }
+
+    fn published(target_port: u16) -> PortConfig {
+        PortConfig {
+            target_port,
+            published_port: 1,
+            ..PortConfig::default()
+        }
+    }
+
+    fn listener(text: &str) -> Listener {
+        let (addr, protocol) = text.split_once('/').unwrap();
+        Listener {
+            addr: addr.parse().unwrap(),
+            protocol: if protocol == "tcp" {
+                Protocol::Tcp
+            } else {
+                Protocol::Udp
+            },
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Looks at the sockets of the local tasks, and reports those that clients cannot reach.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use overlay_dataplane::{NetNs, dns};
+use overlay_linux::sockets::{tcp_listeners, udp_listeners};
+use swarm_state::{
+    AssignedTask, Assignment, TaskId,
+    object::{TaskState, TaskStatus},
+    spec::{PortConfig, Protocol},
+};
+use tokio::time::sleep;
+
+use super::{health::HealthStatus, namespaces::visit_each, shared::Worker};
+use crate::{
+    Finding, clock,
+    findings::listening::{self, LOOPBACK_LABEL, Listener, Unreachable},
+};
+
+const INTERVAL: Duration = Duration::from_secs(8);
+
+/// Runs until the worker stops.
+pub(super) async fn run(worker: Arc<Worker>) {
+    let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
+    loop {
+        sleep(INTERVAL).await;
+        let Some(assignment) = worker.cluster.assignment() else {
+            continue;
+        };
+
+        let now = clock::instant();
+        let examined = visit_each(candidates(&worker, &assignment), |(_, ports)| {
+            examine(ports)
+        });
+        let mut unreachable = BTreeMap::new();
+        for ((id, _), problem) in examined.await {
+            // A program without any socket may need long to start. An update waits for it.
+            if problem.has_listeners() || is_running(&worker, id) {
+                unreachable.insert(id, problem);
+            }
+        }
+
+        first_seen.retain(|id, _| unreachable.contains_key(id));
+        unreachable
+            .retain(|id, problem| now >= *first_seen.entry(*id).or_insert(now) + problem.grace());
+
+        worker.unreachable_tasks.send_if_modified(|known| {
+            let is_modified = *known != unreachable;
+            *known = unreachable;
+            is_modified
+        });
+    }
+}
+
+/// One finding for each service with unreachable tasks on this node.
+pub(super) fn findings(worker: &Worker) -> Vec<Finding> {
+    let assignment = worker.cluster.assignment();
+    let unreachable = worker.unreachable_tasks.borrow();
+
+    let mut services: BTreeMap<&str, (&Unreachable, Vec<&str>)> = BTreeMap::new();
+    for (id, problem) in unreachable.iter() {
+        let assigned = assignment.as_ref().and_then(|it| it.task(*id));
+        if let Some(assigned) = assigned.filter(|it| expects_clients(it)) {
+            let (_, tasks) = services
+                .entry(&assigned.service_name)
+                .or_insert((problem, Vec::new()));
+            tasks.push(&assigned.task.name);
+        }
+    }
+
+    let findings = services
+        .iter()
+        .map(|(service, (problem, tasks))| problem.finding(service, tasks));
+    findings.collect()
+}
+
+/// The namespaces to look at, each with its task and the published ports.
+fn candidates(
+    worker: &Worker,
+    assignment: &Assignment,
+) -> Vec<(Arc<NetNs>, (TaskId, Vec<PortConfig>))> {
+    let mut candidates = Vec::new();
+    for assigned in assignment.tasks.iter().filter(|it| expects_clients(it)) {
+        let id = assigned.task.id;
+        let ports = &assigned.task.endpoint_spec.ports;
+
+        let status = worker.reports.tasks.borrow().get(&id).cloned();
+        let is_healthy = worker
+            .health
+            .get(id)
+            .is_none_or(|it| it.status == HealthStatus::Healthy);
+        if is_healthy
+            && status.is_some_and(|status| needs_check(&status, ports))
+            && let Some(netns) = worker.network.netns(id)
+        {
+            candidates.push((netns, (id, ports.clone())));
+        }
+    }
+    candidates
+}
+
+fn expects_clients(assigned: &AssignedTask) -> bool {
+    let task = &assigned.task;
+    let has_network_clients =
+        !task.networks.is_empty() && !assigned.service_labels.contains_key(LOOPBACK_LABEL);
+    task.desired_state == TaskState::Running
+        && (!task.endpoint_spec.ports.is_empty() || has_network_clients)
+}
+
+/// A task without published ports is in order as soon as it has a port that others can reach.
+fn needs_check(status: &TaskStatus, published: &[PortConfig]) -> bool {
+    let has_program = status.container.is_some() && status.state <= TaskState::Running;
+    has_program && (!published.is_empty() || status.listening.is_empty())
+}
+
+fn is_running(worker: &Worker, id: TaskId) -> bool {
+    let statuses = worker.reports.tasks.borrow();
+    statuses
+        .get(&id)
+        .is_some_and(|it| it.state == TaskState::Running)
+}
+
+/// Examines the calling thread's namespace. `None` also if the kernel does not list its sockets.
+fn examine(published: &[PortConfig]) -> Option<Unreachable> {
+    // For most tasks, the TCP sockets show that all is well.
+    let mut all = listeners(Protocol::Tcp).ok()?;
+    listening::examine(published, all.clone())?;
+
+    match listeners(Protocol::Udp) {
+        Ok(udp) => all.extend(udp),
+        Err(_) if published.iter().any(|it| it.protocol() == Protocol::Udp) => return None,
+        Err(_) => {}
+    }
+    listening::examine(published, all)
+}
+
+/// The sockets of the task's programs, without those of the node's DNS server.
+fn listeners(protocol: Protocol) -> io::Result<Vec<Listener>> {
+    let mut addresses = if protocol == Protocol::Tcp {
+        tcp_listeners()?
+    } else {
+        udp_listeners()?
+    };
+    addresses.retain(|addr| addr.ip() != dns::SERVER_ADDR);
+
+    // With `SO_REUSEPORT`, several sockets have one address.
+    addresses.sort_unstable();
+    addresses.dedup();
+    Ok(addresses
+        .into_iter()
+        .map(|addr| Listener { addr, protocol })
+        .collect())
+}
