@@ -1,7 +1,7 @@
 //! Tasks and attachments: which ones the page shows, and which stand out.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
@@ -50,34 +50,12 @@ enum Condition {
 /// All attachments, the tasks that have not ended, and the last failure of each replica that has
 /// not recovered from it.
 pub(super) fn current(state: &State) -> Vec<Workload> {
-    let mut tasks = Vec::new();
-    let mut failures: BTreeMap<&str, &Task> = BTreeMap::new();
-    let mut recovered = BTreeSet::new();
+    let live = state.tasks().values().filter(|task| !task.has_ended());
+    let tasks = live.chain(open_failures(state));
 
-    // The tasks of one replica have the same name.
-    for task in state.tasks().values() {
-        let status = task.status.state;
-        if !task.has_ended() {
-            tasks.push(task);
-        }
-
-        if matches!(status, TaskState::Failed | TaskState::Rejected) {
-            let last = failures.entry(&task.name).or_insert(task);
-            if task.meta.created_at > last.meta.created_at {
-                *last = task;
-            }
-        }
-        if status == TaskState::Complete || (status == TaskState::Running && task.should_run()) {
-            recovered.insert(task.name.as_str());
-        }
-    }
-
-    failures.retain(|name, _| !recovered.contains(name));
-    tasks.extend(failures.into_values());
-
-    let tasks = tasks.into_iter().map(|it| Workload::of_task(state, it));
     let attachments = state.attachments().values();
     tasks
+        .map(|task| Workload::of_task(state, task))
         .chain(attachments.map(|it| Workload::of_attachment(state, it)))
         .collect()
 }
@@ -161,6 +139,40 @@ impl Condition {
             Self::Starting
         }
     }
+}
+
+/// The last failed task of each replica that has not recovered.
+fn open_failures(state: &State) -> impl Iterator<Item = &Task> {
+    // The tasks of one replica have the same name.
+    let mut failures: BTreeMap<&str, &Task> = BTreeMap::new();
+    for task in state.tasks().values() {
+        if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
+            let last = failures.entry(&task.name).or_insert(task);
+            if task.meta.created_at > last.meta.created_at {
+                *last = task;
+            }
+        }
+    }
+
+    for task in state.tasks().values() {
+        let name = task.name.as_str();
+        if failures.get(name).is_some_and(|it| supersedes(task, it)) {
+            failures.remove(name);
+        }
+    }
+    failures.into_values()
+}
+
+/// Whether a task shows that its replica works despite a failure.
+fn supersedes(task: &Task, failure: &Task) -> bool {
+    // An older task serves again after a rollback.
+    let serves = task.status.state == TaskState::Running && task.should_run();
+
+    // Otherwise an old failure would appear in each update, while the replica has no running task.
+    let is_newer = task.meta.created_at > failure.meta.created_at;
+    let has_run = task.running_since.is_some() || task.status.state == TaskState::Complete;
+
+    serves || (is_newer && has_run)
 }
 
 fn is_down(state: &State, node: NodeId) -> bool {
