@@ -59,7 +59,8 @@ function header(current) {
     "aria-keyshortcuts": "/",
     oninput: (event) => change({ search: event.target.value.trim() }),
   });
-  const status = isLive() ? `live from ${state.overview.node}` : "no manager";
+  const failure = state.connectionError ? "not connected" : "no manager";
+  const status = isLive() ? `live from ${state.overview.node}` : failure;
 
   return h(
     "header.top",

@@ -30,9 +30,7 @@ export function traceView() {
 function form() {
   const { services, nodes } = state.swarm;
   const sources = [...services, ...nodes].map((object) => object.name);
-  const destinations = services.flatMap(({ name, ports }) =>
-    ports.length > 0 ? ports.map((port) => `${name}:${port.target}`) : `${name}:`,
-  );
+  const destinations = services.flatMap((service) => destinationsOf(service, nodes[0]));
 
   const onsubmit = (event) => {
     event.preventDefault();
@@ -46,6 +44,16 @@ function form() {
     h("button.button.primary", null, state.trace.isRunning ? "Tracing…" : "Trace"),
     h("p.muted", null, "Follows a connection step by step with real probes. It changes nothing in the swarm."),
   );
+}
+
+/** Tasks reach a service by its name, and clients at a published port of any node. */
+function destinationsOf({ name, ports }, node) {
+  if (ports.length === 0) return `${name}:`;
+
+  return ports.flatMap(({ target, published, protocol }) => {
+    const suffix = protocol === "tcp" ? "" : `/${protocol}`;
+    return [`${name}:${target}${suffix}`, `${node.name}:${published}${suffix}`];
+  });
 }
 
 function field(name, label, placeholder, suggestions) {
