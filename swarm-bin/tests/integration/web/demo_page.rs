@@ -12,6 +12,7 @@ fn a_visitor_causes_faults_and_sees_their_diagnosis() {
 
     the_swarm_appears(&browser);
     text_of_a_task_stays_text(&cluster, &browser);
+    a_blocked_link_has_a_finding(&browser);
     a_power_cut_moves_tasks(&browser);
     the_loss_of_the_manager_is_explained(&browser);
 
@@ -47,6 +48,20 @@ fn text_of_a_task_stays_text(cluster: &Cluster, browser: &Browser) {
 
     cluster.docker(0, "service rm broken").expect_success();
     browser.wait_for_count(".workload.failed", 0);
+}
+
+fn a_blocked_link_has_a_finding(browser: &Browser) {
+    browser.click("nav a[href*=links]");
+    browser.wait_for_count(".matrix td.good", 6);
+    browser.wait_for_count(".finding", 0);
+
+    browser.click("[aria-label='Block: node01 and node02']");
+    browser.wait_for_text(".finding", "4789");
+    browser.wait_for_count(".matrix td.bad", 2);
+
+    browser.click("[aria-label='Unblock: node02 and node01']");
+    browser.wait_for_count(".matrix td.good", 6);
+    browser.wait_for_count(".finding", 0);
 }
 
 fn a_power_cut_moves_tasks(browser: &Browser) {
