@@ -178,11 +178,17 @@ impl fmt::Display for SwarmCheck {
         self.write_checks(f)?;
         self.write_findings(f)?;
 
-        if self.is_healthy() {
-            f.write_str("\nThe swarm is healthy.")
+        let mut links = self.nodes.iter().flat_map(|it| items(it, "/report/links"));
+        let has_lost_probes =
+            links.any(|it| matches!(text(it, "/state"), "silent" | "receive_only"));
+
+        f.write_str(if !self.is_healthy() {
+            "\nThe swarm needs attention."
+        } else if has_lost_probes {
+            "\nSome tunnels have just stopped answering. Unless a daemon has restarted, ask again in 20 s."
         } else {
-            f.write_str("\nThe swarm needs attention.")
-        }
+            "\nThe swarm is healthy."
+        })
     }
 }
 

@@ -58,6 +58,9 @@ impl DialTarget {
         if let Some(source) = self.source {
             socket.bind(SocketAddr::new(source, 0))?;
         }
+
+        // The SYN announces this to the other side, too.
+        socket2::SockRef::from(&socket).set_tcp_mss(MAX_SEGMENT)?;
         socket.connect(self.addr).await
     }
 }
@@ -222,6 +225,9 @@ pub(super) fn set_tcp_options(tcp: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))
 }
 
+/// Fits into the 1280 bytes that IPv6 guarantees. So a path that drops larger packets without ICMP
+/// does not stall the session in which a node reports this.
+const MAX_SEGMENT: u32 = 1220;
 /// The connection fails when sent bytes stay unacknowledged for this long.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 
