@@ -9,7 +9,7 @@ use std::{
 
 use overlay_gossip::{MemberState, tokio::Agent};
 use swarm_state::{
-    Assignment, RequestError,
+    Assignment, RequestError, Timestamp,
     leader::{Member, Report, Reports, SESSION_READ_TIMEOUT, WorkerInput, WorkerSession},
     spec::NodeDescription,
 };
@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, sleep_until, timeout},
 };
 
-use super::{host_routes, logs::LogStreams, shared::Worker};
+use super::{host_routes, logs::LogStreams, questions, shared::Worker};
 use crate::{
     clock,
     credentials::Credentials,
@@ -288,12 +288,7 @@ impl Session<'_> {
                         ));
                         reporters.spawn(send_findings(Arc::clone(worker), messages.clone()));
                     }
-                    worker
-                        .network
-                        .data_plane
-                        .set_cluster_time(clock::system_time(time));
-                    worker.managers.contact.session_started();
-                    worker.cluster.session_started.send_replace(());
+                    self.handle_registration(time);
                 }
                 LeaderMessage::Response(response) => drop(responses.try_send(response)),
                 LeaderMessage::Heartbeat => {}
@@ -315,16 +310,20 @@ impl Session<'_> {
                 LeaderMessage::StopLogs { request } => logs.stop(request),
                 LeaderMessage::Question { request, question } => {
                     while reporters.try_join_next().is_some() {}
-                    let worker = Arc::clone(worker);
-                    reporters.spawn(super::questions::answer(
-                        worker,
-                        messages.clone(),
-                        request,
-                        question,
-                    ));
+                    let (worker, messages) = (Arc::clone(worker), messages.clone());
+                    reporters.spawn(questions::answer(worker, messages, request, question));
                 }
             }
         }
+    }
+
+    /// `time` is that of the cluster.
+    fn handle_registration(&self, time: Timestamp) {
+        let worker = self.worker;
+        let time = clock::system_time(time);
+        worker.network.data_plane.set_cluster_time(time);
+        worker.managers.contact.session_started();
+        worker.cluster.session_started.send_replace(());
     }
 
     fn set_assignment(&self, assignment: Assignment) {
