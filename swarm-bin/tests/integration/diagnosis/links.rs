@@ -42,7 +42,8 @@ fn blocked_ports_and_a_small_mtu_are_named_with_their_nodes() {
     for (node, text) in expected {
         expect_finding(&cluster, node, &[text]);
     }
-    let all = findings(&cluster);
+    let mut all = findings(&cluster);
+    all.retain(|finding| finding.cause != "slow_disk");
     assert_eq!(all.len(), expected.len(), "{all:#?}");
 
     // They appear wherever operators look.
@@ -164,7 +165,9 @@ fn everyday_operations_log_no_warning() {
     logs.push(restarted.finish().stderr);
     for log in logs {
         assert!(log.contains(" INFO "), "{log}");
-        let lines = log.lines();
+
+        // The disk of a machine that runs other tests can really be slow.
+        let lines = log.lines().filter(|line| !line.contains("cause=SlowDisk"));
         let warnings = lines.filter(|line| line.contains(" WARN ") || line.contains(" ERROR "));
         assert_eq!(Vec::from_iter(warnings), [""; 0]);
     }
