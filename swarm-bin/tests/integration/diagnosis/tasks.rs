@@ -109,7 +109,7 @@ fn create_server(cluster: &Cluster, service: &str, option: &str, address: &str) 
     let create =
         format!("service create -d --name {service} --constraint node.role==worker {option}");
     let mut args: Vec<&str> = create.split(' ').collect();
-    args.extend(["host:///bin/sh", "-c", &script, &file]);
+    args.extend(["host:///bin/sh", "-c", script, &file]);
     cluster.docker_args(0, &args).expect_success();
 }
 

@@ -24,6 +24,12 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(8);
 
+/// A task whose sockets are listed.
+struct Candidate {
+    id: TaskId,
+    published: Vec<PortConfig>,
+}
+
 /// Runs until the worker stops.
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
@@ -34,11 +40,11 @@ pub(super) async fn run(worker: Arc<Worker>) {
         };
 
         let now = clock::instant();
-        let examined = visit_each(candidates(&worker, &assignment), |(_, ports)| {
-            examine(ports)
+        let examined = visit_each(candidates(&worker, &assignment), |it| {
+            examine(&it.published)
         });
         let mut unreachable = BTreeMap::new();
-        for ((id, _), problem) in examined.await {
+        for (Candidate { id, .. }, problem) in examined.await {
             // A program without any socket may need long to start. An update waits for it.
             if problem.has_listeners() || is_running(&worker, id) {
                 unreachable.insert(id, problem);
@@ -79,11 +85,8 @@ pub(super) fn findings(worker: &Worker) -> Vec<Finding> {
     findings.collect()
 }
 
-/// The namespaces to look at, each with its task and the published ports.
-fn candidates(
-    worker: &Worker,
-    assignment: &Assignment,
-) -> Vec<(Arc<NetNs>, (TaskId, Vec<PortConfig>))> {
+/// The namespaces to look at, each with its task.
+fn candidates(worker: &Worker, assignment: &Assignment) -> Vec<(Arc<NetNs>, Candidate)> {
     let mut candidates = Vec::new();
     for assigned in assignment.tasks.iter().filter(|it| expects_clients(it)) {
         let id = assigned.task.id;
@@ -98,7 +101,8 @@ fn candidates(
             && status.is_some_and(|status| needs_check(&status, ports))
             && let Some(netns) = worker.network.netns(id)
         {
-            candidates.push((netns, (id, ports.clone())));
+            let published = ports.clone();
+            candidates.push((netns, Candidate { id, published }));
         }
     }
     candidates
