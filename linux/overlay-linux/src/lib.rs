@@ -17,6 +17,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`netns`] | network namespaces: create, open, run code in them |
+//! | [`enter`] | run a program in a network namespace, with its own `resolv.conf` |
 //! | [`link`] | links, addresses, routes, policy rules, ARP and FDB entries, sysctls |
 //! | [`nft`] | nf_tables |
 //! | [`notifications`] | notifications about changes of links, addresses, routes and nf_tables |
@@ -32,6 +33,7 @@
 //! Of the libraries of this project only this one has `unsafe` code.
 
 pub mod conntrack;
+pub mod enter;
 pub mod firewall;
 pub mod keeper;
 pub mod link;

@@ -33,6 +33,9 @@ use crate::{Config, NetNs};
 /// The default address of the DNS server inside of each workload. It is the same as Docker's.
 pub const SERVER_ADDR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
+/// The port of the server's sockets. DNAT rules send the queries for port 53 there.
+pub const SERVER_PORT: u16 = server::PORT;
+
 /// Where a server listens.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct ServerId {

@@ -81,6 +81,24 @@ impl Conntrack {
         Ok(entries)
     }
 
+    /// The entries of both IP versions for which `is_wanted` returns true. The others need no
+    /// memory. `is_wanted` must not use this handle.
+    ///
+    /// # Errors
+    /// Those of [`entries`](Self::entries).
+    pub fn matching(
+        &self,
+        mut is_wanted: impl FnMut(&Entry) -> bool,
+    ) -> Result<Vec<Entry>, ConntrackError> {
+        let mut entries = Vec::new();
+        self.sockets().for_each_entry(ALL_FAMILIES, |_, entry| {
+            if is_wanted(&entry) {
+                entries.push(entry);
+            }
+        })?;
+        Ok(entries)
+    }
+
     /// The number of entries, including expired ones. Takes microseconds.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ mod compile;
 mod error;
 mod expression;
 mod field;
+mod filters;
 mod fingerprint;
 mod firewall_rules;
 mod forwarding;
