@@ -8,13 +8,17 @@
 //!
 //! Nothing is stored: each diagnosis asks the nodes again.
 
+mod enter;
 mod link;
+pub(crate) mod trace;
 
 use serde::{Deserialize, Serialize};
 use swarm_state::NodeId;
 
 use crate::Finding;
+pub use enter::WorkloadNetwork;
 pub use link::{Link, LinkState};
+pub use trace::{Outcome, Step, StepKind, Trace, TraceRequest};
 
 /// The state of a whole swarm, from [`Node::diagnose`](crate::Node::diagnose).
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -22,6 +22,7 @@ mod root_rotation;
 mod server;
 mod session;
 mod state_machine;
+mod trace;
 mod worker_requests;
 
 use std::sync::Arc;

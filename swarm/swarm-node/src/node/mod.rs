@@ -31,6 +31,7 @@ mod stats;
 mod status;
 mod stored_log;
 mod temporary_states;
+mod trace;
 
 use std::{
     fs, io,

@@ -2,12 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::diagnosis::NodeReport;
+use crate::diagnosis::{
+    NodeReport,
+    trace::probe::{Probe, ProbeResult},
+};
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     Report,
+    Trace(Probe),
 }
 
 /// Untrusted, like everything from a worker.
@@ -15,6 +19,7 @@ pub(crate) enum Question {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Answer {
     Report(NodeReport),
+    Trace(ProbeResult),
 }
 
 impl Answer {

@@ -9,7 +9,7 @@ use std::{
     fs::{self, File},
     future::pending,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::FileExt as _,
     sync::Arc,
     time::{Duration, Instant},
@@ -173,8 +173,15 @@ fn socket_count(counters: &str, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The port of a socket that accepts clients of other hosts: `   0: 00000000:1F90 00000000:0000 0A …`.
+/// The port of a socket that accepts clients of other hosts.
 fn listening_port(line: &str, protocol: Protocol) -> Option<TaskPort> {
+    let socket = listening_socket(line, protocol).filter(|it| !it.ip().is_loopback())?;
+    let number = socket.port();
+    Some(TaskPort { number, protocol })
+}
+
+/// The address of a socket that accepts clients: `   0: 00000000:1F90 00000000:0000 0A …`.
+pub(super) fn listening_socket(line: &str, protocol: Protocol) -> Option<SocketAddr> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (address, port) = fields.next()?.split_once(':')?;
 
@@ -183,12 +190,12 @@ fn listening_port(line: &str, protocol: Protocol) -> Option<TaskPort> {
     } else {
         UDP_UNCONNECTED
     };
-    if fields.nth(1)? != listening_state || parse_address(address)?.is_loopback() {
+    if fields.nth(1)? != listening_state {
         return None;
     }
 
-    let number = u16::from_str_radix(port, 16).ok()?;
-    Some(TaskPort { number, protocol })
+    let port = u16::from_str_radix(port, 16).ok()?;
+    Some(SocketAddr::new(parse_address(address)?, port))
 }
 
 /// The kernel prints each four bytes as a number in the byte order of the host.

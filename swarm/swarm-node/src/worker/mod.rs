@@ -43,6 +43,8 @@ mod task_errors;
 mod task_files;
 mod task_start;
 mod task_supervisor;
+mod trace_probes;
+mod workload_network;
 
 use std::{
     collections::BTreeSet,

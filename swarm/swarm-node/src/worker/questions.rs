@@ -24,6 +24,7 @@ pub(super) async fn answer(
 ) {
     let answer = match question {
         Question::Report => Answer::Report(worker.report()),
+        Question::Trace(probe) => Answer::Trace(super::trace_probes::run(&worker, probe).await),
     };
     let _ = messages
         .send(WorkerMessage::Answer { request, answer })

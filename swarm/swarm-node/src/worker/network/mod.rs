@@ -25,15 +25,16 @@ use overlay_gossip::tokio::Agent;
 use swarm_state::{Assignment, NetworkId, NodeId, TaskId, leader::AbsentMembers};
 use tokio::sync::watch;
 
+pub(super) use self::{
+    describe::protocol,
+    endpoints::publish_endpoints,
+    workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
+};
 use self::{
     endpoints::Endpoints,
     profiles::Profiles,
     traffic::TrafficMeter,
     workloads::{port_limit, published_port},
-};
-pub(super) use self::{
-    endpoints::publish_endpoints,
-    workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
 };
 use super::{host_routes, saved_endpoints::SavedEndpoint, shared::WorkerConfig};
 use crate::HostPort;

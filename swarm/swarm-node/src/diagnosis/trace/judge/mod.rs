@@ -1,0 +1,210 @@
+//! Turns what the probes have seen into steps. Each module judges one of them.
+
+mod backend;
+mod firewall;
+mod reply;
+mod socket;
+#[cfg(test)]
+mod tests;
+mod tunnel;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use swarm_state::{NodeId, spec::Protocol};
+
+use super::{
+    Remedy, Step,
+    path::{Backend, Path, Route},
+    probe::{Attempt, InspectRequest, Inspection, Namespace, Reply},
+    text::printable,
+    workload::{Host, Workload},
+};
+use crate::Cause;
+
+/// A path, and everything that was seen on it.
+#[derive(Debug)]
+pub(crate) struct Evidence {
+    pub(crate) path: Path,
+    pub(crate) attempts: Vec<Attempt>,
+    /// Nodes that have not answered are missing.
+    pub(crate) inspections: BTreeMap<NodeId, Inspection>,
+}
+
+/// What each node on the path is asked after these attempts.
+pub(crate) fn questions(path: &Path, attempts: &[Attempt]) -> BTreeMap<NodeId, InspectRequest> {
+    let backends = path.backends.iter().map(|backend| &backend.workload);
+    let workloads = backends.clone().chain(&path.source.workload);
+    let backend_nodes: BTreeSet<NodeId> = backends.clone().map(|it| it.host.id).collect();
+
+    let mut questions = BTreeMap::new();
+    for &node in backend_nodes
+        .iter()
+        .chain([&path.entry.id, &path.source.host.id])
+    {
+        let own = workloads.clone().filter(|it| it.host.id == node);
+        let mut request = InspectRequest {
+            workloads: own.map(|it| it.id).collect(),
+            protocol: path.destination.protocol,
+            client_ports: attempts.iter().map(|it| it.client_port).collect(),
+            target_port: path.target_port,
+            ..InspectRequest::default()
+        };
+
+        if node == path.entry.id {
+            request.peers = &backend_nodes - &BTreeSet::from([node]);
+        }
+        if let Some(network) = path.balanced_network() {
+            request.endpoints = backends.clone().map(|it| (it.id, network)).collect();
+        }
+        questions.insert(node, request);
+    }
+    questions
+}
+
+impl Evidence {
+    /// The steps after DNS, up to the first one that has failed.
+    pub(crate) fn judge(&self) -> Vec<Step> {
+        if let Some(step) = self.restriction() {
+            return vec![step];
+        }
+
+        let judges: &[fn(&Self) -> Option<Step>] = match self.path.route {
+            Route::Outside => &[firewall::judge, reply::judge],
+            Route::Vip { .. } | Route::Direct | Route::Mesh { .. } | Route::HostPort => &[
+                backend::judge_address,
+                backend::judge,
+                tunnel::judge,
+                tunnel::judge_mtu,
+                firewall::judge,
+                socket::judge,
+                reply::judge,
+            ],
+        };
+
+        let mut steps = Vec::new();
+        for step in judges.iter().filter_map(|judge| judge(self)) {
+            let has_failed = step.has_failed();
+            steps.push(step);
+            if has_failed {
+                break;
+            }
+        }
+        steps
+    }
+
+    /// A restriction is the cause only if nothing has passed it.
+    fn restriction(&self) -> Option<Step> {
+        let mut step = self.path.restriction.clone()?;
+        let has_passed = |it: &Attempt| it.reply.is_answered() || self.receiver(it).is_some();
+        if self.attempts.iter().any(has_passed) {
+            return None;
+        }
+
+        // A backend has sent this refusal. Restrictions of its port drop packets.
+        let attempt = self.attempts.first()?;
+        let is_published = matches!(self.path.route, Route::Mesh { .. } | Route::HostPort);
+        if is_published && attempt.reply == Reply::Refused {
+            return None;
+        }
+
+        step.observed = printable(&format!("{}: {}", attempt.to, attempt.reply));
+        Some(step)
+    }
+
+    /// The backends that get connections. Without the word of the entry node, all count.
+    fn serving(&self) -> Vec<&Backend> {
+        let entry = self.inspections.get(&self.path.entry.id);
+        let ready = entry.filter(|_| self.path.balanced_network().is_some());
+
+        let backends = self.path.backends.iter();
+        backends
+            .filter(|backend| ready.is_none_or(|it| it.ready.contains(&backend.workload.id)))
+            .collect()
+    }
+
+    /// The attempts to the address that an ordinary client uses.
+    fn client_attempts(&self) -> impl Iterator<Item = &Attempt> {
+        self.attempts.iter().filter(|it| it.to == self.path.addr)
+    }
+
+    fn direct_attempt(&self, backend: &Backend) -> Option<&Attempt> {
+        self.attempts.iter().find(|it| Some(it.to) == backend.addr)
+    }
+
+    /// The backend that has a conntrack entry of this attempt.
+    fn receiver(&self, attempt: &Attempt) -> Option<&Backend> {
+        let mut backends = self.path.backends.iter();
+        backends.find(|backend| self.arrival(backend, attempt).is_some())
+    }
+
+    /// Whether the backend has answered an attempt; `None` if that has not arrived.
+    fn arrival(&self, backend: &Backend, attempt: &Attempt) -> Option<bool> {
+        let namespace = self.namespace(&backend.workload)?;
+        namespace.arrivals.get(&attempt.client_port).copied()
+    }
+
+    /// A UDP server need not answer a datagram that it does not understand. Its arrival is enough.
+    fn has_succeeded(&self, attempt: &Attempt) -> bool {
+        let is_ignored = self.path.destination.protocol == Protocol::Udp
+            && attempt.reply == Reply::TimedOut
+            && self
+                .receiver(attempt)
+                .is_some_and(|backend| self.arrival(backend, attempt) == Some(false));
+        attempt.reply.is_answered() || is_ignored
+    }
+
+    /// Whether an attempt has succeeded at this backend.
+    fn is_reached(&self, backend: &Backend) -> bool {
+        match self.direct_attempt(backend) {
+            Some(attempt) => self.has_succeeded(attempt),
+            None => self
+                .client_attempts()
+                .any(|it| self.has_succeeded(it) && self.arrival(backend, it).is_some()),
+        }
+    }
+
+    /// Whether an answer of this backend has reached the source.
+    fn has_answered(&self, backend: &Backend) -> bool {
+        let mut answered = self.attempts.iter().filter(|it| it.reply.is_answered());
+        answered.any(|it| Some(it.to) == backend.addr || self.arrival(backend, it).is_some())
+    }
+
+    /// A failed attempt that was, or may have been, for this backend.
+    fn failed_attempt(&self, backend: &Backend) -> Option<&Attempt> {
+        if self.is_reached(backend) {
+            return None;
+        }
+
+        let failed = || self.client_attempts().filter(|it| !self.has_succeeded(it));
+        self.direct_attempt(backend)
+            .or_else(|| failed().find(|it| self.arrival(backend, it).is_some()))
+            .or_else(|| failed().find(|it| self.receiver(it).is_none()))
+    }
+
+    fn namespace(&self, workload: &Workload) -> Option<&Namespace> {
+        let inspection = self.inspections.get(&workload.host.id)?;
+        inspection.namespaces.get(&workload.id)
+    }
+
+    /// A finding of a host that can explain lost packets, as a remedy.
+    fn finding(&self, host: &Host) -> Option<Remedy> {
+        let mut findings = self.inspections.get(&host.id)?.report.findings.iter();
+        let finding = findings.find(|it| CAUSES_OF_LOSS.contains(&it.cause))?;
+        Some(Remedy::advice(format!("{} reports: {finding}", host.name)))
+    }
+
+    /// Such as `5432/tcp`: the port in the backends.
+    fn target_port(&self) -> String {
+        let path = &self.path;
+        format!("{}/{}", path.target_port, path.destination.protocol)
+    }
+}
+
+/// Findings about a tunnel are not among them: they may be about another peer.
+const CAUSES_OF_LOSS: &[Cause] = &[
+    Cause::HostFirewall,
+    Cause::ForwardingDisabled,
+    Cause::FullConntrack,
+    Cause::FullNeighbourTable,
+    Cause::DataPlaneFailure,
+];

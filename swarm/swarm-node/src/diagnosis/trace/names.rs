@@ -1,0 +1,278 @@
+//! Compares the answer to a DNS query with the names that the swarm has.
+
+use std::net::IpAddr;
+
+use swarm_state::{
+    State,
+    object::{Network, Service},
+};
+
+use super::{
+    Remedy, Step, StepKind,
+    destination::Destination,
+    probe::Resolution,
+    remedies,
+    source::Source,
+    text::{list, shell_word},
+    workload::{WorkloadKind, find_node},
+};
+
+/// A name of a service or an attachment in one network.
+struct Name<'a> {
+    text: &'a str,
+    /// `None` for a service without networks.
+    network: Option<&'a Network>,
+    /// `None` for an attachment.
+    service: Option<&'a Service>,
+}
+
+/// The step and the address of a destination that needs no DNS: an address, or a node.
+pub(crate) fn without_dns(state: &State, destination: &Destination) -> Option<(Step, IpAddr)> {
+    let host = &destination.host;
+    let (addr, configured) = match destination.addr() {
+        Some(addr) => (addr, format!("{addr} is an address")),
+        None if all_names(state).iter().any(|it| it.answers(host)) => return None,
+        None => {
+            let addr = find_node(state, host)?.status.addr?;
+            (addr, format!("{host} is the node at {addr}"))
+        }
+    };
+
+    let step = Step::new(StepKind::Dns, &configured, "no query was sent");
+    Some((step.skipped(), addr))
+}
+
+/// The step for the answer to the source's query.
+pub(crate) fn judge(
+    state: &State,
+    source: &Source,
+    destination: &Destination,
+    resolution: &Resolution,
+) -> Step {
+    let host = &destination.host;
+    let names = all_names(state);
+    let is_visible = |name: &&Name<'_>| name.network.is_some_and(|it| source.is_in(state, it.id));
+
+    let meant = || names.iter().filter(|name| name.answers(host));
+    let visible = meant().find(is_visible);
+    let name = visible.or_else(|| meant().next());
+
+    let configured = match name {
+        Some(name) if visible.is_some() => name.describe(host),
+        Some(name) => format!(
+            "{}, but {}",
+            name.describe(host),
+            source.describe_networks(state)
+        ),
+        None if source.is_internal(state) => format!(
+            "{host} is no name of the swarm, and {}: its queries are not forwarded",
+            source.describe_networks(state)
+        ),
+        None => format!("{host} is no name of the swarm"),
+    };
+    let step =
+        |observed: &str| Step::new(StepKind::Dns, &configured, observed).on(&source.host.name);
+
+    let observed = match resolution {
+        Resolution::Found { addresses, by } => {
+            return step(&format!("{by} answers {}", list(addresses)));
+        }
+        Resolution::NotFound(text) | Resolution::NoAnswer(text) => text,
+    };
+
+    match name {
+        Some(name) if visible.is_none() => {
+            let remedy =
+                remedies::share_network(state, source, destination, name.network, name.service);
+            step(observed).failed(remedy)
+        }
+        Some(_) if matches!(resolution, Resolution::NoAnswer(_)) => {
+            step(observed).failed(check_resolver(source))
+        }
+        Some(name) => {
+            let (reason, remedy) = name.explain_absence(state);
+            step(&format!("{observed}, because nothing is ready: {reason}")).failed(remedy)
+        }
+        None => {
+            // A near name that the source can resolve is the more probable one.
+            let near = nearest(host, names.iter().filter(is_visible).map(|it| it.text))
+                .or_else(|| nearest(host, names.iter().map(|it| it.text)));
+            step(observed).failed(unknown_name(state, source, destination, near))
+        }
+    }
+}
+
+/// The name that was probably meant: the same with or without the prefix of a stack, or with a typo.
+pub(super) fn nearest<'a>(term: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    // The comparison takes quadratic time, and a source can have any length.
+    let term = without_prefix(term.get(..MAX_TERM_LEN).unwrap_or(term)).to_ascii_lowercase();
+    let without_stack = |name: &str| name.split_once('_').map_or(name, |it| it.1).to_owned();
+
+    let distances = names.map(|name| {
+        let lower = name.to_ascii_lowercase();
+        let whole = strsim::osa_distance(&term, &lower);
+        let short = strsim::osa_distance(&without_stack(&term), &without_stack(&lower));
+        (whole.min(short), whole, name)
+    });
+    let (distance, _, name) = distances.min()?;
+    (distance <= (term.len() / 3).min(MAX_TYPOS)).then_some(name)
+}
+
+impl Name<'_> {
+    /// Whether a query for `asked` is about this name, in any of the forms that the server knows.
+    fn answers(&self, asked: &str) -> bool {
+        let asked = asked.trim_end_matches('.').to_ascii_lowercase();
+        let own = self.text.to_ascii_lowercase();
+
+        let network = self.network.map(|it| it.spec.name.to_ascii_lowercase());
+        let in_network = network.and_then(|it| asked.strip_suffix(&format!(".{it}")));
+        let mut forms = [Some(asked.as_str()), in_network].into_iter().flatten();
+        forms.any(|it| it == own || without_prefix(it) == own)
+    }
+
+    fn describe(&self, asked: &str) -> String {
+        let owner = match self.service {
+            Some(service) if service.spec.name == asked => "a service".to_owned(),
+            Some(service) => format!("a name of service {}", service.spec.name),
+            None => "an attachment".to_owned(),
+        };
+        match self.network {
+            Some(network) => format!("{asked} is {owner} in network {}", network.spec.name),
+            None => format!("{asked} is {owner} without an overlay network"),
+        }
+    }
+
+    fn explain_absence(&self, state: &State) -> (String, Remedy) {
+        match self.service {
+            Some(service) => remedies::explain_tasks(state, service),
+            None => (
+                "its owner has not declared it ready, or its node is down".to_owned(),
+                Remedy::command("Look at it on its node", "swarm-bin attachment ls"),
+            ),
+        }
+    }
+}
+
+fn all_names(state: &State) -> Vec<Name<'_>> {
+    let mut names = Vec::new();
+
+    for service in state.services().values() {
+        let name = |text, network| Name {
+            text,
+            network,
+            service: Some(service),
+        };
+
+        let targets = service.spec.task_networks();
+        for target in targets {
+            let network = target.target.parse().ok().and_then(|id| state.network(id));
+            let texts = [&service.spec.name].into_iter().chain(&target.aliases);
+            names.extend(texts.map(|text| name(text, network)));
+        }
+        if targets.is_empty() {
+            names.push(name(&service.spec.name, None));
+        }
+    }
+
+    for attachment in state.attachments().values() {
+        names.extend(attachment.interface.aliases.iter().map(|text| Name {
+            text,
+            network: state.network(attachment.interface.network_id),
+            service: None,
+        }));
+    }
+    names
+}
+
+/// Removes `tasks.`, `all-tasks.` or the number of a replica.
+fn without_prefix(name: &str) -> &str {
+    match name.split_once('.') {
+        Some(("tasks" | "all-tasks", rest)) => rest,
+        Some((slot, rest)) if slot.parse::<u64>().is_ok() => rest,
+        _ => name,
+    }
+}
+
+fn unknown_name(
+    state: &State,
+    source: &Source,
+    destination: &Destination,
+    near: Option<&str>,
+) -> Remedy {
+    let host = &destination.host;
+    let rest = without_prefix(host);
+
+    // `docker service ps` shows `web.1`, but its DNS name is `1.web`.
+    let is_task = state.tasks().values().any(|task| task.name == *host);
+    let meant = match (host.rsplit_once('.'), near) {
+        (Some((service, slot)), _) if is_task && slot.parse::<u64>().is_ok() => {
+            Some(format!("{slot}.{service}"))
+        }
+        (_, Some(near)) => Some(format!("{}{near}", host.trim_end_matches(rest))),
+        (_, None) => None,
+    };
+    if let Some(meant) = meant {
+        let command = source.trace_command(&destination.with_host(&meant));
+        return Remedy::command(format!("Use the name {meant}"), command);
+    }
+
+    if !rest.contains('.') {
+        return Remedy::command("Use the name of a service", "docker service ls");
+    }
+    if source.is_internal(state) {
+        return remedies::leave_internal_networks(state, source);
+    }
+
+    let is_task = source
+        .workload
+        .as_ref()
+        .is_some_and(|it| it.kind == WorkloadKind::Task);
+    let own_servers = if is_task {
+        ", or those of the service's --dns"
+    } else {
+        ""
+    };
+    Remedy::command(
+        format!(
+            "Check the name, and the DNS servers in /etc/resolv.conf of {}{own_servers}. There, run",
+            source.host.name
+        ),
+        format!("getent hosts {host}"),
+    )
+}
+
+/// The server runs in the daemon, and the daemon has just answered the manager.
+fn check_resolver(source: &Source) -> Remedy {
+    Remedy::command(
+        format!(
+            "A firewall in {} must accept all packets on its loopback interface. On {}, look at it",
+            source.name(),
+            source.host.name
+        ),
+        format!(
+            "swarm-bin enter {} -- nft list ruleset",
+            shell_word(source.name())
+        ),
+    )
+}
+
+const MAX_TYPOS: usize = 2;
+const MAX_TERM_LEN: usize = 253;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_near_name_has_another_stack_or_a_typo() {
+        let near = |term| nearest(term, ["shop_db", "postgres", "web"].into_iter());
+
+        assert_eq!(near("db"), Some("shop_db"));
+        assert_eq!(near("tasks.db"), Some("shop_db"));
+        assert_eq!(near("shop-db"), Some("shop_db"));
+        assert_eq!(near("shop_web"), Some("web"));
+        assert_eq!(near("postgers"), Some("postgres"));
+        assert_eq!(near("mq"), None);
+        assert_eq!(near("example.com"), None);
+    }
+}

@@ -1,0 +1,366 @@
+//! What an address leads to, according to the managers' state.
+
+use std::net::{IpAddr, SocketAddr};
+
+use swarm_state::{
+    NetworkId, State,
+    object::{Network, Node, Service},
+    spec::{PortConfig, PublishMode, PublishOn},
+};
+
+use super::{
+    Remedy, Step, StepKind,
+    destination::Destination,
+    probe::{MAX_ATTEMPTS, Target},
+    remedies,
+    source::Source,
+    text::list,
+    workload::{Host, Workload, find_node, spread},
+};
+
+/// The way that a connection should take.
+#[derive(Clone, Debug)]
+pub(crate) struct Path {
+    pub(crate) source: Source,
+    pub(crate) destination: Destination,
+    /// The address to which the source connects.
+    pub(crate) addr: SocketAddr,
+    pub(crate) route: Route,
+    /// The node that selects a backend, and at which the tunnels begin.
+    pub(crate) entry: Host,
+    pub(crate) backends: Vec<Backend>,
+    /// The number of further backends, which are not probed.
+    pub(crate) omitted: usize,
+    /// The port in the backends.
+    pub(crate) target_port: u16,
+    pub(crate) service: Option<BackendService>,
+    pub(crate) vxlan_port: u16,
+    /// A setting that forbids this connection: the step to show if it does fail.
+    pub(crate) restriction: Option<Step>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Route {
+    /// The virtual IP of a service.
+    Vip { network: NetworkId, name: String },
+    /// The own addresses of workloads.
+    Direct,
+    /// A port of the routing mesh.
+    Mesh { ingress: NetworkId },
+    /// A port in the mode `host`.
+    HostPort,
+    /// Nothing of the swarm.
+    Outside,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Backend {
+    pub(crate) workload: Workload,
+    /// Where the source reaches it without load balancing; `None` behind a published port.
+    pub(crate) addr: Option<SocketAddr>,
+}
+
+/// The service of the backends.
+#[derive(Clone, Debug)]
+pub(crate) struct BackendService {
+    pub(crate) name: String,
+    pub(crate) ports: Vec<PortConfig>,
+    /// The states of its tasks and the remedy, for the case that none is ready.
+    pub(crate) absence: (String, Remedy),
+    /// The command for the case that it listens only on loopback.
+    pub(crate) listen_everywhere: Option<String>,
+}
+
+impl Path {
+    /// The path to `addr`, one of the `addresses` of the destination's name. An error is the step
+    /// that no connection can pass.
+    pub(crate) fn plan(
+        state: &State,
+        source: &Source,
+        destination: &Destination,
+        addr: IpAddr,
+        addresses: &[IpAddr],
+    ) -> Result<Self, Box<Step>> {
+        let mut path = Self {
+            source: source.clone(),
+            destination: destination.clone(),
+            addr: SocketAddr::new(addr, destination.port),
+            route: Route::Outside,
+            entry: source.host.clone(),
+            backends: Vec::new(),
+            omitted: 0,
+            target_port: destination.port,
+            service: None,
+            vxlan_port: state.cluster().map_or(0, |it| it.data_path_port),
+            restriction: None,
+        };
+
+        let mut networks = state.networks().values();
+        if let Some(network) =
+            networks.find(|it| it.subnets.iter().any(|it| it.net.contains(&addr)))
+        {
+            path.plan_in_network(state, network, addresses)?;
+            return Ok(path);
+        }
+
+        let node = if addr.is_loopback() && source.namespace().is_none() {
+            state.node(source.host.id)
+        } else {
+            find_node(state, &addr.to_string())
+        };
+        if let Some(node) = node {
+            path.plan_at_node(state, node);
+        }
+
+        if source.is_internal(state) && !addr.is_loopback() {
+            let configured = format!(
+                "{}, so it cannot connect to anything outside of them",
+                source.describe_networks(state)
+            );
+            let remedy = remedies::leave_internal_networks(state, source);
+            path.restrict(StepKind::Firewall, &configured, remedy);
+        }
+        Ok(path)
+    }
+
+    /// The connections that the source makes. The first one is that of an ordinary client.
+    pub(crate) fn targets(&self) -> Vec<Target> {
+        let target = |addr, is_pinged| Target { addr, is_pinged };
+
+        // The backends of a published port have no addresses that a client could use. With this
+        // number of connections, nearly always each one gets some.
+        let count = match self.route {
+            Route::Mesh { .. } => {
+                (self.backends.len() * ATTEMPTS_PER_BACKEND).clamp(1, MAX_ATTEMPTS)
+            }
+            Route::Vip { .. } | Route::HostPort | Route::Outside => 1,
+            Route::Direct => 0,
+        };
+
+        let mut targets = vec![target(self.addr, false); count];
+        let direct = self.backends.iter().filter_map(|backend| backend.addr);
+        targets.extend(direct.map(|addr| target(addr, true)));
+        targets
+    }
+
+    /// The network in which the entry node selects among ready backends.
+    pub(crate) const fn balanced_network(&self) -> Option<NetworkId> {
+        match self.route {
+            Route::Vip { network, .. } | Route::Mesh { ingress: network } => Some(network),
+            Route::Direct | Route::HostPort | Route::Outside => None,
+        }
+    }
+
+    fn plan_in_network(
+        &mut self,
+        state: &State,
+        network: &Network,
+        addresses: &[IpAddr],
+    ) -> Result<(), Box<Step>> {
+        let addr = self.addr.ip();
+        let name = &network.spec.name;
+
+        let has_vip = |service: &&Service| {
+            let mut vips = service.endpoint.virtual_ips.iter();
+            vips.any(|vip| vip.addr.addr() == addr)
+        };
+        let vip_owner = state.services().values().find(has_vip);
+        let workloads: Vec<Workload> = match vip_owner {
+            Some(service) => Workload::of_service(state, service.id),
+            None => Workload::all(state)
+                .filter(|it| it.addresses().any(|own| addresses.contains(&own)))
+                .collect(),
+        };
+        let service = vip_owner.or_else(|| state.service(workloads.first()?.service?));
+
+        if vip_owner.is_none() && workloads.is_empty() {
+            let configured = format!("{addr} is in network {name}");
+            let observed = "no service, running task or attachment has this address";
+            let remedy = Remedy::command(
+                "Use a name, because the addresses of tasks change. See what this one is",
+                format!("swarm-bin ipam explain {addr}"),
+            );
+            let step = Step::new(StepKind::Network, &configured, observed);
+            return Err(Box::new(step.failed(remedy)));
+        }
+
+        if !self.source.is_in(state, network.id) {
+            let configured = format!(
+                "{addr} is in network {name}, but {}",
+                self.source.describe_networks(state)
+            );
+            let remedy = if network.is_ingress() {
+                Remedy::advice("The ingress network only carries published ports. Use a name")
+            } else {
+                let (source, destination) = (&self.source, &self.destination);
+                remedies::share_network(state, source, destination, Some(network), service)
+            };
+            self.restrict(StepKind::Network, &configured, remedy);
+            return Ok(());
+        }
+
+        self.route = match vip_owner {
+            Some(_) => Route::Vip {
+                network: network.id,
+                name: name.clone(),
+            },
+            None => Route::Direct,
+        };
+        self.set_backends(state, service, workloads, Some(network.id));
+        Ok(())
+    }
+
+    fn plan_at_node(&mut self, state: &State, node: &Node) {
+        let (port, protocol) = (self.destination.port, self.destination.protocol);
+        let is_wanted = |it: &&PortConfig| it.published_port == port && it.protocol() == protocol;
+        self.entry = node.into();
+
+        for task in state.tasks_on(node.id) {
+            if let Some(published) = task.status.port_status.iter().find(is_wanted)
+                && published.mode() == PublishMode::Host
+                && let Some(workload) = Workload::of_task(state, task)
+            {
+                self.route = Route::HostPort;
+                self.target_port = published.target_port;
+                return self.set_published(state, state.service(task.service_id), vec![workload]);
+            }
+        }
+
+        for service in state.services().values() {
+            let Some(published) = service.endpoint.ports.iter().find(is_wanted) else {
+                continue;
+            };
+
+            let workloads = Workload::of_service(state, service.id);
+            match state.ingress() {
+                Some(ingress) if published.mode() == PublishMode::Ingress => {
+                    self.route = Route::Mesh {
+                        ingress: ingress.id,
+                    };
+                    self.target_port = published.target_port;
+                    self.set_published(state, Some(service), workloads);
+                }
+                _ => self.restrict_to_nodes_of(state, service, &workloads),
+            }
+            return;
+        }
+
+        self.restrict_to_published_ports(state);
+    }
+
+    fn set_published(
+        &mut self,
+        state: &State,
+        service: Option<&Service>,
+        workloads: Vec<Workload>,
+    ) {
+        self.set_backends(state, service, workloads, None);
+
+        // The label does not apply to the programs and workloads of the node itself.
+        if let Some(service) = service
+            && let Some(limit) = service.spec.labels.get(PublishOn::LABEL)
+            && self.source.host.id != self.entry.id
+        {
+            let (name, label) = (&service.spec.name, PublishOn::LABEL);
+            let configured = format!("the label {label} opens the ports of {name} only at {limit}");
+            let remedy = Remedy::command(
+                "Connect to such an address, or open the ports at all addresses",
+                format!("docker service update --label-rm {label} {name}"),
+            );
+            self.restrict(StepKind::Port, &configured, remedy);
+        }
+    }
+
+    /// `network` is the one in which the source reaches them directly.
+    fn set_backends(
+        &mut self,
+        state: &State,
+        service: Option<&Service>,
+        mut workloads: Vec<Workload>,
+        network: Option<NetworkId>,
+    ) {
+        spread(&mut workloads);
+        self.omitted = workloads.len().saturating_sub(MAX_BACKENDS);
+
+        for workload in workloads.into_iter().take(MAX_BACKENDS) {
+            let ip = network.and_then(|network| workload.address_in(network, self.addr.ip()));
+            let addr = ip.map(|ip| SocketAddr::new(ip, self.target_port));
+            self.backends.push(Backend { workload, addr });
+        }
+
+        self.service = service.map(|service| BackendService {
+            name: service.spec.name.clone(),
+            ports: service.endpoint.ports.clone(),
+            absence: remedies::explain_tasks(state, service),
+            listen_everywhere: remedies::listen_everywhere(service, self.target_port),
+        });
+    }
+
+    /// For a port in the mode `host`, at a node without a task of its service.
+    fn restrict_to_nodes_of(&mut self, state: &State, service: &Service, workloads: &[Workload]) {
+        let configured = format!(
+            "{} publishes this port in the mode host, and has no running task on {}",
+            service.spec.name, self.entry.name
+        );
+        let remedy = match workloads.first() {
+            Some(first) => Remedy::command(
+                format!("Connect to the node of a task: {}", list(workloads)),
+                self.source
+                    .trace_command(&self.destination.with_host(&first.host.name)),
+            ),
+            None => remedies::explain_tasks(state, service).1,
+        };
+        self.restrict(StepKind::Port, &configured, remedy);
+    }
+
+    /// For a port of a node that no service publishes. A program of the host may have it.
+    fn restrict_to_published_ports(&mut self, state: &State) {
+        let (port, protocol) = (self.destination.port, self.destination.protocol);
+        let ports = state.services().values().flat_map(|service| {
+            let ports = service.endpoint.ports.iter();
+            ports.map(|it| (&service.spec.name, it))
+        });
+
+        // The same number with another protocol is as easy to confuse as the target port.
+        let mut similar = ports.filter(|(_, it)| it.published_port != 0);
+        let similar = similar.find(|(_, it)| [it.target_port, it.published_port].contains(&port));
+
+        let mut configured = format!("no service publishes {port}/{protocol}");
+        let remedy = match similar {
+            Some((service, it)) => {
+                let (target, published) = (it.target_port, it.published_port);
+                let meant = Destination {
+                    protocol: it.protocol(),
+                    ..self.destination.with_port(published)
+                };
+                configured += &format!(
+                    "; {service} publishes its port {target} as {published}/{}",
+                    meant.protocol
+                );
+                Remedy::command("Use the published port", self.source.trace_command(&meant))
+            }
+            None => Remedy::advice(format!(
+                "Publish the port with \"docker service update --publish-add \
+                 {port}:TARGET/{protocol} SERVICE\", or check the program on {} that should have it",
+                self.entry.name
+            )),
+        };
+        self.restrict(StepKind::Port, &configured, remedy);
+    }
+
+    fn restrict(&mut self, kind: StepKind, configured: &str, remedy: Remedy) {
+        let host = if kind == StepKind::Port {
+            &self.entry
+        } else {
+            &self.source.host
+        };
+        self.restriction = Some(
+            Step::new(kind, configured, "")
+                .on(&host.name)
+                .failed(remedy),
+        );
+    }
+}
+
+const MAX_BACKENDS: usize = 32;
+const ATTEMPTS_PER_BACKEND: usize = 8;

@@ -1,0 +1,231 @@
+//! Remedies that change the specification of a service, or explain its tasks.
+
+use swarm_state::{
+    State,
+    object::{Network, Service, TaskState},
+};
+
+use super::{
+    Remedy,
+    destination::Destination,
+    source::Source,
+    text::{is_plain, list, shell_word},
+    workload::WorkloadKind,
+};
+
+/// Lets the source reach a destination that is only in another network, or in none.
+pub(super) fn share_network(
+    state: &State,
+    source: &Source,
+    destination: &Destination,
+    network: Option<&Network>,
+    service: Option<&Service>,
+) -> Remedy {
+    if source.namespace().is_none() {
+        return use_published_port(source, destination, service);
+    }
+
+    let own_service = service_of(state, source);
+    if let Some(network) = network {
+        let name = &network.spec.name;
+        let Some(own) = own_service else {
+            let owner = source.name();
+            return Remedy::advice(format!(
+                "Attach {owner} to network {name} too, as with \"docker network connect {name} \
+                 {owner}\". The network must be attachable"
+            ));
+        };
+
+        let own_name = &own.spec.name;
+        let mut targets = own.spec.task_networks().iter();
+        if targets.any(|it| it.target == network.id.as_str()) {
+            let advice = format!("Wait until the update of {own_name} has replaced this task");
+            return Remedy::command(advice, format!("docker service ps {own_name}"));
+        }
+        let advice = format!("Connect {own_name} to network {name}");
+        return Remedy::command(advice, network_add(name, own_name));
+    }
+
+    match (service, source.networks(state).first(), own_service) {
+        (Some(service), Some(network), _) => {
+            let (service, network) = (&service.spec.name, &network.spec.name);
+            let advice = format!("Connect {service} to network {network}");
+            Remedy::command(advice, network_add(network, service))
+        }
+        (Some(service), None, Some(own)) => {
+            let network = format!("{}-net", service.spec.name);
+            let mut commands = network_create(state, &network);
+            commands.push(network_add(&network, &service.spec.name));
+            if own.id != service.id {
+                commands.push(network_add(&network, &own.spec.name));
+            }
+            Remedy::command("Connect both services to a network", commands.join(" && "))
+        }
+        _ => Remedy::advice("Connect both ends to one overlay network"),
+    }
+}
+
+/// Gives a source of internal networks a way out.
+pub(super) fn leave_internal_networks(state: &State, source: &Source) -> Remedy {
+    let advice = "If it may leave the swarm, add a network that is not internal";
+    let Some(service) = service_of(state, source) else {
+        return Remedy::advice(advice);
+    };
+
+    let network = format!("{}-egress", service.spec.name);
+    let mut commands = network_create(state, &network);
+    commands.push(network_add(&network, &service.spec.name));
+    Remedy::command(advice, commands.join(" && "))
+}
+
+/// Why the tasks of a service get no connections as far as the managers know, and what to do.
+pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy) {
+    let name = &service.spec.name;
+    if service.spec.replicas() == Some(0) {
+        let remedy = Remedy::command("Start a task", format!("docker service scale {name}=1"));
+        return (format!("{name} is scaled to 0"), remedy);
+    }
+
+    let mut tasks: Vec<_> = state.tasks_of(service.id).collect();
+    tasks.sort_by_key(|task| std::cmp::Reverse(task.status.timestamp));
+    let last_failure = tasks
+        .iter()
+        .find(|task| task.has_ended() && !task.status.err.is_empty());
+
+    let current = tasks.iter().filter(|it| it.should_run() && !it.has_ended());
+    let mut reasons: Vec<String> = Vec::new();
+    for task in current.take(2).chain(last_failure) {
+        let status = &task.status;
+        let detail = [&status.err, &status.message]
+            .into_iter()
+            .find(|text| !text.is_empty());
+        let detail = detail.map(|it| format!(" ({it})")).unwrap_or_default();
+        reasons.push(format!("{}: {}{detail}", task.name, status.state));
+    }
+    if reasons.is_empty() {
+        reasons.push(format!("{name} has no task that runs"));
+    }
+
+    let remedy = if last_failure.is_some_and(|task| task.status.state == TaskState::Failed) {
+        let command = format!("docker service logs --tail 20 {name}");
+        Remedy::command("Read why its program fails", command)
+    } else {
+        let command = format!("docker service ps --no-trunc {name}");
+        Remedy::command("Remove what keeps its tasks from running", command)
+    };
+    (list(reasons), remedy)
+}
+
+/// The update that replaces a loopback address by `0.0.0.0`, if exactly one argument or variable of
+/// the service has such an address.
+pub(super) fn listen_everywhere(service: &Service, port: u16) -> Option<String> {
+    let container = service.spec.task_template.container_spec.as_ref()?;
+    let option = replace_loopback(&container.args, &container.env, port)?;
+    Some(format!(
+        "docker service update {option} {}",
+        service.spec.name
+    ))
+}
+
+fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String> {
+    let replaced = |word: &String| {
+        let value = word.rsplit('=').next()?;
+        let host = value.strip_suffix(&format!(":{port}")).unwrap_or(value);
+        let is_loopback = ["127.0.0.1", "localhost"].contains(&host);
+        is_loopback.then(|| word.replace(value, &value.replace(host, "0.0.0.0")))
+    };
+
+    let mut options = Vec::new();
+    for variable in env.iter().filter_map(replaced) {
+        options.push(format!("--env-add {}", shell_word(&variable)));
+    }
+    for (index, arg) in args.iter().enumerate() {
+        if let Some(new) = replaced(arg) {
+            let mut words = args.to_vec();
+            words.splice(index..=index, [new]);
+            if !words.iter().all(|word| is_plain(word)) {
+                return None;
+            }
+            options.push(format!("--args {}", shell_word(&words.join(" "))));
+        }
+    }
+
+    let [option] = <[String; 1]>::try_from(options).ok()?;
+    Some(option)
+}
+
+/// For a source that is in the network of a host, or outside of the swarm.
+fn use_published_port(
+    source: &Source,
+    destination: &Destination,
+    service: Option<&Service>,
+) -> Remedy {
+    let Some(service) = service else {
+        return Remedy::advice("Only workloads of an overlay network reach its addresses");
+    };
+
+    let name = &service.spec.name;
+    let (port, protocol) = (destination.port, destination.protocol);
+    let published = service.endpoint.ports.iter().find(|it| {
+        it.protocol() == protocol
+            && it.published_port != 0
+            && [it.target_port, it.published_port].contains(&port)
+    });
+
+    let Some(published) = published else {
+        return Remedy::command(
+            format!("Publish the port of {name}, and connect to a node's address"),
+            format!("docker service update --publish-add {port}:{port}/{protocol} {name}"),
+        );
+    };
+    let at_node = destination
+        .with_host(&source.host.name)
+        .with_port(published.published_port);
+    Remedy::command(
+        format!("Connect to the published port of {name} at a node's address"),
+        source.trace_command(&at_node),
+    )
+}
+
+/// The service whose specification decides on the networks of the source.
+fn service_of<'a>(state: &'a State, source: &Source) -> Option<&'a Service> {
+    let workload = source.workload.as_ref()?;
+    let service = workload
+        .service
+        .filter(|_| workload.kind == WorkloadKind::Task);
+    state.service(service?)
+}
+
+/// No command if the network exists.
+fn network_create(state: &State, name: &str) -> Vec<String> {
+    if state.networks().values().any(|it| it.spec.name == name) {
+        return Vec::new();
+    }
+    vec![format!("docker network create -d overlay {name}")]
+}
+
+fn network_add(network: &str, service: &str) -> String {
+    let network = shell_word(network);
+    format!("docker service update --network-add {network} {service}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loopback_address_is_replaced_only_if_it_is_the_only_one() {
+        let option = |args: &str, env: &str| {
+            let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+            replace_loopback(&words(args), &words(env), 80)
+        };
+
+        let by_argument = option("serve --bind=localhost:80", "DB=localhost:5432");
+        assert_eq!(by_argument.unwrap(), "--args 'serve --bind=0.0.0.0:80'");
+        let by_variable = option("", "HOST=127.0.0.1");
+        assert_eq!(by_variable.unwrap(), "--env-add HOST=0.0.0.0");
+
+        assert_eq!(option("", "HOST=127.0.0.1 DB=localhost"), None);
+        assert_eq!(option("serve", "URL=http://localhost"), None);
+    }
+}

@@ -1,0 +1,189 @@
+//! Finds the workloads or the host from which a trace sends its probes.
+
+use std::{collections::BTreeSet, fmt, net::IpAddr};
+
+use swarm_state::{NetworkId, RequestError, RequestErrorKind, State, TaskId, object::Network};
+
+use super::{
+    Step, StepKind,
+    destination::Destination,
+    names::nearest,
+    text::{list, printable, shell_word},
+    workload::{Host, Workload, WorkloadKind, find_node},
+};
+
+/// One place from which probes are sent.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    /// What the operator has typed.
+    pub(crate) term: String,
+    pub(crate) host: Host,
+    /// `None` if the host itself connects.
+    pub(crate) workload: Option<Workload>,
+    /// The outside client in whose place the host connects.
+    pub(crate) client: Option<IpAddr>,
+}
+
+impl Source {
+    /// At least one source. A service has one on each of its nodes, up to a limit, because a tunnel
+    /// may fail for only one of them.
+    pub(crate) fn find(
+        state: &State,
+        term: &str,
+        destination: &Destination,
+    ) -> Result<Vec<Self>, RequestError> {
+        let addr = term.parse::<IpAddr>().ok();
+        let mut workloads = Workload::find(state, term);
+        if let Some(addr) = addr {
+            workloads.extend(Workload::all(state).find(|it| it.addresses().any(|it| it == addr)));
+        }
+
+        let mut nodes = BTreeSet::new();
+        workloads.retain(|workload| nodes.insert(workload.host.id));
+        workloads.truncate(MAX_SOURCES);
+
+        let source = |host, workload, client| Self {
+            term: term.to_owned(),
+            host,
+            workload,
+            client,
+        };
+        if !workloads.is_empty() {
+            let workloads = workloads.into_iter();
+            let sources = workloads.map(|it| source(it.host.clone(), Some(it), None));
+            return Ok(sources.collect());
+        }
+
+        if let Some(node) = find_node(state, term) {
+            return Ok(vec![source(node.into(), None, None)]);
+        }
+        if addr.is_some()
+            && let Some(host) = stand_in(state, destination)
+        {
+            return Ok(vec![source(host, None, addr)]);
+        }
+        Err(not_found(state, term))
+    }
+
+    /// The workload in whose namespace the probes run; `None` means the host's.
+    pub(crate) fn namespace(&self) -> Option<TaskId> {
+        let workload = self.workload.as_ref()?;
+        (workload.kind != WorkloadKind::HostTask).then_some(workload.id)
+    }
+
+    /// Its name in texts.
+    pub(super) fn name(&self) -> &str {
+        self.workload.as_ref().map_or(&self.term, |it| &it.name)
+    }
+
+    /// The networks in which it has an interface.
+    pub(super) fn networks<'a>(&self, state: &'a State) -> Vec<&'a Network> {
+        let Some(workload) = &self.workload else {
+            return Vec::new();
+        };
+        let mut ids: Vec<NetworkId> = workload.networks.iter().map(|it| it.network_id).collect();
+
+        // A container has an attachment for each of its networks.
+        if let Some(own) = state.attachments().get(&workload.id) {
+            let siblings = state.attachments().values().filter(|other| {
+                other.id != own.id && other.owner == own.owner && other.node_id == own.node_id
+            });
+            ids.extend(siblings.map(|it| it.interface.network_id));
+        }
+
+        let networks = ids.into_iter().filter_map(|id| state.network(id));
+        networks.filter(|it| !it.is_ingress()).collect()
+    }
+
+    pub(super) fn is_in(&self, state: &State, network: NetworkId) -> bool {
+        self.networks(state).iter().any(|it| it.id == network)
+    }
+
+    /// Whether it has no way out of the swarm.
+    pub(super) fn is_internal(&self, state: &State) -> bool {
+        let networks = self.networks(state);
+        !networks.is_empty() && networks.iter().all(|it| it.spec.internal)
+    }
+
+    /// Such as `web.1 is in network front`.
+    pub(super) fn describe_networks(&self, state: &State) -> String {
+        let networks = self.networks(state);
+        let names = networks.iter().map(|network| {
+            let note = if network.spec.internal {
+                " (internal)"
+            } else {
+                ""
+            };
+            format!("{}{note}", network.spec.name)
+        });
+
+        match networks.len() {
+            0 => format!("{} is in no overlay network", self.name()),
+            1 => format!("{} is in network {}", self.name(), list(names)),
+            _ => format!("{} is in networks {}", self.name(), list(names)),
+        }
+    }
+
+    /// The first step of its trace. `all` are the sources of the request.
+    pub(crate) fn step(&self, state: &State, all: &[Self]) -> Step {
+        let host = &self.host.name;
+        if let Some(client) = self.client {
+            let configured = format!("{client} is a client outside of the swarm");
+            let observed = format!(
+                "{host} connects in its place. That does not show the client's routes, a firewall \
+                 in front of the nodes, or rules for its address"
+            );
+            return Step::new(StepKind::Source, &configured, &observed).skipped();
+        }
+
+        let observed = match all {
+            [_] => format!("probes are sent from {self}"),
+            _ => format!("probes are sent from {}; this is {self}", list(all)),
+        };
+        Step::new(StepKind::Source, &self.describe_networks(state), &observed).on(host)
+    }
+
+    /// The command that traces from here to another destination.
+    pub(super) fn trace_command(&self, destination: &Destination) -> String {
+        let destination = shell_word(&destination.to_string());
+        format!("swarm-bin trace {} {destination}", shell_word(&self.term))
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match (&self.workload, self.client) {
+            (Some(workload), _) => workload.to_string(),
+            (None, Some(client)) => format!("{} in place of {client}", self.host.name),
+            (None, None) => self.host.name.clone(),
+        };
+        f.write_str(&printable(&text))
+    }
+}
+
+/// The node that connects in place of an outside client. If possible, it is not the destination:
+/// a host's own connections do not pass its firewall for incoming ones.
+fn stand_in(state: &State, destination: &Destination) -> Option<Host> {
+    let entry = find_node(state, &destination.host).map(|node| node.id);
+    let running = state.nodes().values().filter(|it| it.may_be_running());
+    let best = running.min_by_key(|node| (Some(node.id) == entry, node.display_name()))?;
+    Some(best.into())
+}
+
+fn not_found(state: &State, term: &str) -> RequestError {
+    let services = state.services().values().map(|it| it.spec.name.as_str());
+    let text = match nearest(term, services) {
+        Some(service) if service == term => format!(
+            "service {term} has no running task that could connect; \
+             \"docker service ps --no-trunc {term}\" shows why"
+        ),
+        Some(service) => format!("source {term:?} not found; did you mean service {service}?"),
+        None => format!(
+            "source {term:?} not found; name a service, a running task, an attachment, a node, or \
+             the address of a client"
+        ),
+    };
+    RequestError::new(RequestErrorKind::NotFound, printable(&text))
+}
+
+const MAX_SOURCES: usize = 8;

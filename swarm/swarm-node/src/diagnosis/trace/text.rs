@@ -1,0 +1,50 @@
+//! Helpers for the texts of steps.
+
+use std::fmt::Display;
+
+/// Joins items with commas. Of a long list it names the first ones, and counts the others.
+pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    let mut items = items.into_iter();
+    let named = items.by_ref().take(MAX_LISTED).map(|it| it.to_string());
+    let named = named.collect::<Vec<_>>().join(", ");
+
+    match items.count() {
+        0 => named,
+        others => format!("{named} and {others} more"),
+    }
+}
+
+/// One line of limited length, without the control characters that a terminal would obey.
+pub(super) fn printable(text: &str) -> String {
+    crate::findings::printable(text, MAX_CHARACTERS)
+}
+
+/// Whether a shell and `nft` read this text as one word without a special meaning.
+pub(super) fn is_plain(text: &str) -> bool {
+    let is_plain_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/=".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_plain_byte)
+}
+
+/// The text as one argument of a shell command.
+pub(super) fn shell_word(text: &str) -> String {
+    if is_plain(text) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+const MAX_LISTED: usize = 4;
+const MAX_CHARACTERS: usize = 2000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_of_other_nodes_control_neither_a_terminal_nor_a_shell() {
+        assert_eq!(printable("a\x1b[2J\nb"), "a[2Jb");
+        assert_eq!(shell_word("web.1"), "web.1");
+        assert_eq!(shell_word("a'; reboot"), r"'a'\''; reboot'");
+        assert_eq!(list(1..=6), "1, 2, 3, 4 and 2 more");
+    }
+}

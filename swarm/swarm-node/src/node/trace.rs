@@ -1,0 +1,66 @@
+//! Examines one connection or one workload on request.
+
+use std::collections::BTreeSet;
+
+use swarm_state::{RequestError, RequestErrorKind};
+
+use super::{
+    Node,
+    errors::{NOT_IN_SWARM, unavailable},
+};
+use crate::diagnosis::{Trace, TraceRequest, WorkloadNetwork, trace::workload::Workload};
+
+impl Node {
+    /// Follows a connection with real probes, up to the reply or the step that fails. The backends
+    /// see connections without data, or a datagram. It takes at most about 10 s.
+    ///
+    /// # Errors
+    /// The request is invalid, or its source does not exist. This node is not a manager, or there
+    /// is no leader. A connection that fails is no error.
+    pub async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
+        if self.active().is_some_and(|node| node.manager.is_none()) {
+            return Err(unavailable(TRACE_ON_WORKER));
+        }
+
+        let manager = self.manager()?;
+        manager.trace(&request).await
+    }
+
+    /// The network of a workload of this node, which a program can
+    /// [enter](WorkloadNetwork::enter). `term` is the name or the id of a task or an attachment, a
+    /// prefix of the id, or a service. It needs no leader.
+    ///
+    /// # Errors
+    /// `NotFound` if this node has no such workload; the text names the nodes that have one.
+    pub fn workload_network(&self, term: &str) -> Result<WorkloadNetwork, RequestError> {
+        let node = self.active().ok_or_else(|| unavailable(NOT_IN_SWARM))?;
+        if let Some(network) = node.worker.workload_network(term) {
+            return network;
+        }
+
+        // Only a manager knows all workloads, and the names of nodes.
+        let on_manager = self.read(|state| {
+            let workloads = Workload::find(state, term).into_iter();
+            let names: BTreeSet<String> = workloads.map(|it| it.host.name).collect();
+            Vec::from_iter(names)
+        });
+        let nodes = on_manager.unwrap_or_else(|_| node.worker.peers_with_workload(term));
+
+        let text = if nodes.is_empty() {
+            format!(
+                "no running task, service or attachment {term:?} on this node; on a manager, \
+                 \"docker service ps SERVICE\" shows the tasks and their nodes"
+            )
+        } else {
+            format!(
+                "{term} does not run on this node, but on {}. Run the command there; in the demo, \
+                 name the socket of that node: -H unix://…/NODE/docker.sock",
+                nodes.join(", ")
+            )
+        };
+        Err(RequestError::new(RequestErrorKind::NotFound, text))
+    }
+}
+
+const TRACE_ON_WORKER: &str = "This node is a worker. A trace opens connections from the tasks of \
+    other nodes, which only managers may request. Run this command on a manager.";

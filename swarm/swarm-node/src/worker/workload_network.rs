@@ -1,0 +1,119 @@
+//! Finds a workload of this node, and describes its network for a program that enters it.
+
+use std::os::fd::{AsFd as _, AsRawFd as _};
+
+use overlay_dataplane::{NetNs, dns};
+use swarm_state::{RequestError, RequestErrorKind, TaskId, object::TaskState};
+
+use super::{
+    launch_spec::{add_own_name, launch_spec},
+    shared::Worker,
+};
+use crate::diagnosis::{WorkloadNetwork, trace::workload::is_named};
+
+/// The files with which the programs of a workload resolve names.
+#[derive(Debug)]
+pub(super) struct NameFiles {
+    pub(super) resolv_conf: String,
+    pub(super) hosts: String,
+}
+
+impl Worker {
+    /// The network of the workload with this name or id, or of one with this service or owner.
+    /// `None` if this node has none.
+    pub(crate) fn workload_network(
+        &self,
+        term: &str,
+    ) -> Option<Result<WorkloadNetwork, RequestError>> {
+        let (id, name, is_on_host) = self.find_workload(term)?;
+
+        let (descriptor, inode) = match self.network.netns(id) {
+            Some(netns) => (Some(netns.as_fd().as_raw_fd()), netns.inode()),
+            None if is_on_host => (None, NetNs::current().ok()?.inode()),
+            None => {
+                let text = format!("{name} has no network namespace, as a virtual machine");
+                let kind = RequestErrorKind::InvalidArgument;
+                return Some(Err(RequestError::new(kind, text)));
+            }
+        };
+
+        let NameFiles { resolv_conf, hosts } = self.name_files(id);
+        Some(Ok(WorkloadNetwork {
+            id,
+            name,
+            node: self.config.node.hostname.clone(),
+            pid: std::process::id(),
+            descriptor,
+            inode,
+            resolv_conf,
+            hosts,
+        }))
+    }
+
+    /// The addresses of the other nodes that have such a workload in a network of this node.
+    pub(crate) fn peers_with_workload(&self, term: &str) -> Vec<String> {
+        self.network.data_plane.read(|state| {
+            let service = state.services().find(|(_, it)| it.name == term);
+            let found = state.endpoints().filter(|(id, endpoint)| {
+                let name = endpoint.name.as_deref().unwrap_or_default();
+                let name = name.strip_suffix(&format!(".{id}")).unwrap_or(name);
+                let is_member = service.is_some_and(|it| endpoint.service.as_ref() == Some(it.0));
+                is_member || id.as_str().parse().is_ok_and(|id| is_named(term, name, id))
+            });
+            let hosts: Vec<_> = found.map(|(_, endpoint)| &endpoint.host).collect();
+
+            let peers = state.hosts().filter(|(id, _)| hosts.contains(id));
+            let addresses = peers.map(|(_, host)| host.control_addr.unwrap_or(host.vtep));
+            addresses.map(|addr| addr.to_string()).collect()
+        })
+    }
+
+    pub(super) fn name_files(&self, id: TaskId) -> NameFiles {
+        let assignment = self.cluster.assignment();
+        let Some(assigned) = assignment.as_ref().and_then(|it| it.task(id)) else {
+            let settings = self.network.data_plane.settings(id.as_str());
+            let server = settings.map_or(dns::SERVER_ADDR.into(), |it| it.dns_server);
+            return NameFiles {
+                resolv_conf: format!("nameserver {server}\noptions ndots:0\n"),
+                hosts: LOCALHOST.to_owned(),
+            };
+        };
+
+        let mut launch = launch_spec(self, assigned);
+        add_own_name(&mut launch, self, assigned);
+        NameFiles {
+            resolv_conf: launch.resolv_conf,
+            hosts: format!("{LOCALHOST}{}\n", launch.hosts.join("\n")),
+        }
+    }
+
+    /// Its id and name, and whether it uses the host's network.
+    fn find_workload(&self, term: &str) -> Option<(TaskId, String, bool)> {
+        let mut tasks = self.assigned_tasks();
+        tasks.retain(|it| {
+            matches!(
+                it.task.status.state,
+                TaskState::Starting | TaskState::Running
+            )
+        });
+
+        // During an update, a task that is about to stop has the same name as its successor.
+        let found = tasks
+            .into_iter()
+            .filter(|it| it.service_name == term || is_named(term, &it.task.name, it.task.id))
+            .min_by_key(|it| (!it.task.should_run(), it.task.slot));
+        if let Some(assigned) = found {
+            let is_on_host = assigned.task.spec.networks.iter().any(|it| it.is_host());
+            return Some((assigned.task.id, assigned.task.name, is_on_host));
+        }
+
+        let assignment = self.cluster.assignment()?;
+        let attachment = assignment.own_attachments().find(|it| {
+            let is_member = it.service_name.as_deref() == Some(term);
+            is_member || it.owner == term || is_named(term, &it.name, it.id)
+        })?;
+        Some((attachment.id, attachment.name.clone(), false))
+    }
+}
+
+const LOCALHOST: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n";
