@@ -16,6 +16,7 @@ use swarm_node::ReadLogError;
 use swarm_plugins::{InstallError, PluginsCommand};
 
 use crate::daemon::{DaemonArgs, DaemonError};
+use crate::enter::{EnterArgs, EnterError};
 use crate::raft_log::RaftLogArgs;
 
 /// Runs the command line of this process. Call it before there are threads.
@@ -77,6 +78,8 @@ enum Command {
     DemoKill(swarm_demo::KillArgs),
     DemoStop(swarm_demo::StopArgs),
     Doctor(DoctorArgs),
+    Trace(cli::TraceArgs),
+    Enter(EnterArgs),
     #[command(subcommand)]
     Swarm(cli::SwarmCommand),
     #[command(subcommand)]
@@ -123,6 +126,8 @@ pub(crate) enum CommandError {
     Connection(#[from] ConnectionArgsError),
     #[error("{0}")]
     System(#[from] SystemError),
+    #[error("swarm-bin enter: {0}")]
+    Enter(#[from] EnterError),
     #[error("swarm-bin raft-log: {0}")]
     RaftLog(#[from] ReadLogError),
     #[error("swarm-bin plugins: {0}")]
@@ -167,6 +172,8 @@ impl Cli {
             Command::Doctor(args) => {
                 return Ok(args.run(host.daemon().ok()));
             }
+            Command::Trace(args) => return run_trace(host, args),
+            Command::Enter(args) => return Ok(args.run(host.daemon()?)?),
             Command::RaftLog(args) => args.run()?,
             Command::DemoSupervisor(args) => return Ok(args.run()),
             Command::DemoGuard(args) => args.run()?,
@@ -222,6 +229,16 @@ fn advice_for_unknown_command(name: &str) -> Option<&'static str> {
         }
         _ => return None,
     })
+}
+
+/// An interrupted trace has not shown that the connection works.
+fn run_trace(host: &ConnectionArgs, args: cli::TraceArgs) -> Result<ExitCode, CommandError> {
+    let mut code = ExitCode::FAILURE;
+    run_client(host, |client| async {
+        code = args.run(client).await?;
+        Ok(())
+    })?;
+    Ok(code)
 }
 
 /// Runs a client command until it ends or is interrupted with Ctrl-C.

@@ -7,6 +7,8 @@
 //! | `swarm`, `node`, `network`, `service`, `info` | client commands, as in `docker` |
 //! | `attachment` | connects network namespaces and TAP devices to networks |
 //! | `plugins` | installs this program as the CNI and netavark plugin `overlay` |
+//! | `trace` | follows a connection, and names the step at which it fails |
+//! | `enter` | runs a program of the host in the network of a task |
 //! | `ipam` | checks that no address is used twice, explains one address |
 //! | `backup`, `restore` | saves and restores the state of the swarm |
 //! | `raft-log` | prints the Raft log of a stopped manager |
@@ -19,6 +21,7 @@
 
 mod args;
 mod daemon;
+mod enter;
 mod listeners;
 mod logging;
 mod raft_log;

@@ -1,12 +1,13 @@
 //! Handlers below `/diagnosis`. They are extensions of the Engine API.
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use serde::Serialize;
-use swarm_node::diagnosis::{Diagnosis, NodeReport};
+use swarm_node::diagnosis::{Diagnosis, NodeReport, Trace, TraceRequest, WorkloadNetwork};
 
 use crate::app::AppState;
 use crate::error::ApiError;
+use crate::extract::RawBody;
 use crate::system::state_name;
 
 /// The answer to `GET /diagnosis/node`.
@@ -29,4 +30,22 @@ pub(crate) async fn node(State(app): State<AppState>) -> Json<NodeReportView> {
         state: state_name(app.node.local_status().state),
         report: app.node.report(),
     })
+}
+
+/// Follows a connection. One that fails is an answer like any other.
+pub(crate) async fn trace(
+    State(app): State<AppState>,
+    RawBody(body): RawBody,
+) -> Result<Json<Trace>, ApiError> {
+    // `Body` would change the names of the fields to the spelling of the Engine API.
+    let request: TraceRequest = serde_json::from_slice(&body)?;
+    Ok(Json(app.node.trace(request).await?))
+}
+
+/// What a program of this host needs to enter the network of a workload.
+pub(crate) async fn workload(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+) -> Result<Json<WorkloadNetwork>, ApiError> {
+    Ok(Json(app.node.workload_network(&name)?))
 }

@@ -98,6 +98,8 @@ fn diagnosis_routes() -> Router<AppState> {
     Router::new()
         .route("/diagnosis", get(diagnosis::swarm))
         .route("/diagnosis/node", get(diagnosis::node))
+        .route("/diagnosis/trace", post(diagnosis::trace))
+        .route("/diagnosis/workloads/{name}", get(diagnosis::workload))
 }
 
 fn swarm_routes() -> Router<AppState> {

@@ -16,6 +16,7 @@ mod service;
 mod spec;
 mod swarm;
 mod system;
+mod trace;
 mod update;
 mod wait;
 
@@ -36,6 +37,7 @@ pub use node::{Availability, NodeCommand, NodeUpdateArgs};
 pub use service::ServiceCommand;
 pub use swarm::{Role, SwarmCommand, default_spec};
 pub use system::{InfoArgs, VersionArgs, describe_engine};
+pub use trace::TraceArgs;
 pub use update::UpdateArgs;
 
 /// Why a client command failed.
