@@ -188,7 +188,7 @@ fn code_blocks(language: &str, section: &str) -> Vec<&'static str> {
 }
 
 /// The commands of a `console` block with their outputs.
-fn documented_commands(block: &str) -> Vec<DocumentedCommand<'_>> {
+pub fn documented_commands(block: &str) -> Vec<DocumentedCommand<'_>> {
     let commands = block.trim_start_matches("$ ").split("\n$ ");
     commands
         .map(|text| {

@@ -7,6 +7,7 @@
 mod hosts;
 mod links;
 mod tasks;
+mod trace;
 
 use std::time::{Duration, Instant};
 

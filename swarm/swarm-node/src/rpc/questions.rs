@@ -27,6 +27,8 @@ impl Answer {
     pub(crate) fn sanitize(&mut self, nodes: usize) {
         match self {
             Self::Report(report) => report.sanitize(nodes),
+            // A trace makes each text printable when it quotes it, and stores nothing.
+            Self::Trace(_) => {}
         }
     }
 }
