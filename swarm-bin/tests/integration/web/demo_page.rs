@@ -12,6 +12,7 @@ fn a_visitor_causes_faults_and_sees_their_diagnosis() {
 
     the_swarm_appears(&browser);
     text_of_a_task_stays_text(&cluster, &browser);
+    a_trace_is_drawn(&browser);
     a_blocked_link_has_a_finding(&browser);
     a_power_cut_moves_tasks(&browser);
     the_loss_of_the_manager_is_explained(&browser);
@@ -48,6 +49,19 @@ fn text_of_a_task_stays_text(cluster: &Cluster, browser: &Browser) {
 
     cluster.docker(0, "service rm broken").expect_success();
     browser.wait_for_count(".workload.failed", 0);
+}
+
+fn a_trace_is_drawn(browser: &Browser) {
+    browser.click("nav a[href*=trace]");
+    browser.press_keys("[name=source]", "192.168.99.10");
+    browser.press_keys("[name=destination]", "192.168.99.100:8080");
+    browser.click(".trace-form button");
+
+    browser.wait_for(".view .badge", |badges| {
+        badges.first().is_some_and(|verdict| verdict == "connected")
+    });
+    browser.wait_for_text(".path .hop.good", "Socket");
+    browser.wait_for_count(".path .hop.bad", 0);
 }
 
 fn a_blocked_link_has_a_finding(browser: &Browser) {

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use swarm_node::Node;
+use swarm_node::diagnosis::{Trace, TraceRequest};
+use tokio::sync::Mutex;
 
 use super::diagnosis::SharedDiagnosis;
 use super::logs::{self, RecentLogs};
 use super::overview::{self, Overview};
 use super::workloads::{self, Workload};
 use crate::error::ApiError;
-use crate::extract::Params;
+use crate::extract::{Params, RawBody};
 
 /// Returns the requests that the [`page`](super::page()) sends, answered by this node.
 ///
@@ -25,12 +27,14 @@ pub fn api<S>(node: Node) -> Router<S> {
     let state = ApiState {
         node,
         diagnosis: Arc::default(),
+        tracing: Arc::default(),
     };
     Router::new()
         .route("/overview", get(overview))
         .route("/diagnosis", get(diagnosis))
         .route("/services/{service}/tasks", get(tasks))
         .route("/services/{service}/logs", get(logs))
+        .route("/trace", post(trace))
         .with_state(state)
 }
 
@@ -38,6 +42,8 @@ pub fn api<S>(node: Node) -> Router<S> {
 struct ApiState {
     node: Node,
     diagnosis: Arc<SharedDiagnosis>,
+    /// Locked while a trace runs.
+    tracing: Arc<Mutex<()>>,
 }
 
 /// The page asks every second, with the version that it has in the parameter `known`.
@@ -74,4 +80,15 @@ async fn logs(
 ) -> Result<Json<RecentLogs>, ApiError> {
     let logs = logs::recent(&api.node, &service, params.text("task")).await?;
     Ok(Json(logs))
+}
+
+/// Traces wait for each other, so that the page cannot flood the nodes with probes.
+async fn trace(
+    State(api): State<ApiState>,
+    RawBody(body): RawBody,
+) -> Result<Json<Trace>, ApiError> {
+    let request: TraceRequest = serde_json::from_slice(&body)?;
+
+    let _turn = api.tracing.lock().await;
+    Ok(Json(api.node.trace(request).await?))
 }
