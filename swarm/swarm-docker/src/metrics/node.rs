@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use swarm_node::{Finding, LocalState, Node};
+use swarm_node::{Finding, LocalState, Node, Severity};
 
 use super::writer::{Writer, by};
 
@@ -44,7 +44,10 @@ pub(super) fn write(out: &mut Writer<'_>, node: &Node, findings: &[Finding]) -> 
 /// A cause has the same name as in JSON.
 fn count_by_cause(findings: &[Finding]) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
-    for finding in findings {
+    for finding in findings
+        .iter()
+        .filter(|it| it.severity == Severity::Problem)
+    {
         if let Ok(serde_json::Value::String(cause)) = serde_json::to_value(finding.cause) {
             *counts.entry(cause).or_default() += 1;
         }

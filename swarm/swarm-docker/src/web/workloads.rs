@@ -79,11 +79,11 @@ pub(super) fn history(state: &State, service: &Service) -> Vec<Workload> {
 impl Workload {
     fn of_task(state: &State, task: &Task) -> Self {
         let known_state = state.known_state(task);
-        let condition = match Condition::of_task(known_state, task.should_run(), &task.status.err) {
-            ended @ (Condition::Failed | Condition::Ended) => ended,
-            _ if task.node_id.is_some_and(|node| is_down(state, node)) => Condition::Lost,
-            condition => condition,
-        };
+        let mut condition = Condition::of_task(known_state, task.should_run(), &task.status.err);
+        let has_ended = matches!(condition, Condition::Failed | Condition::Ended);
+        if !has_ended && task.node_id.is_some_and(|node| is_down(state, node)) {
+            condition = Condition::Lost;
+        }
 
         Self {
             id: task.id,

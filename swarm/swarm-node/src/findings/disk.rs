@@ -20,6 +20,45 @@ const MIN_FREE_BYTES: u128 = 1 << 20;
 /// With less, one image or a day of logs can fill the disk.
 const LOW_FREE_BYTES: u128 = 500 << 20;
 
+/// Writes that take this long delay each change of the swarm noticeably.
+const SLOW_WRITE: Duration = Duration::from_millis(500);
+/// Single writes of a busy disk can take a second.
+const SLOW_WRITES_IN_A_ROW: u32 = 3;
+
+/// The durations of the last calls of [`write_and_sync`].
+#[derive(Debug, Default)]
+pub(crate) struct WriteTimes {
+    last: Duration,
+    slow_in_a_row: u32,
+}
+
+impl WriteTimes {
+    pub(crate) fn record(&mut self, duration: Duration) {
+        self.last = duration;
+        if duration < SLOW_WRITE {
+            self.slow_in_a_row = 0;
+        } else {
+            self.slow_in_a_row = self.slow_in_a_row.saturating_add(1);
+        }
+    }
+
+    pub(crate) fn finding(&self, data_dir: &Path) -> Option<Finding> {
+        if self.slow_in_a_row < SLOW_WRITES_IN_A_ROW {
+            return None;
+        }
+
+        let dir = data_dir.display();
+        let seconds = self.last.as_secs_f32();
+        Some(Finding::new(
+            Cause::SlowDisk,
+            format!(
+                "the disk of {dir} is slow: an fsync takes {seconds:.1} s, which delays each change on this node"
+            ),
+            "Look for disk errors with \"dmesg\" and for other load with \"iostat -x\"",
+        ))
+    }
+}
+
 /// Examines the file system of the data directory. Blocks while a network file system is away.
 pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
     let file_system = statvfs(data_dir).ok()?;
@@ -51,13 +90,15 @@ pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
 }
 
 /// Writes and fsyncs the time of the directory, which needs no free space. Blocks while the disk
-/// hangs. Errors are ignored: [`examine`] finds their usual causes.
-pub(crate) fn write_and_sync(data_dir: &Path) {
+/// hangs. Returns how long it took. Errors are ignored: [`examine`] finds their usual causes.
+pub(crate) fn write_and_sync(data_dir: &Path) -> Duration {
+    let start = clock::instant();
     let now = UNIX_EPOCH + Duration::from_millis(clock::now().as_millis());
     if let Ok(dir) = File::open(data_dir) {
         let _ = dir.set_modified(now);
         let _ = dir.sync_all();
     }
+    clock::instant() - start
 }
 
 /// Waits for `access`. Calls `report` if that takes longer than `time_limit`.
@@ -124,6 +165,16 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[test]
+    fn a_disk_is_slow_only_while_its_writes_stay_slow() {
+        let mut times = WriteTimes::default();
+        let slow = [900, 900, 5, 900, 900, 900, 5].map(|millis| {
+            times.record(Duration::from_millis(millis));
+            times.finding(Path::new("/data")).is_some()
+        });
+        assert_eq!(slow, [false, false, false, false, false, true, false]);
+    }
 
     #[test]
     fn only_an_access_that_does_not_finish_is_reported() {

@@ -6,8 +6,6 @@ use overlay_raft::Health;
 
 use super::{Cause, Finding};
 
-/// Writes that take this long delay each change of the swarm noticeably.
-const SLOW_WRITE: Duration = Duration::from_millis(500);
 /// Single writes of a busy disk can take a second.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
@@ -23,22 +21,15 @@ pub(crate) fn examine(health: &Health, data_dir: &Path) -> Option<Finding> {
         ));
     }
 
-    let problem = if health.is_disk_full {
+    // On a disk that is known to be slow, a write may take longer.
+    if health.is_disk_full || health.disk_wait < LONG_WAIT.max(health.write_time * 2) {
         return None;
-    } else if health.disk_wait >= LONG_WAIT.max(health.write_time * 2) {
-        let seconds = health.disk_wait.as_secs();
-        format!(
-            "the disk of {dir} hangs: a write has not finished for {seconds} s, so this manager does not count for the quorum"
-        )
-    } else if health.write_time >= SLOW_WRITE {
-        let seconds = health.write_time.as_secs_f32();
-        format!(
-            "the disk of {dir} is slow: the last write took {seconds:.1} s, which can delay each change of the swarm"
-        )
-    } else {
-        return None;
-    };
+    }
 
+    let seconds = health.disk_wait.as_secs();
+    let problem = format!(
+        "the disk of {dir} hangs: a write has not finished for {seconds} s, so this manager does not count for the quorum"
+    );
     Some(Finding::new(
         Cause::SlowDisk,
         problem,
@@ -61,6 +52,6 @@ mod tests {
 
         assert_eq!(problem(900, 100), None);
         assert!(problem(3000, 0).unwrap().contains("hangs"));
-        assert!(problem(3000, 4000).unwrap().contains("is slow"));
+        assert_eq!(problem(3000, 4000), None);
     }
 }

@@ -33,7 +33,7 @@ impl Node {
             findings.extend(node.worker.managers.contact.finding(identity.subject()));
             findings.extend(node.manager.as_ref().and_then(|it| it.replacement()));
 
-            // The Raft log knows more about a slow disk than the check of the directory.
+            // The Raft log knows more about a hanging disk than the check of the directory.
             let data_dir = &self.inner.config.data_dir;
             if let Some(manager) = &node.manager
                 && let Some(finding) = raft_health::examine(&manager.raft.health(), data_dir)
@@ -106,6 +106,7 @@ async fn watch_disk(node: Weak<Inner>) {
             *lock(&node.disk_finding) = finding;
         }
     };
+    let mut write_times = disk::WriteTimes::default();
 
     for round in 1_u64.. {
         let Some(data_dir) = node.upgrade().map(|node| node.config.data_dir.clone()) else {
@@ -115,16 +116,18 @@ async fn watch_disk(node: Weak<Inner>) {
         // An idle worker writes nothing else, and would not notice that its disk hangs.
         let dir = data_dir.clone();
         let access = spawn_blocking(move || {
-            if round.is_multiple_of(CHECKS_PER_WRITE) {
-                disk::write_and_sync(&dir);
-            }
-            disk::examine(&dir)
+            let is_write_due = round.is_multiple_of(CHECKS_PER_WRITE);
+            let write_time = is_write_due.then(|| disk::write_and_sync(&dir));
+            (write_time, disk::examine(&dir))
         });
 
         let examined =
             disk::report_if_hanging(&data_dir, HANG_TIME, access, |it| publish(Some(it)));
-        if let Ok(finding) = examined.await {
-            publish(finding);
+        if let Ok((write_time, finding)) = examined.await {
+            if let Some(duration) = write_time {
+                write_times.record(duration);
+            }
+            publish(finding.or_else(|| write_times.finding(&data_dir)));
         }
         sleep(CHECK_INTERVAL).await;
     }
