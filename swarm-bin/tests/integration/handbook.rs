@@ -116,7 +116,11 @@ impl Step<'_> {
 
         loop {
             let actual = self.execute(cluster);
-            if actual.succeeded && self.matches(&actual.stdout) {
+            let printed = match actual.stdout.as_str() {
+                "" => &actual.stderr,
+                _ => &actual.stdout,
+            };
+            if actual.succeeded && self.matches(printed) {
                 return;
             }
 
