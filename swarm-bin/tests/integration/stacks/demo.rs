@@ -86,7 +86,10 @@ fn local_ports_follow_the_published_ones() {
     machine.eventually(&format!("curl -fsS -m 5 {selected} | grep host.1"));
 
     demo.docker("service rm both host");
-    expect_output(&machine, "ss -Hlntu | awk '{ print $5 }'", "127.0.0.1:8080");
+
+    // The other port is that of the web page.
+    let listening = "ss -Hlntu | awk '{ print $5 }' | sort | xargs";
+    expect_output(&machine, listening, "127.0.0.1:7380 127.0.0.1:8080");
 }
 
 #[test(root)]
