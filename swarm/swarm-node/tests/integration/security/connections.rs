@@ -187,8 +187,10 @@ async fn malformed_handshakes_are_counted_and_do_not_disturb_others() {
         let _ = tcp.shutdown().await;
         let _ = tcp.read_to_end(&mut Vec::new()).await;
     }
+    wait_for(&handle, |stats| stats.bad_handshake == 4).await;
+
+    // A check whether the port is open is not counted.
     drop(TcpStream::connect(addr).await.unwrap());
-    wait_for(&handle, |stats| stats.bad_handshake == 5).await;
 
     let anonymous = || tls::client_config_anonymous(root().cert_pem()).unwrap();
     let mut client = dial(addr, anonymous()).await.unwrap();
@@ -209,6 +211,7 @@ async fn malformed_handshakes_are_counted_and_do_not_disturb_others() {
     let accepted = server.await.unwrap();
     assert!(accepted.connection.peer().is_some());
     assert_eq!(handle.stats().accepted, 1);
+    assert_eq!(handle.stats().bad_handshake, 4);
     assert_eq!(
         handle.stats().timed_out,
         0,
