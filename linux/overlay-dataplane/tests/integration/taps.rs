@@ -273,13 +273,14 @@ fn a_deleted_tap_device_is_a_failure_of_its_workload_until_it_exists_again() {
     shell(host, "ip link del tap11");
     let index = host.run(|| link_index(&LinkName::new("tap11").unwrap()));
     assert_eq!(index.unwrap().unwrap(), None);
+
+    // A pass that meets the deletion half-way can report a failure of the host.
     expect("failed", || {
         let report = cluster.sync(0);
-        report.workload_failure("w11").map(|_| "failed".to_owned())
+        let workload = FailedObject::Workload("w11".into());
+        let is_confined = report.failures.iter().all(|it| it.object == workload);
+        (is_confined && report.workload_failure("w11").is_some()).then(|| "failed".to_owned())
     });
-    for failure in &cluster.sync(0).failures {
-        assert_eq!(failure.object, FailedObject::Workload("w11".into()));
-    }
 
     shell(host, "ip tuntap add tap11 mode tap");
     expect("repaired", || {
