@@ -15,12 +15,17 @@ impl Fingerprint {
             key,
             data,
             size,
+            has_counters,
             elements: _,
         } = set;
         let text = format!("{size:?}");
 
         let mut hasher = Hasher::default();
-        hasher.types(key, data).field(text.as_bytes()).finish()
+        hasher.types(key, data).field(text.as_bytes());
+        if *has_counters {
+            hasher.field(b"counter");
+        }
+        hasher.finish()
     }
 
     pub(super) const fn to_bytes(self) -> [u8; 16] {

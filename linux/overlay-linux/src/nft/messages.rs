@@ -193,6 +193,12 @@ impl Op {
                 Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size),
             );
         }
+        if set.has_counters {
+            a.nest(
+                NFTA_SET_EXPR,
+                Attributes::default().put_str(NFTA_EXPR_NAME, "counter"),
+            );
+        }
 
         let mut tags = set_tags(&set.key, &set.data);
         put_tag(

@@ -26,6 +26,7 @@
 
 mod batch;
 mod compile;
+mod counters;
 mod error;
 mod expression;
 mod field;

@@ -317,6 +317,8 @@ pub struct Set {
     pub data: SetData,
     /// The maximum number of elements; `None`: no limit.
     pub size: Option<u32>,
+    /// Whether each element counts the packets that rules find it for.
+    pub has_counters: bool,
     /// The desired elements.
     pub elements: BTreeMap<Value, ElementData>,
 }
@@ -335,6 +337,14 @@ impl Set {
     /// A map to verdicts.
     pub fn verdicts(key: impl Into<Vec<Type>>) -> Self {
         Self::new(key.into(), SetData::Verdicts)
+    }
+
+    /// Gives each element a counter, which [`Nft::bytes_by_address`](super::Nft::bytes_by_address)
+    /// reads. It starts at 0, and keeps its value while other elements and rules change.
+    #[must_use]
+    pub const fn with_counters(mut self) -> Self {
+        self.has_counters = true;
+        self
     }
 
     /// Adds a key to a set.
@@ -365,6 +375,7 @@ impl Set {
             key,
             data,
             size: None,
+            has_counters: false,
             elements: BTreeMap::new(),
         }
     }
