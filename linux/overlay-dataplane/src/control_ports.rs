@@ -10,11 +10,12 @@ use overlay_linux::{
 
 use crate::{
     PortKey, Protocol, gateway_rules::from_gateway_bridge, ip_fields::IpFields,
-    link_names::INGRESS_DEVICE, topology::Topology,
+    link_names::INGRESS_DEVICE, topology::Topology, tunnel_traffic,
 };
 
 pub(crate) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
     add_sets(table, topology, ip);
+    tunnel_traffic::add_set(table, topology, ip);
 
     let to_tunnel = Rule::new()
         .when(Field::UdpDestination, topology.vxlan_port)
@@ -38,8 +39,9 @@ pub(crate) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
     }
 
     // Conntrack is of no use for tunnels: both directions go to the same port.
-    let outgoing =
-        Chain::base(BaseChain::filter(Hook::Output, -300)).rule(to_tunnel.then(Statement::NoTrack));
+    let untracked = to_tunnel.then(Statement::NoTrack);
+    let outgoing = Chain::base(BaseChain::filter(Hook::Output, -300))
+        .rule(tunnel_traffic::count(untracked, ip));
 
     table
         .chain("incoming", incoming)

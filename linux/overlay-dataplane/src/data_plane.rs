@@ -22,6 +22,7 @@ use crate::{
     host, links,
     seal_session::{SAVE_TIMEOUT, SealSession},
     tap::Pins,
+    tunnel_traffic::TunnelTraffic,
     underlay,
 };
 
@@ -54,6 +55,7 @@ pub struct DataPlane {
     /// Closed when the thread has ended.
     reports: watch::Receiver<Arc<Report>>,
     gateway: Ipv4Net,
+    tunnel_traffic: TunnelTraffic,
 }
 
 /// Why a [`DataPlane`] did not start. Nothing in the kernel was changed.
@@ -109,6 +111,7 @@ impl DataPlane {
             requests,
             reports,
             gateway,
+            tunnel_traffic: TunnelTraffic::open(),
         })
     }
 
@@ -206,6 +209,19 @@ impl DataPlane {
             tunnels.insert(host.clone(), tunnel);
         }
         tunnels
+    }
+
+    /// The bytes that this host has sent through the tunnel to each other host, in all networks.
+    /// Each call reads the kernel's counters.
+    ///
+    /// They include the headers of the tunnel, which count once for packets that are segmented
+    /// later, and not the probes. A counter starts at 0 after a reboot, and for a new VTEP.
+    #[must_use]
+    pub fn sent_bytes(&self) -> BTreeMap<HostId, u64> {
+        let Some(topology) = self.shared.topology.borrow().clone() else {
+            return BTreeMap::new();
+        };
+        self.tunnel_traffic.sent_bytes(&topology)
     }
 
     /// The name of the interface that has [`Config::addr`], and whose MTU limits the tunnels.

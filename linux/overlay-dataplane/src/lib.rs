@@ -62,6 +62,7 @@ mod tables;
 mod tap;
 mod topology;
 mod traffic;
+mod tunnel_traffic;
 mod underlay;
 mod user_plane;
 mod user_plane_rules;

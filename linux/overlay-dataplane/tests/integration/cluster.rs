@@ -51,6 +51,30 @@ impl Cluster {
         cluster
     }
 
+    /// Hosts whose VTEPs are fd99::10 and up.
+    pub(crate) fn with_ipv6_underlay(count: u8) -> Self {
+        let mut cluster = Self::new(count);
+
+        for number in 0..count {
+            let host = usize::from(number);
+            block_on(cluster.planes[host].stop());
+
+            let vtep = addresses(10 + number)[1].addr();
+            let state_dir = cluster.dir.path().join(format!("ipv6-{host}"));
+            let config = Config::new(host.to_string(), vtep, state_dir);
+            let started = cluster.hosts[host].run(|| DataPlane::start(config));
+            cluster.planes[host] = started.unwrap().unwrap();
+        }
+
+        cluster.update_all(|state| {
+            for number in 0..count {
+                let vtep = addresses(10 + number)[1].addr();
+                state.set_host(number.to_string(), Host::new(vtep));
+            }
+        });
+        cluster
+    }
+
     pub(crate) fn start_plane(&self, host: usize) -> DataPlane {
         self.start_plane_with(host, |_| {})
     }

@@ -32,6 +32,7 @@ mod shared_namespaces;
 mod shared_ports;
 mod subnets;
 mod taps;
+mod tunnel_traffic;
 mod workloads;
 
 use std::{

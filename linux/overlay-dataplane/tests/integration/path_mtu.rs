@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
-use overlay_dataplane::{Config, DataPlane, Host, NetNs, Protocol, Service};
+use overlay_dataplane::{NetNs, Protocol, Service};
 use overlay_linux::link::{Change, LinkName, Netlink, Op};
 use test_harness::wait_until;
 
 use crate::{
-    cluster::{Cluster, Kind, block_on},
+    cluster::{Cluster, Kind},
     programs::ip,
 };
 
@@ -23,29 +23,7 @@ fn connections_in_all_kinds_of_networks_survive_a_path_that_shrinks_and_grows() 
 
 #[test(namespaces)]
 fn the_path_of_an_ipv6_underlay_is_measured() {
-    let mut cluster = Cluster::new(3);
-    let dir = tempfile::tempdir().unwrap();
-    let vtep = |host: usize| ip(&format!("fd99::{}", 10 + host));
-
-    for host in 0..3 {
-        block_on(cluster.planes[host].stop());
-        let config = Config::new(
-            host.to_string(),
-            vtep(host),
-            dir.path().join(host.to_string()),
-        );
-        cluster.planes[host] = cluster.hosts[host]
-            .run(|| DataPlane::start(config))
-            .unwrap()
-            .unwrap();
-    }
-    cluster.update_all(|state| {
-        for host in 0..3 {
-            state.set_host(host.to_string(), Host::new(vtep(host)));
-        }
-    });
-
-    shrink_and_grow(&cluster, 70);
+    shrink_and_grow(&Cluster::with_ipv6_underlay(3), 70);
 }
 
 #[test(namespaces)]
