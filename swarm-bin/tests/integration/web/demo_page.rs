@@ -68,6 +68,9 @@ fn a_blocked_link_has_a_finding(browser: &Browser) {
     browser.click("nav a[href*=links]");
     browser.wait_for_count(".matrix td.good", 6);
     browser.wait_for_count(".finding", 0);
+    browser.wait_for(".matrix td.good", |cells| {
+        cells.iter().all(|cell| cell.contains("B/s"))
+    });
 
     browser.click("[aria-label='Block: node01 and node02']");
     browser.wait_for_text(".finding", "4789");

@@ -32,6 +32,7 @@ pub(super) fn write_links(
     let mut up = Vec::new();
     let mut round_trips = Vec::new();
     let mut mtus = Vec::new();
+    let mut sent = Vec::new();
     for link in links.iter().filter(|it| it.state != LinkState::Unknown) {
         let Some(name) = names.get(&link.peer) else {
             continue;
@@ -41,6 +42,7 @@ pub(super) fn write_links(
         let labels = [("peer", *name), ("peer_id", link.peer.as_str())];
         let is_up = link.state == LinkState::Up;
         up.push((labels, u32::from(is_up)));
+        sent.extend(link.bytes_sent.map(|bytes| (labels, bytes)));
 
         if is_up {
             let round_trip = link.round_trip_us.map(Duration::from_micros);
@@ -63,6 +65,11 @@ pub(super) fn write_links(
         "swarm_link_mtu_bytes",
         "The largest IP packet that arrives at a peer, with the headers of the tunnel.",
         mtus,
+    )?;
+    out.counters(
+        "swarm_link_sent_bytes",
+        "Bytes that this node has sent through the tunnel to a peer, with headers.",
+        sent,
     )
 }
 

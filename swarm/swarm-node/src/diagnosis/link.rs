@@ -16,7 +16,8 @@ pub struct Link {
     pub round_trip_us: Option<u64>,
     /// The largest IP packet that arrives at the peer, with the headers of the tunnel.
     pub mtu: Option<u16>,
-    /// Bytes that this node has sent through the tunnel; `None` if they are not counted.
+    /// Bytes that this node has sent through the tunnel, with its headers and without the probes.
+    /// The counter outlives a restart of the daemon. `None` until the kernel has it.
     pub bytes_sent: Option<u64>,
 }
 
@@ -36,7 +37,7 @@ pub enum LinkState {
 }
 
 impl Link {
-    pub(crate) fn new(peer: NodeId, tunnel: &Tunnel) -> Self {
+    pub(crate) fn new(peer: NodeId, tunnel: &Tunnel, bytes_sent: Option<u64>) -> Self {
         let round_trip = tunnel.round_trip;
         Self {
             peer,
@@ -48,7 +49,7 @@ impl Link {
             },
             round_trip_us: round_trip.and_then(|time| time.as_micros().try_into().ok()),
             mtu: tunnel.mtu,
-            bytes_sent: None,
+            bytes_sent,
         }
     }
 }

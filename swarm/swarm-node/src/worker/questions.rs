@@ -55,10 +55,15 @@ impl Worker {
     }
 
     fn links(&self) -> Vec<Link> {
-        let tunnels = self.network.data_plane.tunnels();
-        let links = tunnels
-            .iter()
-            .filter_map(|(host, tunnel)| Some(Link::new(host.as_str().parse().ok()?, tunnel)));
-        links.collect()
+        let data_plane = &self.network.data_plane;
+        let sent_bytes = data_plane.sent_bytes();
+
+        let mut links = Vec::new();
+        for (host, tunnel) in data_plane.tunnels() {
+            if let Ok(peer) = host.as_str().parse() {
+                links.push(Link::new(peer, &tunnel, sent_bytes.get(&host).copied()));
+            }
+        }
+        links
     }
 }
