@@ -41,12 +41,14 @@ fn each_data_plane_gets_its_rows() {
 
 #[test(root)]
 fn the_mesh_is_measured_with_a_whole_swarm() {
-    let report = report("mesh --services 3 --changes 1 --rounds 1 --seconds 0.1");
+    let report = report("mesh --services 3 --changes 1 --rounds 1 --seconds 0.1 --monitoring 1");
 
     for name in [
         "mesh/requests/vs_masquerade",
         "mesh/connections/vs_direct",
         "change/all_nodes",
+        "monitoring/watched_cpu",
+        "monitoring/idle_memory",
     ] {
         assert!(
             row(&report, name)["median"].as_f64().unwrap() > 0.0,

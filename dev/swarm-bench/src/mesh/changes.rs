@@ -191,7 +191,7 @@ fn tasks(first_process: u32) -> Vec<Pid> {
         .collect()
 }
 
-fn pid(process: u32) -> Pid {
+pub(super) fn pid(process: u32) -> Pid {
     Pid::from_raw(i32::try_from(process).unwrap_or_default())
 }
 

@@ -11,6 +11,7 @@
 
 mod changes;
 mod masquerade;
+mod monitoring;
 mod requests;
 mod soak;
 
@@ -40,6 +41,7 @@ Rows:
   …/vs_direct            divided by the result of connections to the task's own node
   change/all_nodes       from the end of a task's program until the kernels of all nodes have the new rules; at most 5 s
   change/daemon_cpu      CPU time of one daemon for that, average of the nodes, without its idle load
+  monitoring/…           with --monitoring: CPU time and memory of the manager's daemon, idle and watched by Prometheus and a page
   soak/…                 with --soak: the rate, lost first packets, and the size of the ingress node's conntrack table
 
 Examples:
@@ -47,6 +49,7 @@ Examples:
   swarm-bench mesh --services 10 --changes 5
   swarm-bench mesh --services 100 --overlay          changes of virtual IPs; the goal is for published ports
   swarm-bench mesh --services 0 --changes 0 --json   only the requests
+  swarm-bench mesh --services 60 --changes 0 --rounds 0 --monitoring 8
   swarm-bench mesh --services 0 --changes 0 --rounds 0 --soak 3600")]
 pub(crate) struct MeshArgs {
     /// Number of rounds with requests
@@ -65,6 +68,9 @@ pub(crate) struct MeshArgs {
     /// the namespaces of all tasks
     #[arg(long)]
     overlay: bool,
+    /// Measures the cost of probes, metrics and an open web page; each round takes 30 s
+    #[arg(long, default_value_t = 0, value_name = "ROUNDS")]
+    monitoring: u16,
     /// At the end, opens 10,000 connections per second for this time; fails if one of them does
     #[arg(long, default_value_t = 0, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(0..=3600))]
     soak: u16,
@@ -85,6 +91,7 @@ impl MeshArgs {
             changes,
             services,
             overlay,
+            monitoring,
             soak,
         } = self;
         let parameters = vec![
@@ -93,6 +100,7 @@ impl MeshArgs {
             ("changes", changes.into()),
             ("services", services.into()),
             ("overlay", overlay.into()),
+            ("monitoring", monitoring.into()),
             ("soak", soak.into()),
         ];
         let report = SwarmReport {
@@ -111,6 +119,7 @@ impl MeshArgs {
             changes,
             services,
             overlay,
+            monitoring,
             soak,
         } = self;
         let cluster = Cluster::start(dir, NODES, MasqueradeHosts::list(dir), None)?;
@@ -147,6 +156,9 @@ impl MeshArgs {
         ));
 
         let mut rows = Vec::new();
+        if monitoring > 0 {
+            rows.extend(monitoring::measure(&cluster, monitoring).await?);
+        }
         if changes > 0 {
             rows.extend(changes::measure(&cluster, changes, overlay)?);
         }
