@@ -42,6 +42,8 @@ fn blocked_ports_and_a_small_mtu_are_named_with_their_nodes() {
     for (node, text) in expected {
         expect_finding(&cluster, node, &[text]);
     }
+
+    // The disk of a machine that runs other tests can really be slow.
     let mut all = findings(&cluster);
     all.retain(|finding| finding.cause != "slow_disk");
     assert_eq!(all.len(), expected.len(), "{all:#?}");
@@ -130,6 +132,25 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
     cluster
         .docker(0, "service rm nowhere crowd")
         .expect_success();
+    expect_healthy(&cluster);
+}
+
+#[test(programs("docker", "nsenter", "nft", "ip", "curl"))]
+fn a_failed_node_is_not_taken_for_blocked_ports_with_a_long_heartbeat() {
+    let cluster = healthy_swarm(User::current(), 1, 2);
+    let update = "swarm update --dispatcher-heartbeat 10m";
+    cluster.docker(0, update).expect_success();
+
+    drop_in_switch(&cluster, &[(0, 2, ""), (2, 0, ""), (1, 2, ""), (2, 1, "")]);
+    expect_finding(&cluster, 0, &["no answer at all from node02"]);
+    let silent = expect_finding(&cluster, 1, &["no answer at all from node02"]);
+    for node in [0, 1] {
+        assert!(!log(&cluster, node).contains("is blocked"));
+    }
+
+    run_remedy(&cluster, 0, &silent.remedy);
+    expect_finding(&cluster, None, &["node node02 is down"]);
+    drop_in_switch(&cluster, &[]);
     expect_healthy(&cluster);
 }
 

@@ -66,7 +66,7 @@ pub enum Cause {
     UnconfirmedAddress,
     /// The leader has marked nodes as down.
     NodeDown,
-    /// Nodes that are not down have not answered a diagnosis.
+    /// Nodes that are not down have not answered a diagnosis, or answer no probe.
     SilentNode,
     /// Other nodes have findings.
     OtherNodes,

@@ -212,9 +212,10 @@ impl Prober<'_> {
             .collect();
 
         let mut faults = Vec::new();
-        for (peer, port) in self.monitor.blocked() {
-            let fault = self.blocked_port(assignment, peer, port, tunnel_to(tunnels, peer));
-            faults.extend(fault.zip(endpoints.get(&peer).copied()));
+        for (peer, fault) in self.port_faults(assignment, tunnels) {
+            if let Some(endpoint) = endpoints.get(&peer) {
+                faults.push((fault, *endpoint));
+            }
         }
 
         // After a change of an interface, the measurement lags for a moment.
@@ -231,6 +232,27 @@ impl Prober<'_> {
         let interface = self.worker.network.data_plane.tunnel_interface();
         let interface = interface.as_deref().unwrap_or("INTERFACE");
         Some(explain(endpoint(own)?, interface, &faults))
+    }
+
+    fn port_faults(
+        &self,
+        assignment: &Assignment,
+        tunnels: &BTreeMap<HostId, Tunnel>,
+    ) -> BTreeSet<(NodeId, Fault)> {
+        let mut faults = BTreeSet::new();
+        for (peer, port) in self.monitor.blocked() {
+            // With the default period, the leader would have marked a failed peer as down by now.
+            let fault = if assignment.has_long_heartbeat && self.monitor.is_silent(peer) {
+                Some(Fault::Silent {
+                    tunnel_port: assignment.data_path_port,
+                    gossip_port: self.worker.config.node.gossip_port,
+                })
+            } else {
+                self.blocked_port(assignment, peer, port, tunnel_to(tunnels, peer))
+            };
+            faults.extend(fault.map(|fault| (peer, fault)));
+        }
+        faults
     }
 
     /// Adds the number of the port, and the direction as far as it is known.

@@ -19,8 +19,8 @@ use crate::object::{
 };
 use crate::quarantine::PendingReleases;
 use crate::spec::{
-    Availability, EndpointMode, Labels, LbPolicy, NodeRole, NodeState, PortConfig, PublishOn,
-    RegistryAuth, UpdateOrder, is_default,
+    Availability, Dispatcher, EndpointMode, Labels, LbPolicy, NodeRole, NodeState, PortConfig,
+    PublishOn, RegistryAuth, UpdateOrder, is_default,
 };
 use crate::table::Key;
 use crate::{
@@ -68,6 +68,10 @@ pub struct Assignment {
     pub gossip_keys: Vec<GossipKey>,
     /// UDP port of VXLAN.
     pub data_path_port: u16,
+    /// Whether the heartbeat period is longer than its default. Then a node that has failed is not
+    /// marked as down within 15 s.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_long_heartbeat: bool,
     /// Released addresses that the node has not acknowledged; the oldest ones, at most 1,024.
     pub quarantined: Vec<QuarantinedAddress>,
     /// Networks that were detached from the node and that it has not acknowledged.
@@ -179,6 +183,7 @@ impl Assignment {
             certificate_issuer,
             gossip_keys,
             data_path_port,
+            has_long_heartbeat,
             quarantined,
             detached_networks,
             release_seq,
@@ -203,6 +208,7 @@ impl Assignment {
             && *certificate_issuer == other.certificate_issuer
             && *gossip_keys == other.gossip_keys
             && *data_path_port == other.data_path_port
+            && *has_long_heartbeat == other.has_long_heartbeat
             && *quarantined == other.quarantined
             && *detached_networks == other.detached_networks
             && *release_seq == other.release_seq
@@ -363,6 +369,7 @@ fn settings(state: &State, node: NodeId) -> Option<Assignment> {
     let cluster = state.cluster()?;
     let target = state.node(node)?;
     let is_promoted = target.spec.role == NodeRole::Manager && target.manager.is_none();
+    let heartbeat_period = cluster.spec.dispatcher.heartbeat_period.duration();
 
     Some(Assignment {
         node,
@@ -382,6 +389,7 @@ fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         certificate_issuer: cluster.root_ca.issuer().certificate.clone(),
         gossip_keys: cluster.gossip_keys.clone(),
         data_path_port: cluster.data_path_port,
+        has_long_heartbeat: heartbeat_period > Dispatcher::DEFAULT_PERIOD.duration(),
         quarantined: Vec::new(),
         detached_networks: Vec::new(),
         release_seq: 0,

@@ -16,6 +16,8 @@ pub(crate) enum Fault {
     Inbound(Port, u16),
     /// One of the two, or both.
     Unanswered(Port, u16),
+    /// The peer's daemon answers at no port, and may have failed.
+    Silent { tunnel_port: u16, gossip_port: u16 },
     /// Packets of this node do not arrive if they are larger than `mtu`.
     SmallMtu { mtu: u16, interface_mtu: u16 },
 }
@@ -44,6 +46,10 @@ pub(crate) fn explain(
         Fault::Outbound(port, number) => blocked(port, number, own, peers, ONE_WAY),
         Fault::Inbound(port, number) => blocked(port, number, peers, own, ONE_WAY),
         Fault::Unanswered(port, number) => blocked(port, number, own, peers, ANY_WAY),
+        Fault::Silent {
+            tunnel_port,
+            gossip_port,
+        } => silent(peers, tunnel_port, gossip_port),
         Fault::SmallMtu { mtu, interface_mtu } => {
             small_mtu(own, peers, mtu, interface_mtu, interface)
         }
@@ -73,16 +79,10 @@ fn blocked(
         ),
     };
 
-    let addresses = |ends: &[Endpoint<'_>]| {
-        names::list(ends.iter().map(|end| match port {
-            Port::Tunnel => end.data_path_addr.to_string(),
-            Port::GossipUdp | Port::GossipTcp | Port::Manager => end.addr.to_string(),
-        }))
-    };
     let remedy = format!(
         "Allow {number}/{protocol} {from} {} {to} {} in the firewalls of these hosts and of the network between them, such as a cloud's security groups",
-        addresses(sources),
-        addresses(destinations),
+        addresses(sources, port),
+        addresses(destinations, port),
     );
 
     let link = format!(
@@ -91,6 +91,20 @@ fn blocked(
         host_names(destinations)
     );
     Finding::new(cause, format!("{link} is blocked, so {effect}"), remedy).about(link)
+}
+
+/// The text does not name this node, so that `doctor` prints it once for all nodes.
+fn silent(peers: &[Endpoint<'_>], tunnel_port: u16, gossip_port: u16) -> Finding {
+    let names = host_names(peers);
+    let problem = format!(
+        "no answer at all from {names}: the host or its daemon has failed, or is cut off. \
+         Its tasks are not replaced yet, because the swarm has a long heartbeat period"
+    );
+    let remedy = format!(
+        "Start the host and its daemon. If they run, allow {tunnel_port}/udp, {gossip_port}/udp and {gossip_port}/tcp between all nodes. \
+         To replace the tasks of failed nodes sooner, run \"docker swarm update --dispatcher-heartbeat 5s\""
+    );
+    Finding::new(Cause::SilentNode, problem, remedy).about(names)
 }
 
 fn small_mtu(
@@ -113,6 +127,13 @@ fn small_mtu(
         remedy += &format!(", or run \"ip link set dev {interface} mtu {mtu}\" on {own}");
     }
     Finding::new(Cause::SmallPathMtu, problem, remedy).about(link)
+}
+
+fn addresses(ends: &[Endpoint<'_>], port: Port) -> String {
+    names::list(ends.iter().map(|end| match port {
+        Port::Tunnel => end.data_path_addr.to_string(),
+        Port::GossipUdp | Port::GossipTcp | Port::Manager => end.addr.to_string(),
+    }))
 }
 
 fn host_names(ends: &[Endpoint<'_>]) -> String {

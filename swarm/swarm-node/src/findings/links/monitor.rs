@@ -20,7 +20,8 @@ pub(crate) enum Port {
 pub(crate) enum Evidence {
     /// It answers at another port, or to other nodes.
     Answers,
-    /// The leader has not marked it as down. That is also true for a daemon that restarts.
+    /// The leader has not marked it as down. That is also true for a daemon that restarts, and with
+    /// a long heartbeat period for one that has failed.
     Ready,
     /// Nothing: this node has no leader that could tell.
     None,
@@ -39,6 +40,8 @@ struct Peer {
     probed: u64,
     /// Only the ports whose last probe was lost.
     losses: BTreeMap<Port, Losses>,
+    /// Whether its last lost probe had [`Evidence::Answers`].
+    answers_elsewhere: bool,
 }
 
 /// The lost probes since the last answer, by their [`Evidence`].
@@ -50,7 +53,7 @@ struct Losses {
 
 impl LinkMonitor {
     /// Begins a round with the peers that are not down. Returns those that are to be probed: a
-    /// number that does not grow with the swarm.
+    /// bounded number, however large the swarm is.
     pub(crate) fn start_round(&mut self, peers: &BTreeSet<NodeId>) -> Vec<NodeId> {
         self.round += 1;
         self.peers.retain(|id, _| peers.contains(id));
@@ -62,8 +65,12 @@ impl LinkMonitor {
         let mut selected = self.select(MAX_IN_DOUBT, Peer::is_in_doubt);
         selected.extend(self.select(MAX_BLOCKED, |peer| !peer.losses.is_empty()));
 
+        let in_turn = peers
+            .len()
+            .div_ceil(ROUNDS_FOR_ALL_PEERS)
+            .clamp(MIN_IN_TURN, MAX_IN_TURN);
         let due = self.round.saturating_sub(ROUNDS_BETWEEN_PROBES);
-        selected.extend(self.select(MAX_IN_TURN, |peer| peer.probed <= due));
+        selected.extend(self.select(in_turn, |peer| peer.probed <= due));
         selected
     }
 
@@ -79,6 +86,8 @@ impl LinkMonitor {
             return;
         };
 
+        peer.answers_elsewhere = evidence == Evidence::Answers;
+
         let losses = peer.losses.entry(port).or_default();
         match evidence {
             Evidence::Answers => losses.while_answering = losses.while_answering.saturating_add(1),
@@ -91,6 +100,16 @@ impl LinkMonitor {
         self.peers.iter().flat_map(|(id, peer)| {
             let blocked = peer.losses.iter().filter(|(_, it)| it.prove_block());
             blocked.map(|(port, _)| (*id, *port))
+        })
+    }
+
+    /// Whether the daemon of a peer answers neither this node nor, in the gossip, others. TCP does not
+    /// count, because the kernel accepts connections for a daemon that hangs.
+    pub(crate) fn is_silent(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| {
+            !peer.answers_elsewhere
+                && peer.losses.contains_key(&Port::Tunnel)
+                && peer.losses.contains_key(&Port::GossipUdp)
         })
     }
 
@@ -130,7 +149,11 @@ const LOSSES_WHILE_ANSWERING: u8 = 4;
 /// More than the 15 s after which the leader marks a silent daemon as down.
 const LOSSES_WHILE_READY: u8 = 9;
 
-const MAX_IN_TURN: usize = 4;
+/// With the rounds that prove a block, a finding takes at most 26 s.
+const ROUNDS_FOR_ALL_PEERS: usize = 9;
+const MIN_IN_TURN: usize = 4;
+/// Enough for 109 nodes. In larger swarms, findings take longer.
+const MAX_IN_TURN: usize = 12;
 const MAX_IN_DOUBT: usize = 16;
 const MAX_BLOCKED: usize = 16;
 /// The shortest pause for a peer that answers.

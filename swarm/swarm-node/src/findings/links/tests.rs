@@ -6,15 +6,6 @@ use super::*;
 
 #[test]
 fn a_port_is_blocked_only_if_the_peer_is_known_to_run() {
-    let rounds_until_blocked = |evidence| {
-        let mut monitor = LinkMonitor::default();
-        (1..100).find(|_| {
-            monitor.start_round(&nodes(1));
-            monitor.lost(node(0), Port::Tunnel, evidence);
-            monitor.blocked().count() == 1
-        })
-    };
-
     assert_eq!(rounds_until_blocked(Evidence::Answers), Some(4));
     assert_eq!(rounds_until_blocked(Evidence::Ready), Some(9));
     assert_eq!(rounds_until_blocked(Evidence::None), None);
@@ -38,10 +29,12 @@ fn the_longest_restart_blocks_no_port() {
 
 #[test]
 fn a_large_swarm_has_bounded_rounds_that_reach_all_peers() {
-    let (mut monitor, peers) = (LinkMonitor::default(), nodes(250));
+    let mut monitor = LinkMonitor::default();
+    let peers = nodes(250);
+
     for _ in 0..100 {
         let selected = monitor.start_round(&peers);
-        assert!(selected.len() <= 36);
+        assert!(selected.len() <= 44);
         for peer in selected {
             monitor.lost(peer, Port::GossipUdp, Evidence::Answers);
         }
@@ -54,6 +47,40 @@ fn a_large_swarm_has_bounded_rounds_that_reach_all_peers() {
         Vec::from_iter(monitor.blocked()),
         [(node(1), Port::GossipUdp)]
     );
+}
+
+#[test]
+fn a_block_among_100_nodes_is_found_within_13_rounds() {
+    let peers = nodes(99);
+
+    for victim in &peers {
+        let mut monitor = LinkMonitor::default();
+
+        // The block begins just after a probe of the victim.
+        while !monitor.start_round(&peers).contains(victim) {}
+
+        for _ in 0..12 {
+            if monitor.start_round(&peers).contains(victim) {
+                monitor.lost(*victim, Port::GossipTcp, Evidence::Answers);
+            }
+        }
+        assert_eq!(monitor.blocked().count(), 1);
+    }
+}
+
+#[test]
+fn a_peer_is_silent_only_without_any_sign_of_its_daemon() {
+    let mut monitor = LinkMonitor::default();
+    monitor.start_round(&nodes(1));
+
+    monitor.lost(node(0), Port::GossipUdp, Evidence::Ready);
+    assert!(!monitor.is_silent(node(0)), "its tunnel answers");
+
+    monitor.lost(node(0), Port::Tunnel, Evidence::Answers);
+    assert!(!monitor.is_silent(node(0)), "other nodes reach it");
+
+    monitor.lost(node(0), Port::Tunnel, Evidence::Ready);
+    assert!(monitor.is_silent(node(0)));
 }
 
 #[test]
@@ -74,6 +101,19 @@ fn many_peers_share_one_short_finding() {
         "4789/udp from node01, node02, node03, node04 and 95 more to node00"
     );
     assert!(findings[0].remedy.contains("95 more to 10.1.0.0 "));
+}
+
+fn rounds_until_blocked(evidence: Evidence) -> Option<u32> {
+    let mut monitor = LinkMonitor::default();
+
+    for round in 1..100 {
+        monitor.start_round(&nodes(1));
+        monitor.lost(node(0), Port::Tunnel, evidence);
+        if monitor.blocked().count() == 1 {
+            return Some(round);
+        }
+    }
+    None
 }
 
 fn nodes(count: u8) -> BTreeSet<NodeId> {
