@@ -24,6 +24,7 @@
 //! | [`conntrack`] | connection tracking: list and delete entries |
 //! | [`firewall`] | which rule of another program drops a packet |
 //! | [`sockets`] | the sockets on which programs listen |
+//! | [`proc_net`] | the kernel's counters in `/proc/net` |
 //! | [`userspace`] | the user-space data plane: overlay networks without VXLAN devices, also encrypted |
 //! | [`keeper`] | sockets that stay open while a program restarts |
 //! | [`userns`] | user namespaces: root privileges for ordinary users |
@@ -42,6 +43,7 @@ mod netlink;
 pub mod netns;
 pub mod nft;
 pub mod notifications;
+pub mod proc_net;
 pub mod process;
 pub mod sockets;
 pub mod userns;

@@ -1,67 +1,166 @@
 //! Lists the sockets on which programs wait for clients.
 //!
-//! It uses `sock_diag`, which visits only the listening TCP sockets. Reading `/proc/net/tcp` takes
-//! milliseconds, because it walks the table of all connections of the host.
+//! It uses `sock_diag`, which visits only the listening TCP sockets. Without the modules `tcp_diag`
+//! and `udp_diag`, it reads `/proc/net/tcp` and its siblings. That takes milliseconds, because the
+//! kernel then walks the table of all connections of the host.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use nix::libc;
 
-use crate::netlink::Socket;
+use crate::{netlink::Socket, proc_net};
+
+/// The sockets of one protocol that wait for clients.
+struct Selection {
+    protocol: u8,
+    state: u32,
+    /// The name of the protocol's file in `/proc/net`.
+    file: &'static str,
+}
 
 /// The local addresses of the listening TCP sockets in the calling thread's namespace.
 ///
 /// # Errors
-/// `NotFound` if the kernel lacks the module `tcp_diag`.
-pub fn tcp_listeners() -> io::Result<Vec<SocketAddr>> {
-    list(IPPROTO_TCP, TCP_LISTEN)
+/// The kernel has neither `sock_diag` nor `/proc`.
+pub fn tcp_listeners() -> io::Result<BTreeSet<SocketAddr>> {
+    TCP_LISTENING.list()
 }
 
 /// The local addresses of the UDP sockets that are bound and not connected.
 ///
 /// # Errors
-/// `NotFound` if the kernel lacks the module `udp_diag`.
-pub fn udp_listeners() -> io::Result<Vec<SocketAddr>> {
-    list(IPPROTO_UDP, UDP_UNCONNECTED)
+/// As [`tcp_listeners`].
+pub fn udp_listeners() -> io::Result<BTreeSet<SocketAddr>> {
+    UDP_UNCONNECTED.list()
 }
 
-fn list(protocol: u8, state: u32) -> io::Result<Vec<SocketAddr>> {
-    let mut socket = Socket::open(libc::NETLINK_SOCK_DIAG)?;
-    let states = (1_u32 << state).to_ne_bytes();
-
-    let mut addresses = Vec::new();
-    for family in [AF_INET, AF_INET6] {
-        // `struct inet_diag_req_v2`, without the id of a socket.
-        let request: [&[u8]; 3] = [&[family, protocol, 0, 0], &states, &[0; 48]];
-        socket.list_checked(SOCK_DIAG_BY_FAMILY, &request, |message| {
-            addresses.extend(local_address(message.body));
-        })?;
+impl Selection {
+    fn list(&self) -> io::Result<BTreeSet<SocketAddr>> {
+        self.ask_sock_diag().or_else(|_| self.read_proc())
     }
-    Ok(addresses)
+
+    fn ask_sock_diag(&self) -> io::Result<BTreeSet<SocketAddr>> {
+        let mut socket = Socket::open(libc::NETLINK_SOCK_DIAG)?;
+        let states = (1_u32 << self.state).to_ne_bytes();
+
+        let mut addresses = BTreeSet::new();
+        for family in [AF_INET, AF_INET6] {
+            // `struct inet_diag_req_v2`, without the id of a socket.
+            let request: [&[u8]; 3] = [&[family, self.protocol, 0, 0], &states, &[0; 48]];
+            socket.list_checked(SOCK_DIAG_BY_FAMILY, &request, |message| {
+                addresses.extend(parse_message(message.body));
+            })?;
+        }
+        Ok(addresses)
+    }
+
+    fn read_proc(&self) -> io::Result<BTreeSet<SocketAddr>> {
+        let ipv4 = proc_net::read(self.file)?;
+
+        // The file is missing if IPv6 is disabled.
+        let ipv6 = proc_net::read(&format!("{}6", self.file)).unwrap_or_default();
+
+        let lines = ipv4.lines().chain(ipv6.lines());
+        Ok(lines.filter_map(|line| self.parse_line(line)).collect())
+    }
+
+    /// The local address in `   0: 00000000:1F90 00000000:0000 0A …`, if the state is the right one.
+    fn parse_line(&self, line: &str) -> Option<SocketAddr> {
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        let (address, port) = fields.next()?.split_once(':')?;
+
+        let state = u32::from_str_radix(fields.nth(1)?, 16).ok()?;
+        if state != self.state {
+            return None;
+        }
+
+        let port = u16::from_str_radix(port, 16).ok()?;
+        Some(SocketAddr::new(parse_address(address)?, port))
+    }
 }
 
-/// From a `struct inet_diag_msg`.
-fn local_address(message: &[u8]) -> Option<SocketAddr> {
+/// The local address in a `struct inet_diag_msg`.
+fn parse_message(message: &[u8]) -> Option<SocketAddr> {
     let ([family, _, _, _, port_high, port_low, _, _], address) = message.split_first_chunk()?;
 
-    let ip = if *family == AF_INET {
-        IpAddr::from(Ipv4Addr::from(*address.first_chunk::<4>()?))
-    } else {
-        Ipv6Addr::from(*address.first_chunk::<16>()?).to_canonical()
-    };
-    Some(SocketAddr::new(
-        ip,
-        u16::from_be_bytes([*port_high, *port_low]),
-    ))
+    let len = if *family == AF_INET { 4 } else { 16 };
+    let port = u16::from_be_bytes([*port_high, *port_low]);
+    Some(SocketAddr::new(ip_address(address.get(..len)?)?, port))
+}
+
+/// The kernel prints each four bytes as a number in the byte order of the host.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let mut bytes = Vec::new();
+    for start in (0..text.len()).step_by(8) {
+        let word = u32::from_str_radix(text.get(start..start + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+    ip_address(&bytes)
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    if let Ok(octets) = <[u8; 4]>::try_from(bytes) {
+        return Some(Ipv4Addr::from(octets).into());
+    }
+
+    let octets = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(Ipv6Addr::from(octets).to_canonical())
 }
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
-const IPPROTO_TCP: u8 = 6;
-const IPPROTO_UDP: u8 = 17;
-const TCP_LISTEN: u32 = 10;
-const UDP_UNCONNECTED: u32 = 7;
+
+/// `IPPROTO_TCP` in the state `TCP_LISTEN`.
+const TCP_LISTENING: Selection = Selection {
+    protocol: 6,
+    state: 10,
+    file: "tcp",
+};
+/// `IPPROTO_UDP` in the state `TCP_CLOSE`.
+const UDP_UNCONNECTED: Selection = Selection {
+    protocol: 17,
+    state: 7,
+    file: "udp",
+};
+
+#[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "the sockets of other programs")]
+mod tests {
+    use std::net::{TcpListener, TcpStream, UdpSocket};
+
+    use super::*;
+
+    #[test]
+    fn both_sources_list_the_sockets_of_servers_but_not_those_of_clients() {
+        for bind_to in ["127.0.0.1:0", "[::ffff:127.0.0.1]:0"] {
+            let server = TcpListener::bind(bind_to).unwrap();
+            let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+            expect_listed(&TCP_LISTENING, server.local_addr(), client.local_addr());
+
+            let server = UdpSocket::bind(bind_to).unwrap();
+            let client = UdpSocket::bind(bind_to).unwrap();
+            client.connect(server.local_addr().unwrap()).unwrap();
+            expect_listed(&UDP_UNCONNECTED, server.local_addr(), client.local_addr());
+        }
+    }
+
+    #[track_caller]
+    fn expect_listed(
+        selection: &Selection,
+        server: io::Result<SocketAddr>,
+        client: io::Result<SocketAddr>,
+    ) {
+        let server = SocketAddr::from((Ipv4Addr::LOCALHOST, server.unwrap().port()));
+        let client = SocketAddr::from((Ipv4Addr::LOCALHOST, client.unwrap().port()));
+
+        for listed in [selection.list().unwrap(), selection.read_proc().unwrap()] {
+            assert!(listed.contains(&server), "{server} in {listed:?}");
+            assert!(!listed.contains(&client), "{client} in {listed:?}");
+        }
+    }
+}

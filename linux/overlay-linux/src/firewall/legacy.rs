@@ -21,9 +21,9 @@ use nix::{
 use super::{
     Tool,
     matches::{self, u16_at},
-    rules::{BaseChain, Condition, Field, Rule, Table, Verdict},
+    rules::{BaseChain, Condition, Field, Rule, Table, Verdict, table_family},
 };
-use crate::{link::IpVersion, netlink::text};
+use crate::{link::IpVersion, netlink::text, nft::TableKey};
 
 /// What differs between the IP versions.
 struct Layout {
@@ -163,10 +163,13 @@ fn parse_table(version: IpVersion, name: &str, info: &[u8], bytes: &[u8]) -> Opt
         }
     }
 
+    let key = TableKey {
+        family: table_family(version),
+        name: name.to_owned(),
+    };
     Some(Table {
         tool: Tool::IptablesLegacy(version),
-        name: name.to_owned(),
-        version: Some(version),
+        key,
         base_chains,
         chains,
     })
@@ -246,12 +249,17 @@ impl Layout {
     fn conditions(&self, head: &[u8]) -> Option<Vec<Condition>> {
         let [flags, inverted] = *head.get(self.flags..)?.first_chunk()?;
         let len = self.address_len;
-        let address = |offset| Field::Network { offset, len };
+        let offset = self.packet_source;
+        let source = Field::Network { offset, len };
+        let destination = Field::Network {
+            offset: offset + len,
+            len,
+        };
 
         // Two addresses, their masks, two device names, their masks.
         let fields = [
-            (address(self.packet_source), 0, len, 0x08),
-            (address(self.packet_source + len), len, len, 0x10),
+            (source, 0, len, 0x08),
+            (destination, len, len, 0x10),
             (Field::InputName, 4 * len, libc::IFNAMSIZ, 0x01),
             (
                 Field::OutputName,

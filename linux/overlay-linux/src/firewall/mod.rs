@@ -18,7 +18,7 @@ use std::{fmt, io};
 
 use crate::{
     link::IpVersion,
-    nft::{Hook, Nft},
+    nft::{Hook, Nft, TableKey},
 };
 pub use packet::{Device, FlowState, Packet, Transport};
 use rules::Table;
@@ -41,6 +41,18 @@ use rules::Table;
 #[derive(Debug)]
 pub struct Firewall {
     tables: Vec<Table>,
+}
+
+/// A base chain that filters packets.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct FilterChain<'f> {
+    /// The program that changes its table.
+    pub tool: Tool,
+    /// Its table.
+    pub table: &'f TableKey,
+    /// Its name.
+    pub name: &'f str,
 }
 
 /// The rule or policy that drops a packet.
@@ -87,6 +99,20 @@ impl Firewall {
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.tables.is_empty()
+    }
+
+    /// The base chains at this hook, whatever their rules are.
+    #[must_use]
+    pub fn chains_at(&self, hook: &Hook) -> Vec<FilterChain<'_>> {
+        let mut chains = Vec::new();
+        for table in &self.tables {
+            chains.extend(table.base_chains_at(hook).map(|base| FilterChain {
+                tool: table.tool,
+                table: &table.key,
+                name: &base.name,
+            }));
+        }
+        chains
     }
 
     /// The first rule or policy that certainly drops the packet at this hook.

@@ -105,19 +105,18 @@ impl Packet {
 
     /// The bytes that the kernel would load; `None` if they are not known.
     pub(super) fn load(&self, field: Field) -> Option<Vec<u8>> {
-        let number = |value: u32| Some(value.to_ne_bytes().to_vec());
-        let dnat = |bit: u32| if self.has_dnat { bit } else { 0 };
-
         match field {
             Field::InputName => Some(padded_name(self.input.as_ref())),
             Field::OutputName => Some(padded_name(self.output.as_ref())),
-            Field::InputIndex => number(self.input.as_ref().map_or(0, |it| it.index)),
-            Field::OutputIndex => number(self.output.as_ref().map_or(0, |it| it.index)),
+            Field::InputIndex => Some(number(self.input.as_ref().map_or(0, |it| it.index))),
+            Field::OutputIndex => Some(number(self.output.as_ref().map_or(0, |it| it.index))),
             Field::Family => Some(vec![self.family()]),
             Field::Protocol => Some(vec![self.protocol()]),
-            Field::State => number(self.state_bit(NFT_UNTRACKED)),
-            Field::Status => number(dnat(IPS_DST_NAT)),
-            Field::StateAndNat => number(self.state_bit(XT_UNTRACKED) | dnat(XT_DNAT)),
+            Field::State => Some(number(self.state_bit(NFT_UNTRACKED))),
+            Field::Status => Some(number(self.dnat_bit(IPS_DST_NAT))),
+            Field::StateAndNat => Some(number(
+                self.state_bit(XT_UNTRACKED) | self.dnat_bit(XT_DNAT),
+            )),
             Field::Network { offset, len } => extract(&self.network_header(), offset, len),
             Field::Transport { offset, len } => extract(&self.transport_header(), offset, len),
         }
@@ -145,6 +144,10 @@ impl Packet {
         }
     }
 
+    const fn dnat_bit(&self, bit: u32) -> u32 {
+        if self.has_dnat { bit } else { 0 }
+    }
+
     /// The known fields, by their offsets.
     fn network_header(&self) -> Vec<(usize, Vec<u8>)> {
         let (protocol, source, destination) = match self.version {
@@ -168,6 +171,10 @@ impl Packet {
         }
         fields
     }
+}
+
+fn number(value: u32) -> Vec<u8> {
+    value.to_ne_bytes().to_vec()
 }
 
 fn padded_name(device: Option<&Device>) -> Vec<u8> {

@@ -8,15 +8,13 @@ use std::{
 use super::{Blocker, Packet, Tool};
 use crate::{
     link::IpVersion,
-    nft::{Family, Hook},
+    nft::{Family, Hook, TableKey},
 };
 
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) tool: Tool,
-    pub(crate) name: String,
-    /// `None`: it sees both versions.
-    pub(crate) version: Option<IpVersion>,
+    pub(crate) key: TableKey,
     pub(crate) base_chains: Vec<BaseChain>,
     pub(crate) chains: BTreeMap<String, Vec<Rule>>,
 }
@@ -98,12 +96,11 @@ enum Outcome<'t> {
 
 impl Table {
     pub(super) fn find_drop(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
-        if self.version.is_some_and(|it| it != packet.version) {
+        if ![Family::Inet, table_family(packet.version)].contains(&self.key.family) {
             return None;
         }
 
-        let hook = hook.number(Family::Inet);
-        for base in self.base_chains.iter().filter(|it| it.hook == hook) {
+        for base in self.base_chains_at(hook) {
             let rule = match self.evaluate(&base.name, packet, 0) {
                 Outcome::Dropped { chain, position } => Some((chain.to_owned(), position)),
                 Outcome::Returned if base.drops_by_default => None,
@@ -111,12 +108,25 @@ impl Table {
             };
             return Some(Blocker {
                 tool: self.tool,
-                table: self.name.clone(),
+                table: self.name_for_tool(),
                 base_chain: base.name.clone(),
                 rule,
             });
         }
         None
+    }
+
+    pub(super) fn base_chains_at(&self, hook: &Hook) -> impl Iterator<Item = &BaseChain> {
+        let hook = hook.number(Family::Inet);
+        self.base_chains.iter().filter(move |it| it.hook == hook)
+    }
+
+    /// iptables has one program for each family, and `nft` takes the family before the name.
+    fn name_for_tool(&self) -> String {
+        match self.tool {
+            Tool::Nft => self.key.to_string(),
+            Tool::IptablesLegacy(_) | Tool::IptablesNft(_) => self.key.name.clone(),
+        }
     }
 
     fn evaluate<'t>(&'t self, chain: &'t str, packet: &Packet, depth: usize) -> Outcome<'t> {
@@ -211,6 +221,14 @@ impl ByteRange {
 
     fn contains(&self, value: &Vec<u8>) -> bool {
         RangeBounds::<Vec<u8>>::contains(&(self.0.as_ref(), self.1.as_ref()), value)
+    }
+}
+
+/// The family of the tables that see only this IP version.
+pub(super) const fn table_family(version: IpVersion) -> Family {
+    match version {
+        IpVersion::V4 => Family::Ip,
+        IpVersion::V6 => Family::Ip6,
     }
 }
 

@@ -100,15 +100,14 @@ impl Nft {
             && base_chains
                 .iter()
                 .all(|it| it.name == it.name.to_uppercase());
-        let (tool, name) = match version {
-            Some(version) if has_iptables_names => (Tool::IptablesNft(version), key.name.clone()),
-            _ => (Tool::Nft, key.to_string()),
+        let tool = match version {
+            Some(version) if has_iptables_names => Tool::IptablesNft(version),
+            Some(_) | None => Tool::Nft,
         };
 
         Ok(Table {
             tool,
-            name,
-            version,
+            key: key.clone(),
             base_chains,
             chains,
         })

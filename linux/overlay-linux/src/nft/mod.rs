@@ -30,7 +30,6 @@ mod counters;
 mod error;
 mod expression;
 mod field;
-mod filters;
 mod fingerprint;
 mod firewall_rules;
 mod forwarding;

@@ -1,21 +1,22 @@
 //! Finds the ports on which the programs of a network namespace listen.
 //!
 //! The kernel does not announce new sockets, so they are polled, less often as a program gets older.
-//! Reading a list of TCP sockets takes milliseconds, because it walks the table of the whole host.
-//! So a list is read only when the namespace's number of such sockets has changed.
+//! A list of sockets needs a thread in the namespace. So it is read only when the namespace's number
+//! of such sockets has changed.
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
+    fs::File,
     future::pending,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     os::unix::fs::FileExt as _,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use overlay_dataplane::NetNs;
+use overlay_dataplane::{NetNs, dns};
+use overlay_linux::sockets::{tcp_listeners, udp_listeners};
 use swarm_state::{object::TaskPort, spec::Protocol};
 use tokio::{
     task::spawn_blocking,
@@ -30,7 +31,7 @@ pub(super) struct PortWatcher {
     netns: Arc<NetNs>,
     /// `sockstat` and, unless IPv6 is disabled, `sockstat6`.
     counters: Vec<File>,
-    lists: [SocketList; 4],
+    lists: [SocketList; 2],
     ports: BTreeSet<TaskPort>,
     start: Instant,
     /// The times of the last poll, and of the last one that read all lists, from `start`.
@@ -38,14 +39,25 @@ pub(super) struct PortWatcher {
     last_full_poll: Duration,
 }
 
-/// One of the kernel's lists of sockets.
-#[derive(Clone, Debug)]
+/// The sockets of one protocol.
+#[derive(Debug)]
 struct SocketList {
-    /// The name of its file, and in upper case that of its counter.
-    name: &'static str,
     protocol: Protocol,
-    count: u64,
+    /// The numbers of all sockets with IPv4 and IPv6 when the ports were read.
+    counts: [u64; 2],
     ports: BTreeSet<TaskPort>,
+}
+
+/// The addresses on which programs listen in the calling thread's namespace, without those of the
+/// node's DNS server.
+pub(super) fn program_sockets(protocol: Protocol) -> io::Result<BTreeSet<SocketAddr>> {
+    let mut addresses = match protocol {
+        Protocol::Tcp => tcp_listeners()?,
+        Protocol::Udp => udp_listeners()?,
+        Protocol::Sctp => BTreeSet::new(),
+    };
+    addresses.retain(|addr| !addr.ip().is_loopback() || addr.port() != dns::SERVER_PORT);
+    Ok(addresses)
 }
 
 /// Waits until programs in the namespace listen on all these TCP ports, or until a timeout.
@@ -74,12 +86,7 @@ impl PortWatcher {
         Ok(Self {
             netns,
             counters,
-            lists: [
-                SocketList::new("tcp", Protocol::Tcp),
-                SocketList::new("tcp6", Protocol::Tcp),
-                SocketList::new("udp", Protocol::Udp),
-                SocketList::new("udp6", Protocol::Udp),
-            ],
+            lists: [Protocol::Tcp, Protocol::Udp].map(SocketList::new),
             ports: BTreeSet::new(),
             start: clock::instant(),
             last_poll: Duration::ZERO,
@@ -123,20 +130,18 @@ impl PortWatcher {
     async fn poll(&mut self, is_full: bool) {
         let counters: String = self.counters.iter().map(read_counters).collect();
         for list in &mut self.lists {
-            let count = socket_count(&counters, list.name);
-            if count == list.count && !(is_full && count > 0) {
+            let protocol = list.protocol;
+            let counts = socket_counts(&counters, protocol);
+            let has_sockets = counts != [0, 0];
+            if counts == list.counts && !(is_full && has_sockets) {
                 continue;
             }
 
             let netns = Arc::clone(&self.netns);
-            let path = format!("/proc/thread-self/net/{}", list.name);
-            let read = spawn_blocking(move || netns.run(|| fs::read_to_string(path))).await;
-            if let Ok(Ok(Ok(text))) = read {
-                let lines = text.lines();
-                list.ports = lines
-                    .filter_map(|line| listening_port(line, list.protocol))
-                    .collect();
-                list.count = count;
+            let read = spawn_blocking(move || netns.run(|| reachable_ports(protocol))).await;
+            if let Ok(Ok(Ok(ports))) = read {
+                list.ports = ports;
+                list.counts = counts;
             }
         }
 
@@ -148,11 +153,10 @@ impl PortWatcher {
 }
 
 impl SocketList {
-    const fn new(name: &'static str, protocol: Protocol) -> Self {
+    const fn new(protocol: Protocol) -> Self {
         Self {
-            name,
             protocol,
-            count: 0,
+            counts: [0, 0],
             ports: BTreeSet::new(),
         }
     }
@@ -164,6 +168,10 @@ fn read_counters(file: &File) -> String {
     String::from_utf8_lossy(buffer.get(..len).unwrap_or_default()).into_owned()
 }
 
+fn socket_counts(counters: &str, protocol: Protocol) -> [u64; 2] {
+    ["", "6"].map(|version| socket_count(counters, &format!("{protocol}{version}")))
+}
+
 /// The number in `TCP6: inuse 3 …`.
 fn socket_count(counters: &str, name: &str) -> u64 {
     let lines = counters.lines().filter_map(|line| line.split_once(':'));
@@ -173,48 +181,17 @@ fn socket_count(counters: &str, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The port of a socket that accepts clients of other hosts.
-fn listening_port(line: &str, protocol: Protocol) -> Option<TaskPort> {
-    let socket = listening_socket(line, protocol).filter(|it| !it.ip().is_loopback())?;
-    let number = socket.port();
-    Some(TaskPort { number, protocol })
-}
-
-/// The address of a socket that accepts clients: `   0: 00000000:1F90 00000000:0000 0A …`.
-pub(super) fn listening_socket(line: &str, protocol: Protocol) -> Option<SocketAddr> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (address, port) = fields.next()?.split_once(':')?;
-
-    let listening_state = if protocol == Protocol::Tcp {
-        TCP_LISTEN
-    } else {
-        UDP_UNCONNECTED
-    };
-    if fields.nth(1)? != listening_state {
-        return None;
+/// The ports that accept clients of other hosts.
+fn reachable_ports(protocol: Protocol) -> io::Result<BTreeSet<TaskPort>> {
+    let mut ports = BTreeSet::new();
+    for addr in program_sockets(protocol)? {
+        if !addr.ip().is_loopback() {
+            let number = addr.port();
+            ports.insert(TaskPort { number, protocol });
+        }
     }
-
-    let port = u16::from_str_radix(port, 16).ok()?;
-    Some(SocketAddr::new(parse_address(address)?, port))
+    Ok(ports)
 }
-
-/// The kernel prints each four bytes as a number in the byte order of the host.
-fn parse_address(text: &str) -> Option<IpAddr> {
-    let mut bytes = Vec::new();
-    for start in (0..text.len()).step_by(8) {
-        let word = u32::from_str_radix(text.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-
-    if let Ok(octets) = <[u8; 4]>::try_from(bytes.as_slice()) {
-        return Some(Ipv4Addr::from(octets).into());
-    }
-    let octets = <[u8; 16]>::try_from(bytes).ok()?;
-    Some(Ipv6Addr::from(octets).to_canonical())
-}
-
-const TCP_LISTEN: &str = "0A";
-const UDP_UNCONNECTED: &str = "07";
 
 /// Afterwards an attachment gets connections in any case: it may use other ports than its service
 /// says.
@@ -237,6 +214,8 @@ mod tests {
         let netns = Arc::new(NetNs::create().unwrap());
         let mut watcher = PortWatcher::new(Arc::clone(&netns)).unwrap();
 
+        // A port on loopback does not count.
+        let _local = netns.run(|| std::net::TcpListener::bind("127.0.0.1:81").unwrap());
         let listener = netns.run(|| std::net::TcpListener::bind("0.0.0.0:8080").unwrap());
         assert_eq!(watcher.changed(true).await, [TaskPort::tcp(8080)].into());
 
@@ -249,19 +228,5 @@ mod tests {
             protocol: Protocol::Udp,
         };
         assert_eq!(watcher.changed(true).await, [port].into());
-    }
-
-    #[test]
-    #[cfg(target_endian = "little")]
-    fn connections_and_loopback_addresses_do_not_count() {
-        let port = |local: &str, state: &str| {
-            listening_port(&format!("0: {local} 00000000:0000 {state}"), Protocol::Tcp)
-        };
-
-        assert_eq!(port("0200000A:0050", "0A"), Some(TaskPort::tcp(80)));
-        assert_eq!(port("0200000A:0050", "01"), None);
-        assert_eq!(port("0B00007F:03F3", "0A"), None);
-        assert_eq!(port("00000000000000000000000001000000:0050", "0A"), None);
-        assert_eq!(port("0000000000000000FFFF00000100007F:0050", "0A"), None);
     }
 }

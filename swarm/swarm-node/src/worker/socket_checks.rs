@@ -7,8 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use overlay_dataplane::{NetNs, dns};
-use overlay_linux::sockets::{tcp_listeners, udp_listeners};
+use overlay_dataplane::NetNs;
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
     object::{TaskState, TaskStatus},
@@ -16,7 +15,9 @@ use swarm_state::{
 };
 use tokio::time::sleep;
 
-use super::{health::HealthStatus, namespaces::visit_each, shared::Worker};
+use super::{
+    health::HealthStatus, listening::program_sockets, namespaces::visit_each, shared::Worker,
+};
 use crate::{
     Finding, clock,
     findings::listening::{self, LOOPBACK_LABEL, Listener, Unreachable},
@@ -135,28 +136,11 @@ fn examine(published: &[PortConfig]) -> Option<Unreachable> {
     let mut all = listeners(Protocol::Tcp).ok()?;
     listening::examine(published, all.clone())?;
 
-    match listeners(Protocol::Udp) {
-        Ok(udp) => all.extend(udp),
-        Err(_) if published.iter().any(|it| it.protocol() == Protocol::Udp) => return None,
-        Err(_) => {}
-    }
+    all.extend(listeners(Protocol::Udp).ok()?);
     listening::examine(published, all)
 }
 
-/// The sockets of the task's programs, without those of the node's DNS server.
 fn listeners(protocol: Protocol) -> io::Result<Vec<Listener>> {
-    let mut addresses = if protocol == Protocol::Tcp {
-        tcp_listeners()?
-    } else {
-        udp_listeners()?
-    };
-    addresses.retain(|addr| addr.ip() != dns::SERVER_ADDR);
-
-    // With `SO_REUSEPORT`, several sockets have one address.
-    addresses.sort_unstable();
-    addresses.dedup();
-    Ok(addresses
-        .into_iter()
-        .map(|addr| Listener { addr, protocol })
-        .collect())
+    let addresses = program_sockets(protocol)?.into_iter();
+    Ok(addresses.map(|addr| Listener { addr, protocol }).collect())
 }

@@ -1,6 +1,6 @@
 //! Whether the kernel's tables of connections and neighbours have room.
 
-use std::fs;
+use overlay_linux::proc_net;
 
 use super::read_number;
 use crate::findings::{Cause, Finding, names};
@@ -8,7 +8,7 @@ use crate::findings::{Cause, Finding, names};
 /// A counter in one of the kernel's tables of statistics.
 #[derive(Debug)]
 struct Counter {
-    file: &'static str,
+    table: &'static str,
     column: &'static str,
     last: Option<u64>,
 }
@@ -129,18 +129,17 @@ fn full_neighbour_table(version: &str) -> Finding {
 }
 
 impl Counter {
-    const fn new(file: &'static str, column: &'static str) -> Self {
+    const fn new(table: &'static str, column: &'static str) -> Self {
         Self {
-            file,
+            table,
             column,
             last: None,
         }
     }
 
-    /// Since the last call. The files of neighbours exist only in the host's first namespace.
+    /// Since the last call. 0 if the kernel lacks the counter.
     fn increase(&mut self) -> u64 {
-        let text = fs::read_to_string(format!("/proc/thread-self/net/stat/{}", self.file));
-        let present = text.ok().and_then(|text| column_sum(&text, self.column));
+        let present = proc_net::table_counter(self.table, self.column);
 
         let last = std::mem::replace(&mut self.last, present);
         present
@@ -149,35 +148,19 @@ impl Counter {
     }
 }
 
-/// The first line has the names of the columns, and each further one the counters of a CPU.
-fn column_sum(text: &str, column: &str) -> Option<u64> {
-    let mut lines = text.lines().map(str::split_ascii_whitespace);
-    let index = lines.next()?.position(|name| name == column)?;
-
-    let values = lines.map(|mut line| u64::from_str_radix(line.nth(index)?, 16).ok());
-    values.sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_conntrack_table_is_reported_when_it_is_nearly_full_or_has_overflowed() {
-        let problem =
-            |count, max, evicted| full_host_table(count, max, evicted).map(|it| it.problem);
+        assert_eq!(full_host_table(899, 1000, 0), None);
+        assert_eq!(full_host_table(899, 0, 0), None);
 
-        assert_eq!(problem(899, 1000, 0), None);
-        assert_eq!(problem(899, 0, 0), None);
-        assert!(problem(900, 1000, 0).unwrap().contains("is nearly full"));
-        assert!(problem(10, 1000, 5).unwrap().contains("is full"));
-    }
+        let nearly_full = full_host_table(900, 1000, 0).unwrap();
+        assert!(nearly_full.problem.contains("is nearly full"));
 
-    #[test]
-    fn the_counters_of_all_cpus_are_added() {
-        let text =
-            "entries  drop early_drop\n00000009  00000001 0000000a\n00000009  00000000 00000010\n";
-        assert_eq!(column_sum(text, "early_drop"), Some(26));
-        assert_eq!(column_sum(text, "table_fulls"), None);
+        let overflowed = full_host_table(10, 1000, 5).unwrap();
+        assert!(overflowed.problem.contains("is full"));
     }
 }

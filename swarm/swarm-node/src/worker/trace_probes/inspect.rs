@@ -1,19 +1,20 @@
 //! Reads what this node knows about the connections of a trace.
 
-use std::{collections::BTreeMap, fs, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::join_all;
-use overlay_dataplane::{Phase, dns};
+use overlay_dataplane::Phase;
 use overlay_linux::{
     conntrack::{Conntrack, Entry},
-    nft::{Hook, Nft},
+    firewall::{Firewall, Tool},
+    nft::Hook,
 };
 use swarm_state::spec::Protocol;
 
 use super::run_in;
 use crate::{
     diagnosis::trace::probe::{Direction, Filter, InspectRequest, Inspection, Namespace},
-    worker::{listening::listening_socket, shared::Worker},
+    worker::{listening::program_sockets, shared::Worker},
 };
 
 pub(super) async fn run(worker: &Worker, request: InspectRequest) -> Inspection {
@@ -55,26 +56,25 @@ pub(super) fn conntrack_entries(
     is_wanted: impl Fn(&Entry) -> bool,
 ) -> Vec<Entry> {
     let number = crate::worker::network::protocol(protocol).number();
-    let is_wanted = |entry: &Entry| entry.protocol == number && is_wanted(entry);
+    let Ok(conntrack) = Conntrack::open() else {
+        return Vec::new();
+    };
 
-    let entries = Conntrack::open().and_then(|conntrack| conntrack.matching(is_wanted));
-    entries.unwrap_or_default()
+    conntrack
+        .matching(|entry| entry.protocol == number && is_wanted(entry))
+        .unwrap_or_default()
 }
 
 /// Reads the namespace of the calling thread.
 fn read_namespace(request: &InspectRequest) -> Namespace {
     let mut sockets = Vec::new();
-    for (file, protocol) in SOCKET_LISTS {
-        let list = read_proc(file);
-        let found = list.lines().filter_map(|it| listening_socket(it, protocol));
-        let of_programs =
-            found.filter(|it| !it.ip().is_loopback() || it.port() != dns::SERVER_PORT);
-        sockets.extend(of_programs.map(|addr| (protocol, addr)));
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        let addresses = program_sockets(protocol).unwrap_or_default();
+        sockets.extend(addresses.into_iter().map(|addr| (protocol, addr)));
     }
 
     // Of very many sockets, those of the port in question must remain.
     sockets.sort_by_key(|&(protocol, addr)| (addr.port() != request.target_port, protocol, addr));
-    sockets.dedup();
     sockets.truncate(MAX_ITEMS);
 
     let mut filters = filters();
@@ -93,56 +93,41 @@ fn arrivals(request: &InspectRequest) -> BTreeMap<u16, bool> {
             && entry.reply.source_port == request.target_port
     });
 
-    let entries = entries.iter();
     entries
+        .iter()
         .map(|it| (it.original.source_port, it.status & SEEN_REPLY != 0))
         .collect()
 }
 
 fn filters() -> Vec<Filter> {
+    let Ok(firewall) = Firewall::read() else {
+        return Vec::new();
+    };
+
     let mut filters = Vec::new();
-
-    for (direction, hook, legacy_chain) in [
-        (Direction::Input, Hook::Input, "INPUT"),
-        (Direction::Output, Hook::Output, "OUTPUT"),
+    for (direction, hook) in [
+        (Direction::Input, Hook::Input),
+        (Direction::Output, Hook::Output),
     ] {
-        let chains = Nft::open().and_then(|mut nft| nft.foreign_filters(&hook));
-        filters.extend(chains.into_iter().flatten().map(|(table, chain)| Filter {
-            direction,
-            family: table.family.to_string(),
-            table: table.name,
-            chain,
-            is_legacy: false,
-        }));
-
-        // iptables-legacy creates its table in a namespace when a program first uses it there.
-        for family in ["ip", "ip6"] {
-            let tables = read_proc(&format!("{family}_tables_names"));
-            if tables.lines().any(|table| table == "filter") {
-                filters.push(Filter {
-                    direction,
-                    family: family.to_owned(),
-                    table: "filter".to_owned(),
-                    chain: legacy_chain.to_owned(),
-                    is_legacy: true,
-                });
+        for chain in firewall.chains_at(&hook) {
+            // Each table of iptables-legacy has all its chains, also those that nobody uses.
+            let is_legacy = matches!(chain.tool, Tool::IptablesLegacy(_));
+            if is_legacy && chain.table.name != "filter" {
+                continue;
             }
+
+            filters.push(Filter {
+                direction,
+                family: chain.table.family.to_string(),
+                table: chain.table.name.clone(),
+                chain: chain.name.to_owned(),
+                is_legacy,
+            });
         }
     }
     filters
 }
 
-/// A file about the calling thread's namespace; empty if the kernel lacks it.
-fn read_proc(name: &str) -> String {
-    fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
-}
-
-const SOCKET_LISTS: [(&str, Protocol); 4] = [
-    ("tcp", Protocol::Tcp),
-    ("tcp6", Protocol::Tcp),
-    ("udp", Protocol::Udp),
-    ("udp6", Protocol::Udp),
-];
 /// Limits the size of an answer.
 const MAX_ITEMS: usize = 32;
 /// `IPS_SEEN_REPLY` in the status of a conntrack entry.
