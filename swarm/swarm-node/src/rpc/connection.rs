@@ -318,3 +318,26 @@ fn go_text(error: &io::Error) -> String {
         None => error.to_string(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use socket2::SockRef;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
+    async fn the_packets_of_both_ends_fit_into_the_smallest_mtu_of_ipv6() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = DialTarget::from(listener.local_addr().unwrap());
+        let worker = target.connect().await.unwrap();
+        let (manager, _) = listener.accept().await.unwrap();
+
+        // The headers of IPv6 and TCP have 60 bytes.
+        for end in [worker, manager] {
+            let mss = SockRef::from(&end).tcp_mss().unwrap();
+            assert!(mss + 60 <= 1280, "{mss}");
+        }
+    }
+}
