@@ -1,7 +1,7 @@
 //! The commands of the handbook work as printed, and its links are correct.
 //!
-//! In blocks marked `console`, a line such as `node01$ docker info` is a command on that node, and
-//! the following lines are its output. A `yaml` block that begins with `# NAME` is that file.
+//! Blocks marked `console` have [commands](crate::documented). One without a host runs outside of the
+//! demo, with the socket of its first node. A `yaml` block that begins with `# NAME` is that file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,19 @@ use std::time::{Duration, Instant};
 use test_harness::scaled;
 
 use crate::common::{Cluster, CommandOutput, User};
-use crate::readme::DocumentedCommand;
+use crate::documented::{DocumentedCommand, documented_commands};
 
 const HANDBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/handbook");
 /// Commands with these words change nothing. They are repeated until they show the last change.
-const QUERIES: [&str; 5] = [" ls", " ps ", " inspect ", "curl ", " enter "];
+const QUERIES: [&str; 7] = [
+    " ls",
+    " ps ",
+    " inspect ",
+    "curl ",
+    " enter ",
+    " trace ",
+    " doctor",
+];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test(programs("docker", "nsenter", "curl"))]
@@ -70,7 +78,8 @@ fn start_swarm() -> Cluster {
     cluster
 }
 
-fn run_page(cluster: &Cluster, name: &str) {
+/// Runs all commands of a page, and compares their output.
+pub fn run_page(cluster: &Cluster, name: &str) {
     let page = fs::read_to_string(Path::new(HANDBOOK).join(name)).unwrap();
     assert!(page.contains("```console"), "{name} has no commands");
 
@@ -79,89 +88,69 @@ fn run_page(cluster: &Cluster, name: &str) {
             let (name, content) = file.split_once('\n').unwrap();
             fs::write(cluster.session().home.join(name), content).unwrap();
         } else if let Some(transcript) = block.strip_prefix("console\n") {
-            for step in steps(transcript) {
-                step.run(cluster);
+            for command in documented_commands(transcript, "$ ") {
+                run(cluster, &command);
             }
         }
     }
 }
 
-/// A command on a node or on the client, with its printed output.
-#[derive(Debug)]
-struct Step<'a> {
-    host: &'a str,
-    line: &'a str,
-    output: String,
+fn run(cluster: &Cluster, command: &DocumentedCommand<'_>) {
+    let is_query = QUERIES.iter().any(|word| command.line.contains(word));
+    let deadline = Instant::now() + scaled(QUERY_TIMEOUT);
+
+    loop {
+        let actual = execute(cluster, command.host, command.line);
+        if is_as_printed(command, &actual) {
+            return;
+        }
+
+        let may_repeat = is_query && Instant::now() < deadline;
+        assert!(may_repeat, "{command:#?}\n{actual:#?}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
 }
 
-fn steps(transcript: &str) -> Vec<Step<'_>> {
-    let mut steps: Vec<Step<'_>> = Vec::new();
-    for line in transcript.lines() {
-        match line.split_once("$ ") {
-            Some((host, line)) if !host.contains(' ') => steps.push(Step {
-                host,
-                line,
-                output: String::new(),
-            }),
-            _ => steps.last_mut().unwrap().output += &format!("{line}\n"),
-        }
-    }
-    steps
+/// Runs a command on a node, on the `client`, or outside of the demo if `host` is empty.
+pub fn execute(cluster: &Cluster, host: &str, line: &str) -> CommandOutput {
+    let session = cluster.session();
+    let manager = &cluster.nodes[0].docker_host;
+
+    let (mut shell, docker_host) = match cluster.nodes.iter().find(|node| node.name == host) {
+        Some(node) => (session.nsenter(node.pid, &["-n"]), &node.docker_host),
+        None if host == "client" => (session.nsenter(cluster.client_pid, &["-n"]), manager),
+        None if host.is_empty() => (session.command("env"), manager),
+        None => panic!("the demo has no host {host}"),
+    };
+    shell.env("DOCKER_HOST", docker_host);
+
+    // A reader pastes the whole token.
+    let token = format!(r#""$(docker -H '{manager}' swarm join-token -q worker)""#);
+    let line = line.replace("SWMTKN-1-…", &token);
+
+    let directory = session.program.parent().unwrap().display();
+    let script = format!("PATH='{directory}':$PATH; {line}");
+    CommandOutput::run(shell.args(["sh", "-c", &script]))
 }
 
-impl Step<'_> {
-    fn run(&self, cluster: &Cluster) {
-        let is_query = QUERIES.iter().any(|word| self.line.contains(word));
-        let deadline = Instant::now() + scaled(QUERY_TIMEOUT);
-
-        loop {
-            let actual = self.execute(cluster);
-            let printed = match actual.stdout.as_str() {
-                "" => &actual.stderr,
-                _ => &actual.stdout,
-            };
-            if actual.succeeded && self.matches(printed) {
-                return;
-            }
-
-            let may_repeat = is_query && Instant::now() < deadline;
-            assert!(may_repeat, "{self:#?}\n{actual:#?}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+fn is_as_printed(command: &DocumentedCommand<'_>, actual: &CommandOutput) -> bool {
+    // Only a trace that does not connect exits with an error.
+    if actual.succeeded == command.output.contains("Not connected") {
+        return false;
     }
 
-    fn execute(&self, cluster: &Cluster) -> CommandOutput {
-        let session = cluster.session();
-        let node = cluster.nodes.iter().find(|node| node.name == self.host);
-        assert!(node.is_some() || self.host == "client", "{self:?}");
-
-        // A reader pastes the whole token.
-        let line = self.line.replace(
-            "SWMTKN-1-…",
-            r#""$(docker -H "$MANAGER" swarm join-token -q worker)""#,
-        );
-        let script = format!("PATH=${{SWARM_BIN%/*}}:$PATH; {line}");
-
-        let mut shell = session.nsenter(node.map_or(cluster.client_pid, |it| it.pid), &["-n"]);
-        shell
-            .args(["sh", "-c", &script])
-            .env("SWARM_BIN", &session.program)
-            .env("MANAGER", &cluster.nodes[0].docker_host)
-            .envs(node.map(|node| ("DOCKER_HOST", &node.docker_host)));
-        CommandOutput::run(&mut shell)
-    }
-
-    fn matches(&self, actual: &str) -> bool {
+    let printed = match actual.stdout.as_str() {
+        "" => &actual.stderr,
+        _ => &actual.stdout,
+    };
+    if command.output.contains('…') {
+        command.matches(printed)
+    } else {
         // Otherwise a count of 1 would also match 10.
-        if !self.output.contains('…') {
-            return self.output.split_whitespace().eq(actual.split_whitespace());
-        }
-
-        let documented = DocumentedCommand {
-            line: self.line,
-            output: &self.output,
-        };
-        documented.matches(actual)
+        command
+            .output
+            .split_whitespace()
+            .eq(printed.split_whitespace())
     }
 }
 

@@ -17,6 +17,7 @@ mod commands;
 mod common;
 mod demo;
 mod diagnosis;
+mod documented;
 mod engine;
 mod engine_info;
 mod failures;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use test_harness::{example, wait_until};
 
 use crate::common::{Cluster, CommandOutput, User, UserSession};
+use crate::documented::documented_commands;
 
 const README: &str = include_str!("../../../README.md");
 
@@ -48,7 +49,7 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
         .find_map(|line| line.trim().strip_prefix("export DOCKER_HOST="))
         .unwrap();
     for block in code_blocks("console", "## Use it with the docker command") {
-        for command in documented_commands(block) {
+        for command in documented_commands(block, "$ ") {
             // Lists show new tasks a little later.
             if command.line.contains(" ls") {
                 wait_until(command.line, Duration::from_secs(20), || {
@@ -142,27 +143,6 @@ fn links_to_files_are_correct() {
     }
 }
 
-#[derive(Debug)]
-pub struct DocumentedCommand<'a> {
-    pub line: &'a str,
-    pub output: &'a str,
-}
-
-impl DocumentedCommand<'_> {
-    /// Whether the printed output matches, without regard to the width of blanks.
-    pub fn matches(&self, actual: &str) -> bool {
-        let actual = actual.split_whitespace().collect::<Vec<_>>().join(" ");
-        let expected = self.output.split_whitespace().collect::<Vec<_>>().join(" ");
-        let mut rest = actual.as_str();
-        let mut parts = expected.split('…').map(str::trim);
-        parts.all(|part| {
-            rest.find(part)
-                .map(|at| rest = &rest[at + part.len()..])
-                .is_some()
-        })
-    }
-}
-
 fn run_script(session: &UserSession, commands: &str) -> String {
     let script = format!("{PRELUDE}{commands}");
     let mut shell = session.command("sh");
@@ -185,15 +165,4 @@ fn code_blocks(language: &str, section: &str) -> Vec<&'static str> {
         .collect();
     assert!(!found.is_empty(), "no `{language}` block in {section}");
     found
-}
-
-/// The commands of a `console` block with their outputs.
-pub fn documented_commands(block: &str) -> Vec<DocumentedCommand<'_>> {
-    let commands = block.trim_start_matches("$ ").split("\n$ ");
-    commands
-        .map(|text| {
-            let (line, output) = text.split_once('\n').unwrap_or((text, ""));
-            DocumentedCommand { line, output }
-        })
-        .collect()
 }

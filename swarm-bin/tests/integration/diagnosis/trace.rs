@@ -6,10 +6,8 @@ use std::thread;
 use serde_json::Value;
 
 use super::{healthy_swarm, shell, wait_or_explain};
-use crate::common::{Cluster, CommandOutput, User, UserSession};
-use crate::readme::documented_commands;
-
-const PAGE: &str = include_str!("../../../../docs/handbook/unreachable.md");
+use crate::common::{Cluster, User, UserSession};
+use crate::handbook;
 const PYTHON: &str = "host:///usr/bin/python3";
 
 #[test(programs("docker", "nsenter", "curl", "/usr/bin/python3"))]
@@ -128,30 +126,15 @@ fn the_handbook_page_works_as_printed_for_the_user_of_a_demo() {
     let description = session.swarm_bin("demo --keep --engine none --json");
     let cluster = Cluster::from_description(session, &description.expect_success());
 
-    let blocks = PAGE
-        .split("\n```")
-        .filter_map(|it| it.strip_prefix("console\n"));
-    for command in blocks.flat_map(documented_commands) {
-        // The commands of `docker` return before their tasks run.
-        wait_or_explain(command.line, || {
-            let output = run_outside(&cluster, 0, command.line);
-            let is_right = command.matches(&output.stdout)
-                && output.succeeded != command.output.contains("Not connected");
-            assert!(
-                is_right || !command.line.starts_with("docker"),
-                "{output:?}"
-            );
-            is_right.then_some(()).ok_or(format!("{output:?}"))
-        });
-    }
+    handbook::run_page(&cluster, "unreachable.md");
 
-    let files = || run_outside(&cluster, 0, "cat /etc/resolv.conf /etc/hosts").stdout;
+    let files = || handbook::execute(&cluster, "", "cat /etc/resolv.conf /etc/hosts").stdout;
     let before = files();
     let script =
         "echo 'cat /etc/resolv.conf; exit 7' | SHELL=/bin/sh swarm-bin enter web.1; echo $?
         swarm-bin enter web -- sh -c 'kill $$'; echo $?
         swarm-bin enter web -- /no/such/program; echo $?";
-    let output = run_outside(&cluster, 0, script).stdout;
+    let output = handbook::execute(&cluster, "", script).stdout;
     assert!(output.starts_with("nameserver 127.0.0.11\n"), "{output}");
     assert!(output.ends_with("\n7\n143\n127\n"), "{output}");
     assert_eq!(files(), before);
@@ -207,17 +190,10 @@ fn expect_connection(cluster: &Cluster, node: usize, arguments: &str) -> String 
 /// Runs a command on a node, as its operator does.
 #[track_caller]
 fn run(cluster: &Cluster, node: usize, command: &str) -> String {
-    shell(cluster, node, &with_swarm_bin(cluster, command))
-}
-
-/// Runs a command outside of the demo's namespaces, with the socket of a node.
-fn run_outside(cluster: &Cluster, node: usize, command: &str) -> CommandOutput {
-    let mut shell = cluster.session().command("sh");
-    shell.env("DOCKER_HOST", &cluster.nodes[node].docker_host);
-    CommandOutput::run(shell.args(["-c", &with_swarm_bin(cluster, command)]))
-}
-
-fn with_swarm_bin(cluster: &Cluster, command: &str) -> String {
-    let directory = cluster.session().program.parent().unwrap();
-    format!("PATH='{}':$PATH; {command}", directory.display())
+    let directory = cluster.session().program.parent().unwrap().display();
+    shell(
+        cluster,
+        node,
+        &format!("PATH='{directory}':$PATH; {command}"),
+    )
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use test_harness::wait_until;
 
 use super::Hosts;
+use crate::documented::{DocumentedCommand, documented_commands};
 use crate::machine::Machine;
-use crate::readme::DocumentedCommand;
 
 /// The part of a page that has not been executed yet.
 pub struct Guide<'a> {
@@ -52,26 +52,13 @@ impl<'a> Guide<'a> {
     }
 
     fn execute_commands(&self, block: &str) {
-        let mut lines = block.lines().peekable();
-        while let Some(line) = lines.next() {
-            let (host, line) = self.split_prompt(line).expect("a prompt");
+        for command in documented_commands(block, "# ") {
+            let mut nodes = self.hosts.nodes().into_iter();
+            let host = nodes.find(|node| node.name == command.host).unwrap();
 
-            let mut output = String::new();
-            while let Some(printed) = lines.next_if(|next| self.split_prompt(next).is_none()) {
-                output += printed;
-                output.push('\n');
-            }
-
-            let line = &self.with_token(line);
-            let output = &output;
-            run(host, &DocumentedCommand { line, output });
+            let line = &self.with_token(command.line);
+            run(host, &DocumentedCommand { line, ..command });
         }
-    }
-
-    fn split_prompt<'l>(&self, line: &'l str) -> Option<(&Machine, &'l str)> {
-        let (name, command) = line.split_once("# ")?;
-        let mut nodes = self.hosts.nodes().into_iter();
-        Some((nodes.find(|node| node.name == name)?, command))
     }
 
     fn with_token(&self, line: &str) -> String {
