@@ -76,7 +76,7 @@ impl LeaderContact {
             return None;
         }
 
-        let is_valid = !certificate.remaining(clock::system_now()).is_zero();
+        let is_valid = certificate.is_valid_at(clock::system_now());
         Some(explain(&outage.failures, is_valid))
     }
 

@@ -359,7 +359,7 @@ async fn renew(
         return refuse(UNKNOWN_NODE);
     };
     let node = peer.node_id;
-    let has_expired = peer.remaining(clock::system_now()).is_zero();
+    let has_expired = !peer.is_valid_at(clock::system_now());
 
     // In these two cases an outdated state could grant too much. It could also take too much: a
     // manager deletes its log when it gets the certificate of a worker.

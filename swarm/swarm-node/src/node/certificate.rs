@@ -60,11 +60,11 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
             sleep_until_renewal(identity.subject()).await;
         };
         let step = tokio::select! {
-                    () = is_old => Step::Renew,
-        step = wait_for_step(&mut assignments, &identity) => match step {
-                        Some(step) => step,
-                        None => return,
-                    },
+            () = is_old => Step::Renew,
+            step = wait_for_step(&mut assignments, &identity) => match step {
+                Some(step) => step,
+                None => return,
+            },
         };
 
         let was_valid = is_valid(&identity);
@@ -172,7 +172,7 @@ fn random_delay(nodes: usize) -> Duration {
 }
 
 fn is_valid(identity: &NodeIdentity) -> bool {
-    !identity.subject().remaining(clock::system_now()).is_zero()
+    identity.subject().is_valid_at(clock::system_now())
 }
 
 /// What the managers want to change about the certificates; `None`: nothing.
@@ -205,35 +205,33 @@ fn time_until_renewal(
     renewal_time: SystemTime,
     now: SystemTime,
 ) -> Option<Duration> {
-    if certificate.remaining(now).is_zero() {
-        None
-    } else {
+    if certificate.is_valid_at(now) {
         renewal_time.duration_since(now).ok()
+    } else {
+        None
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use swarm_state::{ClusterId, NodeId};
-
     use super::*;
-    use crate::security::CertRole;
 
     #[test]
     fn a_certificate_is_renewed_when_it_is_old_or_not_valid() {
-        let at = |hours: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(3600 * hours);
-        let certificate = PeerIdentity {
-            node_id: NodeId::from_random([1; 16]),
-            role: CertRole::Manager,
-            cluster_id: ClusterId::from_random([2; 16]),
-            not_before: at(10),
-            not_after: at(20),
-        };
-        let left = |hours| {
-            time_until_renewal(&certificate, at(16), at(hours)).map(|left| left.as_secs() / 3600)
-        };
-        assert_eq!([10, 12, 17, 21].map(left), [Some(6), Some(4), None, None]);
-        assert_eq!(left(9), None, "the clock was ahead when it was issued");
+        let certificate = PeerIdentity::valid_between(10, 20);
+        let renewal_time = PeerIdentity::at_hour(16);
+
+        // At hour 9, the clock was ahead when it was issued.
+        for (hour, hours_left) in [
+            (9, None),
+            (10, Some(6)),
+            (12, Some(4)),
+            (17, None),
+            (21, None),
+        ] {
+            let left = time_until_renewal(&certificate, renewal_time, PeerIdentity::at_hour(hour));
+            assert_eq!(left.map(|it| it.as_secs() / 3600), hours_left, "{hour}");
+        }
     }
 
     #[test]

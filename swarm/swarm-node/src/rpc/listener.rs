@@ -324,7 +324,7 @@ async fn handshake(
     // The TLS verifier accepts a certificate of any age, so that its node can renew it.
     let is_invalid = connection
         .peer()
-        .is_some_and(|peer| peer.remaining(clock::system_now()).is_zero());
+        .is_some_and(|peer| !peer.is_valid_at(clock::system_now()));
     if is_invalid && !matches!(hello, Hello::RenewCertificate(_)) {
         return Err(AcceptError::NotValid);
     }

@@ -129,16 +129,42 @@ impl PeerIdentity {
         self.not_after.duration_since(now).unwrap_or_default()
     }
 
+    /// Whether the certificate's validity has begun and not ended.
+    pub fn is_valid_at(&self, now: SystemTime) -> bool {
+        !self.remaining(now).is_zero()
+    }
+
+    /// The time from the beginning of the certificate's validity to its end.
+    pub fn lifetime(&self) -> Duration {
+        self.not_after
+            .duration_since(self.not_before)
+            .unwrap_or_default()
+    }
+
     /// The time to renew the certificate: after 50 % to 80 % of its validity, as SwarmKit.
     ///
     /// `random` selects the point, so that the nodes of a cluster do not renew at the same time.
     pub fn renewal_time(&self, random: u32) -> SystemTime {
-        let validity = self
-            .not_after
-            .duration_since(self.not_before)
-            .unwrap_or_default();
         let fraction = 0.5 + 0.3 * f64::from(random) / f64::from(u32::MAX);
-        self.not_before + validity.mul_f64(fraction)
+        self.not_before + self.lifetime().mul_f64(fraction)
+    }
+}
+
+#[cfg(test)]
+impl PeerIdentity {
+    /// The certificate of a worker. The hours count from 1970.
+    pub(crate) fn valid_between(first_hour: u64, last_hour: u64) -> Self {
+        Self {
+            node_id: NodeId::from_random([1; 16]),
+            role: CertRole::Worker,
+            cluster_id: ClusterId::from_random([2; 16]),
+            not_before: Self::at_hour(first_hour),
+            not_after: Self::at_hour(last_hour),
+        }
+    }
+
+    pub(crate) fn at_hour(hour: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(3600 * hour)
     }
 }
 

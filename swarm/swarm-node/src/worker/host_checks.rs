@@ -122,7 +122,7 @@ impl HostChecks {
         // Without a session, the finding about the leader names an invalid certificate.
         let identity = worker.managers.credentials().identity;
         let now = clock::system_now();
-        if worker.leader.has_session() || !identity.subject().remaining(now).is_zero() {
+        if worker.leader.has_session() || identity.subject().is_valid_at(now) {
             findings.extend(certificate::examine(identity.subject(), now));
         }
 
