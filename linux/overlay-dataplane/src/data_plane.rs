@@ -264,13 +264,6 @@ impl DataPlane {
         self.gateway
     }
 
-    /// The packet counters of the networks that this process forwards, by name. Empty before the
-    /// first such network.
-    #[must_use]
-    pub fn counters(&self) -> Vec<(String, u64)> {
-        self.shared.user_plane.counters()
-    }
-
     /// DNS queries by outcome and dropped packets by reason. Call it in the network namespace in
     /// which the data plane was started.
     #[must_use]

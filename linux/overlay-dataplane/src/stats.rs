@@ -2,11 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, fs,
+    fmt,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use overlay_linux::userspace::UserPlaneStats;
+use overlay_linux::{proc_net, userspace::UserPlaneStats};
 
 use crate::dns::QueryCounters;
 
@@ -20,6 +20,9 @@ pub struct DataPlaneStats {
     /// Packets that the kernel has dropped in the host's namespace since its creation, by reason.
     /// This includes the packets of other programs.
     pub kernel_drops: BTreeMap<String, u64>,
+    /// Packets that the user-space data plane has handled, by action: `sent`, `delivered`,
+    /// `answered`, `sealed` and `opened`. Empty if it does not run.
+    pub user_plane_packets: BTreeMap<&'static str, u64>,
     /// Packets that the user-space data plane has dropped, by reason. Empty if it does not run.
     pub user_plane_drops: BTreeMap<String, u64>,
     /// Packets of encrypted networks that were not accepted, by reason.
@@ -50,6 +53,7 @@ impl Counters {
         };
 
         if let Some(user_plane) = user_plane {
+            stats.user_plane_packets = user_plane_packets(user_plane);
             stats.user_plane_drops = self.user_plane_drops(user_plane);
             stats.encryption_drops = by_name(user_plane.seal.drops());
         }
@@ -75,6 +79,16 @@ impl Counters {
         drops.extend(of_sockets.map(|(reason, count)| (reason.to_owned(), count)));
         drops
     }
+}
+
+fn user_plane_packets(stats: &UserPlaneStats) -> BTreeMap<&'static str, u64> {
+    BTreeMap::from([
+        ("sent", stats.vtep.sent + stats.vtep.flooded),
+        ("delivered", stats.vtep.delivered),
+        ("answered", stats.vtep.replied),
+        ("sealed", stats.seal.sealed),
+        ("opened", stats.seal.opened),
+    ])
 }
 
 /// Takes the present sum of all ports, and returns the total.
@@ -103,29 +117,25 @@ fn by_name(drops: impl Iterator<Item = (impl fmt::Debug, u64)>) -> BTreeMap<Stri
 
 /// Leaves out the reasons that this kernel does not show.
 fn kernel_drops() -> BTreeMap<String, u64> {
-    let conntrack = read_proc("stat/nf_conntrack");
-    let snmp = read_proc("snmp");
-    let snmp6 = read_proc("snmp6");
-    let of_ip = |name: &str| {
-        let ipv6 = snmp6_counter(&snmp6, &format!("Ip6{name}"));
-        Some(snmp_counter(&snmp, "Ip:", name)? + ipv6.unwrap_or(0))
-    };
+    let snmp = proc_net::read("snmp").unwrap_or_default();
+    let snmp6 = proc_net::read("snmp6").unwrap_or_default();
 
-    let drops = [
-        ("conntrack", conntrack_counter(&conntrack, "drop")),
-        ("no_route", of_ip("OutNoRoutes")),
-        ("too_big", of_ip("FragFails")),
-        ("reassembly_failed", of_ip("ReasmFails")),
-    ];
+    let mut drops = BTreeMap::new();
+    if let Some(count) = proc_net::table_counter("nf_conntrack", "drop") {
+        drops.insert("conntrack".to_owned(), count);
+    }
+
+    for (reason, name) in [
+        ("no_route", "OutNoRoutes"),
+        ("too_big", "FragFails"),
+        ("reassembly_failed", "ReasmFails"),
+    ] {
+        if let Some(ipv4) = snmp_counter(&snmp, "Ip:", name) {
+            let ipv6 = snmp6_counter(&snmp6, &format!("Ip6{name}")).unwrap_or(0);
+            drops.insert(reason.to_owned(), ipv4 + ipv6);
+        }
+    }
     drops
-        .into_iter()
-        .filter_map(|(reason, count)| Some((reason.to_owned(), count?)))
-        .collect()
-}
-
-/// A file of the calling thread's network namespace; empty if the kernel lacks it.
-pub(crate) fn read_proc(name: &str) -> String {
-    fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
 }
 
 /// In `snmp`, each group has a line with names and one with values.
@@ -139,15 +149,6 @@ pub(crate) fn snmp_counter(text: &str, group: &str, name: &str) -> Option<u64> {
 fn snmp6_counter(text: &str, name: &str) -> Option<u64> {
     let mut words = text.split_whitespace().skip_while(|word| *word != name);
     words.nth(1)?.parse().ok()
-}
-
-/// `stat/nf_conntrack` has a line with names, and one with hexadecimal values for each CPU.
-fn conntrack_counter(text: &str, name: &str) -> Option<u64> {
-    let mut lines = text.lines();
-    let column = lines.next()?.split_whitespace().position(|it| it == name)?;
-    lines
-        .map(|line| u64::from_str_radix(line.split_whitespace().nth(column)?, 16).ok())
-        .sum()
 }
 
 #[cfg(test)]
@@ -164,11 +165,6 @@ mod tests {
 
         let snmp6 = "Ip6FragOKs   \t3\nIp6FragFails   \t4\n";
         assert_eq!(snmp6_counter(snmp6, "Ip6FragFails"), Some(4));
-
-        let conntrack =
-            "entries  drop early_drop\n00000005  0000000a 00000001\n00000005  00000010 00000001\n";
-        assert_eq!(conntrack_counter(conntrack, "drop"), Some(26));
-        assert_eq!(conntrack_counter("", "drop"), None);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The traffic of a network namespace, from counters that the kernel has anyway.
 
-use crate::stats::{read_proc, snmp_counter};
+use overlay_linux::proc_net;
+
+use crate::stats::snmp_counter;
 
 /// What a network namespace has sent and received, with IPv4 and IPv6.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -21,7 +23,7 @@ impl Traffic {
     /// interface are lost when it is removed.
     #[must_use]
     pub fn read() -> Option<Self> {
-        Self::parse(&read_proc("dev"), &read_proc("snmp"))
+        Self::parse(&proc_net::read("dev").ok()?, &proc_net::read("snmp").ok()?)
     }
 
     /// Adds what each counter has gained between two readings. One that has decreased adds nothing.

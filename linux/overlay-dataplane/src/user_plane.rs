@@ -55,11 +55,6 @@ impl UserPlaneHandle {
         }
     }
 
-    /// Its counters since the start, by name. Empty if it does not run.
-    pub(crate) fn counters(&self) -> Vec<(String, u64)> {
-        self.stats().as_ref().map(counters).unwrap_or_default()
-    }
-
     /// `None` if it does not run.
     pub(crate) fn stats(&self) -> Option<UserPlaneStats> {
         let plane = self.lifecycle().plane()?;
@@ -331,37 +326,6 @@ fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &Ingress
     for endpoint in topology.workloads.values().filter_map(|it| it.ingress) {
         table.add_local(port, endpoint.mac, []);
     }
-}
-
-/// Packets by outcome, and dropped ones by reason.
-fn counters(stats: &UserPlaneStats) -> Vec<(String, u64)> {
-    let kernel_drops: u64 = stats.ports.values().map(|port| port.kernel_drops).sum();
-    let queue_full: u64 = stats.ports.values().map(|port| port.queue_full).sum();
-    let outcomes = [
-        ("sent", stats.vtep.sent + stats.vtep.flooded),
-        ("delivered", stats.vtep.delivered),
-        ("answered", stats.vtep.replied),
-        ("sealed", stats.seal.sealed),
-        ("opened", stats.seal.opened),
-        ("kernel_drops", stats.underlay.kernel_drops + kernel_drops),
-        ("full", stats.underlay.queue_full + queue_full),
-    ];
-
-    let mut counters = Vec::new();
-    for (outcome, count) in outcomes {
-        counters.push((counter_name(outcome), count));
-    }
-    for (reason, count) in stats.vtep.drops() {
-        counters.push((counter_name(&format!("dropped_{reason}")), count));
-    }
-    for (reason, count) in stats.seal.drops() {
-        counters.push((counter_name(&format!("refused_seal_{reason:?}")), count));
-    }
-    counters
-}
-
-fn counter_name(text: &str) -> String {
-    format!("user_plane_{}", text.to_lowercase().replace(' ', "_"))
 }
 
 #[cfg(test)]

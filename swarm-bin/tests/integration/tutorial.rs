@@ -7,6 +7,7 @@ use std::{
 use test_harness::wait_until;
 
 use crate::common::{Cluster, User};
+use crate::diagnosis::get_text;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -515,28 +516,15 @@ fn random_bytes_are_counted_and_ignored(cluster: &Cluster) {
     cluster
         .docker(0, "network create -d overlay after-garbage")
         .expect_success();
-    let socket = cluster.nodes[0]
-        .docker_host
-        .strip_prefix("unix://")
-        .unwrap();
-    let answer = std::process::Command::new("curl")
-        .args([
-            "-s",
-            "-m",
-            "5",
-            "--unix-socket",
-            socket,
-            "http://daemon/counters",
-        ])
-        .output()
-        .unwrap();
-    let counters: serde_json::Value = serde_json::from_slice(&answer.stdout).unwrap();
-    let counter = |name: &str| counters[name].as_u64().unwrap();
-    assert!(counter("manager_bad_handshake") >= 8, "{counters}");
-    assert!(
-        counter("gossip_undecryptable") + counter("gossip_malformed") >= 20,
-        "{counters}"
-    );
+
+    let metrics = get_text(cluster, 0, "/metrics");
+    let counter = |labels: &str| -> u64 {
+        let (_, rest) = metrics.split_once(&format!("_total{{{labels}}} ")).unwrap();
+        rest.lines().next().unwrap().parse().unwrap()
+    };
+    assert!(counter("outcome=\"bad_handshake\"") >= 8, "{metrics}");
+    let refused = counter("reason=\"undecryptable\"") + counter("reason=\"malformed\"");
+    assert!(refused >= 20, "{metrics}");
 
     let chain = ["nft", "list", "chain", "ip", "swarm-gateway", "tunnels"];
     let listed = cluster

@@ -58,7 +58,6 @@ fn system_routes(app: &AppState) -> Router<AppState> {
         .route("/_ping", get(system::ping).head(system::ping_head))
         .route("/version", get(system::version))
         .route("/info", get(system::info))
-        .route("/counters", get(system::counters)) // extension
         .merge(metrics::router(app.node.clone())) // extension
         .route("/events", get(events::events).route_layer(with_engine))
 }

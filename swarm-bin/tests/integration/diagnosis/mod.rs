@@ -138,14 +138,18 @@ pub fn warnings(cluster: &Cluster, node: usize) -> String {
 
 /// The answer of a node's API; `null` if it is not JSON.
 pub fn get(cluster: &Cluster, node: usize, path: &str) -> Value {
+    serde_json::from_str(&get_text(cluster, node, path)).unwrap_or_default()
+}
+
+/// The answer of a node's API; empty if there is none.
+pub fn get_text(cluster: &Cluster, node: usize, path: &str) -> String {
     let socket = cluster.nodes[node]
         .docker_host
         .trim_start_matches("unix://");
     let url = format!("http://daemon{path}");
 
     let mut curl = cluster.session().command("curl");
-    let output = CommandOutput::run(curl.args(["-s", "--unix-socket", socket, &url]));
-    serde_json::from_str(&output.stdout).unwrap_or_default()
+    CommandOutput::run(curl.args(["-s", "--unix-socket", socket, &url])).stdout
 }
 
 /// Calls `attempt` until it succeeds. Panics with its last error after [`TIMEOUT`].

@@ -15,6 +15,11 @@ pub(super) fn write(out: &mut Writer<'_>, stats: &NodeStats) -> fmt::Result {
     write_drops(out, &stats.data_plane)?;
 
     out.counters(
+        "swarm_user_plane_packets",
+        "Packets that the user-space data plane has handled.",
+        by("action", stats.data_plane.user_plane_packets.clone()),
+    )?;
+    out.counters(
         "swarm_dns_queries",
         "DNS queries of this node's tasks and attachments.",
         by("outcome", stats.data_plane.dns_queries.clone()),

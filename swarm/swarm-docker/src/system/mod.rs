@@ -1,4 +1,4 @@
-//! Handlers of `/_ping`, `/version`, `/info` and `/counters`.
+//! Handlers of `/_ping`, `/version` and `/info`.
 
 mod info;
 mod swarm_info;
@@ -85,11 +85,6 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
         kernel_version: kernel_release(),
         build_time: "",
     })
-}
-
-/// `GET /counters`: counters of received and refused messages since the node joined. An extension.
-pub(crate) async fn counters(State(app): State<AppState>) -> Json<BTreeMap<String, u64>> {
-    Json(app.node.counters())
 }
 
 /// Clients refuse old releases of Docker by this number. So it is that of the release with our

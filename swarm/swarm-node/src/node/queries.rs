@@ -145,43 +145,6 @@ impl Node {
         self.active()?.worker.cluster.assignment()
     }
 
-    /// Counters by name since the node became active: connections and datagrams by outcome.
-    #[must_use]
-    pub fn counters(&self) -> BTreeMap<String, u64> {
-        let Some(node) = self.active() else {
-            return BTreeMap::new();
-        };
-
-        let mut counters = Vec::new();
-        if let Some(manager) = &node.manager {
-            let port = manager.listener_stats();
-            counters.extend([
-                ("manager_accepted", port.accepted),
-                ("manager_bad_handshake", port.bad_handshake),
-                ("manager_timed_out", port.timed_out),
-                ("manager_bad_hello", port.bad_hello),
-                ("manager_unauthorised", port.unauthorised),
-                ("manager_over_limit", port.over_limit),
-            ]);
-        }
-        if let Some(gossip) = node.worker.cluster.gossip().map(|gossip| gossip.stats()) {
-            counters.extend([
-                ("gossip_datagrams_in", gossip.datagrams_in),
-                ("gossip_undecryptable", gossip.undecryptable),
-                ("gossip_malformed", gossip.malformed),
-                ("gossip_streams_in", gossip.streams_in),
-                ("gossip_streams_refused", gossip.streams_refused),
-                ("gossip_records_refused", gossip.records_refused),
-            ]);
-        }
-
-        counters
-            .into_iter()
-            .map(|(name, count)| (name.to_owned(), count))
-            .chain(node.worker.network.data_plane.counters())
-            .collect()
-    }
-
     /// Differences between the desired networking state and the kernel that could not be removed;
     /// empty on a healthy node.
     #[must_use]

@@ -108,7 +108,8 @@ fn user_space_data_plane_carries_tcp_and_udp_over_both_ip_versions() {
                 .any(|link| link.starts_with("ob") || link.starts_with("ov")),
             "{links:?}"
         );
-        assert!(setup.cluster.nodes[node].handle.counters()["user_plane_sent"] > 0);
+        let stats = setup.cluster.nodes[node].handle.stats().unwrap();
+        assert!(stats.data_plane.user_plane_packets["sent"] > 0);
     }
 }
 
@@ -152,10 +153,10 @@ fn encrypted_network_cannot_be_read_between_the_nodes() {
         "the capture contains the datagrams"
     );
     for node in &encrypted.cluster.nodes {
-        let counters = node.handle.counters();
+        let packets = node.handle.stats().unwrap().data_plane.user_plane_packets;
         assert!(
-            counters["user_plane_sealed"] > 0 && counters["user_plane_opened"] > 0,
-            "{counters:?}"
+            packets["sealed"] > 0 && packets["opened"] > 0,
+            "{packets:?}"
         );
     }
 }
