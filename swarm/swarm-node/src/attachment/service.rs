@@ -132,8 +132,11 @@ impl Service {
 
         // The VIP in the ingress network is only reserved.
         let ingress = state.ingress().map(|ingress| ingress.id);
-        let vips = service.endpoint.virtual_ips.iter();
-        let vips = vips.filter(|vip| Some(vip.network) != ingress);
+        let vips = service
+            .endpoint
+            .virtual_ips
+            .iter()
+            .filter(|vip| Some(vip.network) != ingress);
 
         let ports = service.endpoint.ports.iter().map(|port| ServicePort {
             protocol: port.protocol(),

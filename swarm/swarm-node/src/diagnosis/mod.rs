@@ -57,7 +57,9 @@ impl NodeReport {
     pub(crate) fn sanitize(&mut self, nodes: usize) {
         self.links.truncate(nodes);
         self.findings.truncate(MAX_FINDINGS);
-        self.findings.iter_mut().for_each(Finding::sanitize);
+        for finding in &mut self.findings {
+            finding.sanitize();
+        }
     }
 }
 

@@ -180,7 +180,8 @@ mod tests {
     fn only_an_access_that_does_not_finish_is_reported() {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().build().unwrap();
-        let (dir, limit) = (Path::new("/data"), Duration::from_millis(1));
+        let dir = Path::new("/data");
+        let limit = Duration::from_millis(1);
 
         let finished = report_if_hanging(dir, limit, ready(()), |finding| panic!("{finding}"));
         runtime.block_on(finished);

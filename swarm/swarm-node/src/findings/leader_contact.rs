@@ -57,8 +57,8 @@ impl LeaderContact {
     }
 
     pub(crate) fn session_failed(&self, manager: SocketAddr, failure: SessionFailure) {
-        let mut outage = self.outage();
-        let outage = outage.get_or_insert_with(|| Outage {
+        let mut guard = self.outage();
+        let outage = guard.get_or_insert_with(|| Outage {
             since: clock::instant(),
             failures: BTreeMap::new(),
         });
@@ -70,8 +70,8 @@ impl LeaderContact {
 
     /// The finding of a node with this certificate, if it has had no session for a while.
     pub(crate) fn finding(&self, certificate: &PeerIdentity) -> Option<Finding> {
-        let outage = self.outage();
-        let outage = outage.as_ref()?;
+        let guard = self.outage();
+        let outage = guard.as_ref()?;
         if clock::instant().duration_since(outage.since) < MIN_DURATION {
             return None;
         }

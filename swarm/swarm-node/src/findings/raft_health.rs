@@ -43,15 +43,16 @@ mod tests {
 
     #[test]
     fn a_long_write_is_a_hang_unless_the_disk_is_known_to_be_slow() {
-        let problem = |wait, last| {
-            let mut health = Health::default();
-            health.disk_wait = Duration::from_millis(wait);
-            health.write_time = Duration::from_millis(last);
-            examine(&health, Path::new("/data")).map(|finding| finding.problem)
-        };
-
         assert_eq!(problem(900, 100), None);
         assert!(problem(3000, 0).unwrap().contains("hangs"));
         assert_eq!(problem(3000, 4000), None);
+    }
+
+    /// For these milliseconds of the present write and of the last one.
+    fn problem(present: u64, last: u64) -> Option<String> {
+        let mut health = Health::default();
+        health.disk_wait = Duration::from_millis(present);
+        health.write_time = Duration::from_millis(last);
+        examine(&health, Path::new("/data")).map(|finding| finding.problem)
     }
 }

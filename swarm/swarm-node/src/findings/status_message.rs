@@ -49,11 +49,8 @@ mod tests {
 
     #[test]
     fn another_object_is_sent_at_once_and_another_figure_later() {
-        let slow = |object: &str, seconds: u8| {
-            let problem = format!("{object} took {seconds} s");
-            [Finding::new(Cause::SlowDisk, problem, "Wait").about(object)]
-        };
-        let (now, mut message) = (clock::instant(), StatusMessage::default());
+        let now = clock::instant();
+        let mut message = StatusMessage::default();
 
         assert_eq!(message.update(now, &[]), None);
         assert_eq!(
@@ -66,5 +63,10 @@ mod tests {
         let later = now + REFRESH_INTERVAL;
         assert!(message.update(later, &slow("b", 3)).is_some());
         assert_eq!(message.update(later, &[]).unwrap(), "");
+    }
+
+    fn slow(object: &str, seconds: u8) -> [Finding; 1] {
+        let problem = format!("{object} took {seconds} s");
+        [Finding::new(Cause::SlowDisk, problem, "Wait").about(object)]
     }
 }

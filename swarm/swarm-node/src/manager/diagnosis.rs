@@ -33,8 +33,11 @@ impl Manager {
             }
         }
 
-        let silent = nodes.iter().filter(|node| node.report.is_none());
-        let silent: Vec<NodeId> = silent.map(|node| node.id).collect();
+        let silent: Vec<NodeId> = nodes
+            .iter()
+            .filter(|node| node.report.is_none())
+            .map(|node| node.id)
+            .collect();
         let mut swarm_findings = self.swarm_findings();
         swarm_findings.extend(self.read(|state| swarm::silent_nodes(state, &silent)));
 
@@ -55,7 +58,9 @@ impl Manager {
 
         // The texts contain the errors of tasks, which workers have reported.
         let mut findings = self.read(|state| swarm::examine(state, clock::now(), &running));
-        findings.iter_mut().for_each(Finding::sanitize);
+        for finding in &mut findings {
+            finding.sanitize();
+        }
         findings
     }
 }

@@ -23,8 +23,11 @@ impl Manager {
     /// What a replaced manager tells the operator.
     pub(crate) fn replacement(&self) -> Option<Finding> {
         let newest = self.credentials().epoch.epoch();
-        let successor = newest.manager.filter(|_| newest > self.epoch)?;
+        if newest <= self.epoch {
+            return None;
+        }
 
+        let successor = newest.manager?;
         Some(Finding::new(
             Cause::FormerManager,
             format!(

@@ -30,8 +30,7 @@ impl Manager {
             .filter_map(|member| member.addr.parse().ok())
             .collect();
 
-        let members = self.gossip.get().map(|gossip| gossip.members());
-        let members = members.unwrap_or_default();
+        let members = self.gossip.get().map(|it| it.members()).unwrap_or_default();
         let alive = members
             .iter()
             .find(|it| it.state.is_up() && it.name.as_str() == member.node.as_str());

@@ -152,25 +152,6 @@ mod tests {
         let third = create_successor(&second, 2).unwrap();
         let fourth = create_successor(&third, 3).unwrap();
 
-        let trusts = |trusted: &StoredCa, issuer: &StoredCa| {
-            let key = NodeKey::generate().unwrap();
-            let node = NodeCertificate {
-                node_id: NodeId::from_random([1; 16]),
-                role: CertRole::Manager,
-                cluster_id: ClusterId::from_random([2; 16]),
-            };
-            let ca = RootCa::from_pem(&issuer.certificate, &issuer.key).unwrap();
-            let certificate = ca
-                .sign_csr(&key.csr().unwrap(), &node, Validity::for_node(now))
-                .unwrap();
-            let chain = certificate + &issuer.cross_signed;
-            let identity =
-                NodeIdentity::new(trusted.certificate.as_str(), chain, key.pem()).unwrap();
-            let issuer = tls_info("", &issuer.certificate).cert_issuer_public_key;
-            assert_eq!(identity.tls_info().cert_issuer_public_key, issuer);
-            check_chain(&identity).is_ok()
-        };
-
         assert!(
             trusts(&first, &second) && trusts(&second, &third),
             "during a replacement"
@@ -184,5 +165,25 @@ mod tests {
             "chains do not grow with each replacement"
         );
         assert!(!trusts(&third, &second));
+    }
+
+    /// Whether a node with the root certificate of `trusted` accepts a certificate of `issuer`.
+    fn trusts(trusted: &StoredCa, issuer: &StoredCa) -> bool {
+        let key = NodeKey::generate().unwrap();
+        let node = NodeCertificate {
+            node_id: NodeId::from_random([1; 16]),
+            role: CertRole::Manager,
+            cluster_id: ClusterId::from_random([2; 16]),
+        };
+        let validity = Validity::for_node(clock::system_now());
+
+        let ca = RootCa::from_pem(&issuer.certificate, &issuer.key).unwrap();
+        let certificate = ca.sign_csr(&key.csr().unwrap(), &node, validity).unwrap();
+        let chain = certificate + &issuer.cross_signed;
+        let identity = NodeIdentity::new(trusted.certificate.as_str(), chain, key.pem()).unwrap();
+
+        let issuer_key = tls_info("", &issuer.certificate).cert_issuer_public_key;
+        assert_eq!(identity.tls_info().cert_issuer_public_key, issuer_key);
+        check_chain(&identity).is_ok()
     }
 }

@@ -60,8 +60,9 @@ impl Node {
         let mut original = load_verdict(&config.data_dir);
 
         // A daemon that has seen its address change need not ask, and must not lose time.
-        let former = state.moved_from.filter(|_| !state.has_moved_running);
-        if let (None, Some(former)) = (original, former)
+        if original.is_none()
+            && !state.has_moved_running
+            && let Some(former) = state.moved_from
             && let Some(saved) = worker::load_assignment(&config.data_dir, node)
             && !saved.is_for(state.addresses.control.advertised)
         {

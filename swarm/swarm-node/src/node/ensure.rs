@@ -75,9 +75,9 @@ impl Node {
     /// # Errors
     /// This node is not a manager.
     pub fn join_token(&self, role: NodeRole) -> Result<String, RequestError> {
-        let tokens = self.read(|state| Some(state.cluster()?.tokens.clone()))?;
-        let tokens =
-            tokens.ok_or_else(|| unavailable("this manager has no state yet; try again"))?;
+        let Some(tokens) = self.read(|state| Some(state.cluster()?.tokens.clone()))? else {
+            return Err(unavailable("this manager has no state yet; try again"));
+        };
 
         Ok(match role {
             NodeRole::Worker => tokens.worker,
@@ -183,8 +183,9 @@ impl Node {
         self.require_manager(&what)?;
 
         self.read_barrier().await?;
-        let service = self.read(|state| state.service(id).cloned())?;
-        let mut service = service.ok_or_else(|| changed_meanwhile(&options.name))?;
+        let Some(mut service) = self.read(|state| state.service(id).cloned())? else {
+            return Err(changed_meanwhile(&options.name));
+        };
         options.set_ports_of(&mut service.spec);
 
         let update = Operation::UpdateService {

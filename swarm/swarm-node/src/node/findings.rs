@@ -101,11 +101,6 @@ fn unkept_sockets(reason: &str) -> Finding {
 }
 
 async fn watch_disk(node: Weak<Inner>) {
-    let publish = |finding| {
-        if let Some(node) = node.upgrade() {
-            *lock(&node.disk_finding) = finding;
-        }
-    };
     let mut write_times = disk::WriteTimes::default();
 
     for round in 1_u64.. {
@@ -121,15 +116,22 @@ async fn watch_disk(node: Weak<Inner>) {
             (write_time, disk::examine(&dir))
         });
 
-        let examined =
-            disk::report_if_hanging(&data_dir, HANG_TIME, access, |it| publish(Some(it)));
+        let examined = disk::report_if_hanging(&data_dir, HANG_TIME, access, |finding| {
+            set_disk_finding(&node, Some(finding));
+        });
         if let Ok((write_time, finding)) = examined.await {
             if let Some(duration) = write_time {
                 write_times.record(duration);
             }
-            publish(finding.or_else(|| write_times.finding(&data_dir)));
+            set_disk_finding(&node, finding.or_else(|| write_times.finding(&data_dir)));
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn set_disk_finding(node: &Weak<Inner>, finding: Option<Finding>) {
+    if let Some(node) = node.upgrade() {
+        *lock(&node.disk_finding) = finding;
     }
 }
 

@@ -79,8 +79,9 @@ fn unchangeable(option: &str) -> RequestError {
 }
 
 async fn update_cluster(node: &Node, options: &SwarmSpec) -> Result<(), RequestError> {
-    let cluster = node.read(|state| state.cluster().cloned())?;
-    let cluster = cluster.ok_or_else(|| internal("the state contains no cluster"))?;
+    let Some(cluster) = node.read(|state| state.cluster().cloned())? else {
+        return Err(internal("the state contains no cluster"));
+    };
     let spec = merge(&cluster.spec, options).map_err(internal)?;
     if spec == cluster.spec {
         return Ok(());
@@ -99,8 +100,9 @@ async fn update_availability(node: &Node, id: NodeId, option: &str) -> Result<()
         return Ok(());
     }
 
-    let own = node.read(|state| state.node(id).cloned())?;
-    let own = own.ok_or_else(|| internal("the state does not contain this node"))?;
+    let Some(own) = node.read(|state| state.node(id).cloned())? else {
+        return Err(internal("the state does not contain this node"));
+    };
     let update = Operation::UpdateNode {
         id,
         version: own.meta.version,
@@ -144,7 +146,6 @@ mod tests {
 
     #[test]
     fn given_settings_replace_the_present_ones_and_the_others_stay() {
-        let spec = |json| serde_json::from_value::<SwarmSpec>(json).unwrap();
         let present = spec(json!({"Raft": {"SnapshotInterval": 77}})).with_defaults();
         let options = spec(json!({
             "Orchestration": {"TaskHistoryRetentionLimit": 0},
@@ -161,13 +162,6 @@ mod tests {
 
     #[test]
     fn settings_of_the_networks_are_accepted_only_if_they_stay() {
-        let cluster = Cluster::new(ClusterId::from_random([1; 16]));
-        let accepts = |change: fn(&mut InitRequest)| {
-            let mut request = InitRequest::default();
-            change(&mut request);
-            check_options(&request, Some(&cluster)).is_ok()
-        };
-
         assert!(accepts(|it| it.data_path_port = 4789));
         assert!(accepts(|it| it.subnet_size = 24));
         assert!(!accepts(|it| it.data_path_port = 5000));
@@ -176,5 +170,17 @@ mod tests {
             |it| it.default_pools = vec!["10.9.0.0/16".parse().unwrap()]
         ));
         assert!(!accepts(|it| it.availability = "maybe".to_owned()));
+    }
+
+    fn spec(json: Value) -> SwarmSpec {
+        serde_json::from_value(json).unwrap()
+    }
+
+    /// Whether a new cluster accepts the default request with this change.
+    fn accepts(change: fn(&mut InitRequest)) -> bool {
+        let cluster = Cluster::new(ClusterId::from_random([1; 16]));
+        let mut request = InitRequest::default();
+        change(&mut request);
+        check_options(&request, Some(&cluster)).is_ok()
     }
 }

@@ -77,15 +77,21 @@ impl Node {
 
 fn gossip_stats(agent: &Agent) -> GossipStats {
     let members = agent.members();
-    let count = |state| members.iter().filter(|it| it.state == state).count();
+
+    let counts = MEMBER_STATES.map(|(name, state)| {
+        let count = members.iter().filter(|it| it.state == state).count();
+        (name, count)
+    });
 
     GossipStats {
-        members: BTreeMap::from([
-            ("alive", count(MemberState::Alive)),
-            ("suspect", count(MemberState::Suspect)),
-            ("dead", count(MemberState::Dead)),
-            ("left", count(MemberState::Left)),
-        ]),
+        members: counts.into(),
         counters: agent.stats(),
     }
 }
+
+const MEMBER_STATES: [(&str, MemberState); 4] = [
+    ("alive", MemberState::Alive),
+    ("suspect", MemberState::Suspect),
+    ("dead", MemberState::Dead),
+    ("left", MemberState::Left),
+];

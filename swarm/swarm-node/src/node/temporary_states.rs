@@ -24,8 +24,10 @@ impl Node {
         manager: &Manager,
         operation: &Operation,
     ) -> Result<(), RequestError> {
-        let is_settled = || !manager.read(|state| state.awaits_role_change(operation));
-        wait_until(ROLE_CHANGE_TIMEOUT, is_settled).await;
+        wait_until(ROLE_CHANGE_TIMEOUT, || {
+            !manager.read(|state| state.awaits_role_change(operation))
+        })
+        .await;
 
         if let Some(node) = manager.read(|state| demoted_node(state, operation))
             && !wait_until(REACHABILITY_TIMEOUT, || {

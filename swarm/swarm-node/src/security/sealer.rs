@@ -103,9 +103,6 @@ mod tests {
         let records: Vec<Vec<u8>> = (0..3).map(|_| sealer.seal(b"name", b"secret")).collect();
         assert!(records[0] != records[1] && !records[0].windows(6).any(|part| part == b"secret"));
 
-        let open = |key: [u8; 32], purpose, name: &[u8], sealed: &[u8]| {
-            Sealer::new(&key, purpose).open(name, sealed)
-        };
         for record in &records {
             assert_eq!(open([1; 32], "log", b"name", record).unwrap(), b"secret");
             assert_eq!(open([2; 32], "log", b"name", record), None);
@@ -118,5 +115,9 @@ mod tests {
                 assert_eq!(open([1; 32], "log", b"name", &record[..at]), None);
             }
         }
+    }
+
+    fn open(key: [u8; 32], purpose: &'static str, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        Sealer::new(&key, purpose).open(name, sealed)
     }
 }

@@ -20,8 +20,8 @@ pub(super) async fn run(worker: Arc<Worker>) {
         }
         sleep(INTERVAL).await;
 
-        let ended = worker.runtime.ended();
-        let ended: Vec<TaskId> = ended.iter().filter_map(|id| id.parse().ok()).collect();
+        let names = worker.runtime.ended();
+        let ended: Vec<TaskId> = names.iter().filter_map(|id| id.parse().ok()).collect();
         for tasks in ended.chunks(MAX_TASKS_PER_REQUEST) {
             let session = worker.leader.session().await;
             let request = Request::FindDeletedTasks(tasks.to_vec());

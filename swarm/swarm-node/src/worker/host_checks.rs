@@ -23,6 +23,8 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The leader answers all nodes, so they ask it less often.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What is kept from one round to the next.
 struct HostChecks {
@@ -81,7 +83,12 @@ async fn examine_host(worker: &Arc<Worker>) {
 
 async fn compare_clocks(worker: &Worker) {
     loop {
-        sleep(INTERVAL).await;
+        sleep(CLOCK_INTERVAL).await;
+
+        // Without a leader, there is nothing to compare with.
+        if !worker.leader.has_session() {
+            worker.clock_finding.send_replace(None);
+        }
         let session = worker.leader.session().await;
 
         let asked = clock::now();
@@ -92,12 +99,6 @@ async fn compare_clocks(worker: &Worker) {
             _ => None,
         };
         worker.clock_finding.send_replace(finding);
-
-        // Without a leader, there is nothing to compare with.
-        sleep(INTERVAL).await;
-        if !worker.leader.has_session() {
-            worker.clock_finding.send_replace(None);
-        }
     }
 }
 
@@ -220,21 +221,21 @@ fn examine_firewall(
 
 fn node_ports(worker: &Worker, assignment: &Assignment, uplinks: &Uplinks) -> [NodePort; 4] {
     let addresses = &worker.config.addresses;
-    let named = |addr: &dyn Fn(&AssignedNode) -> Option<IpAddr>| -> Vec<(String, IpAddr)> {
-        let peers = peers(assignment);
-        peers
-            .filter_map(|peer| Some((peer.hostname.clone(), addr(peer)?)))
-            .collect()
-    };
+    let control = named_addresses(peers(assignment), |peer| peer.addr);
+    let data_path = named_addresses(peers(assignment), data_path_addr);
 
-    let gossip = |transport| NodePort {
-        transport,
+    let gossip_tcp = NodePort {
+        transport: Transport::Tcp,
         number: worker.config.node.gossip_port,
         state: FlowState::New,
         device: Device::named(&uplinks.control),
         local: addresses.control.local,
-        clients: named(&|peer| peer.addr),
-        servers: named(&|peer| peer.addr),
+        clients: control.clone(),
+        servers: control,
+    };
+    let gossip_udp = NodePort {
+        transport: Transport::Udp,
+        ..gossip_tcp.clone()
     };
     let tunnel = NodePort {
         transport: Transport::Udp,
@@ -242,29 +243,38 @@ fn node_ports(worker: &Worker, assignment: &Assignment, uplinks: &Uplinks) -> [N
         state: FlowState::Untracked,
         device: Device::named(&uplinks.data_path),
         local: addresses.data_path.local,
-        clients: named(&data_path_addr),
-        servers: named(&data_path_addr),
+        clients: data_path.clone(),
+        servers: data_path,
     };
 
     // All nodes connect to the managers that have the same port as this node.
     let port = addresses.listen.port();
-    let is_manager = |peer: &AssignedNode| {
-        let mut managers = assignment.managers.iter();
-        managers.any(|(id, addr)| *id == peer.id && addr.ends_with(&format!(":{port}")))
-    };
-    let manager = NodePort {
+    let managers = peers(assignment).filter(|peer| is_manager_at(assignment, peer, port));
+    let mut manager = NodePort {
         number: port,
-        clients: named(&|peer| peer.addr.filter(|_| assignment.role == NodeRole::Manager)),
-        servers: named(&|peer| peer.addr.filter(|_| is_manager(peer))),
-        ..gossip(Transport::Tcp)
+        servers: named_addresses(managers, |peer| peer.addr),
+        ..gossip_tcp.clone()
     };
+    if assignment.role != NodeRole::Manager {
+        manager.clients.clear();
+    }
 
-    [
-        gossip(Transport::Tcp),
-        gossip(Transport::Udp),
-        tunnel,
-        manager,
-    ]
+    [gossip_tcp, gossip_udp, tunnel, manager]
+}
+
+/// The names and addresses of the nodes that have such an address.
+fn named_addresses<'a>(
+    nodes: impl Iterator<Item = &'a AssignedNode>,
+    address: fn(&AssignedNode) -> Option<IpAddr>,
+) -> Vec<(String, IpAddr)> {
+    nodes
+        .filter_map(|node| Some((node.hostname.clone(), address(node)?)))
+        .collect()
+}
+
+fn is_manager_at(assignment: &Assignment, node: &AssignedNode, port: u16) -> bool {
+    let mut managers = assignment.managers.iter();
+    managers.any(|(id, addr)| *id == node.id && addr.ends_with(&format!(":{port}")))
 }
 
 /// Also those that are down: this host's firewall may be the reason.

@@ -15,15 +15,21 @@ pub(super) async fn visit_each<T: Send + 'static, R: Send + 'static>(
         return Vec::new();
     };
 
-    let visit = move || {
-        let results = items.into_iter().filter_map(|(netns, item)| {
-            netns.enter().ok()?;
-            read(&item).map(|result| (item, result))
-        });
-        results.collect()
-    };
-    match spawn_blocking(move || first.run(visit)).await {
+    match spawn_blocking(move || first.run(move || visit(items, read))).await {
         Ok(Ok(results)) => results,
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
+}
+
+/// Leaves the calling thread in the last namespace.
+fn visit<T, R>(items: Vec<(Arc<NetNs>, T)>, read: fn(&T) -> Option<R>) -> Vec<(T, R)> {
+    let mut results = Vec::new();
+    for (netns, item) in items {
+        if netns.enter().is_ok()
+            && let Some(result) = read(&item)
+        {
+            results.push((item, result));
+        }
+    }
+    results
 }

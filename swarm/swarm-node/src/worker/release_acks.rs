@@ -24,9 +24,11 @@ pub(super) async fn run(worker: Arc<Worker>) {
             && assignment.epoch == worker.managers.credentials().epoch.epoch()
             && assignment.release_seq > *worker.reports.release_seq.borrow()
         {
-            let is_used = || data_plane.read(|state| uses_released(state, &assignment));
-            let pass = async { data_plane.sync().await.is_complete() };
-            usage = check(is_used, pass).await;
+            usage = check(
+                || data_plane.read(|state| uses_released(state, &assignment)),
+                async { data_plane.sync().await.is_complete() },
+            )
+            .await;
 
             if usage == Usage::Unused {
                 worker

@@ -87,17 +87,19 @@ pub(super) async fn run(worker: Arc<Worker>) {
 
 /// The members of the gossip that are nodes of the swarm.
 pub(crate) fn members(agent: &Agent) -> Vec<Member> {
-    let members = agent.members();
-    let members = members.iter().filter_map(|member| {
-        Some(Member {
-            node: member.name.as_str().parse().ok()?,
-            addr: member.addr.ip(),
-            is_up: member.state.is_up(),
-            is_suspected: member.state == MemberState::Suspect,
-            has_left: member.state == MemberState::Left,
-        })
-    });
-    members.collect()
+    let mut nodes = Vec::new();
+    for member in agent.members().iter() {
+        if let Ok(node) = member.name.as_str().parse() {
+            nodes.push(Member {
+                node,
+                addr: member.addr.ip(),
+                is_up: member.state.is_up(),
+                is_suspected: member.state == MemberState::Suspect,
+                has_left: member.state == MemberState::Left,
+            });
+        }
+    }
+    nodes
 }
 
 /// Reports the node's findings whenever they change. The leader forgets them at the start of a
@@ -309,9 +311,12 @@ impl Session<'_> {
                 } => logs.start(request, tasks, options),
                 LeaderMessage::StopLogs { request } => logs.stop(request),
                 LeaderMessage::Question { request, question } => {
+                    // Otherwise each answered question would stay in memory until the session ends.
                     while reporters.try_join_next().is_some() {}
-                    let (worker, messages) = (Arc::clone(worker), messages.clone());
-                    reporters.spawn(questions::answer(worker, messages, request, question));
+
+                    let answer =
+                        questions::answer(Arc::clone(worker), messages.clone(), request, question);
+                    reporters.spawn(answer);
                 }
             }
         }

@@ -52,11 +52,11 @@ pub(super) async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<
 
     let (progress, texts) = watch::channel(String::new());
     let on_progress = move |text| drop(progress.send_replace(text));
-    let prepared = tokio::select! {
-        prepared = worker.runtime.prepare(&launch, &on_progress) => prepared,
+    let result = tokio::select! {
+        result = worker.runtime.prepare(&launch, &on_progress) => result,
         never = report_progress(worker, assigned.task.id, texts) => match never {},
     };
-    let prepared = prepared.map_err(|error| error.to_string())?;
+    let prepared = result.map_err(|error| error.to_string())?;
 
     let own_check = container.health_check();
     launch.health_check = HealthCheck::merge(own_check.as_ref(), prepared.health_check.as_ref());

@@ -19,11 +19,12 @@ pub(crate) fn examine(
 ) -> Option<Finding> {
     let ahead = asked.min(answered).since(leader_time);
     let behind = leader_time.since(asked.max(answered));
-    let (offset, direction) = (ahead, "ahead of").max((behind, "behind"));
+    let offset = ahead.max(behind);
     if offset <= MAX_OFFSET {
         return None;
     }
 
+    let direction = if ahead > behind { "ahead of" } else { "behind" };
     let seconds = offset.as_secs_f64().round();
     Some(Finding::new(
         Cause::ClockSkew,
@@ -41,15 +42,16 @@ mod tests {
 
     #[test]
     fn only_a_difference_that_no_delay_explains_is_reported() {
-        let problem = |times: [i64; 3]| {
-            let [asked, answered, leader] = times.map(|it| Timestamp::from_millis(it * 1000));
-            examine(asked, answered, leader, "master").map(|it| it.problem)
-        };
-
         assert_eq!(problem([100, 100, 104]), None);
         assert_eq!(problem([100, 200, 101]), None, "a late answer");
         assert_eq!(problem([100, 200, 199]), None, "a late question");
         assert!(problem([100, 101, 131]).unwrap().contains("30 s behind"));
         assert!(problem([100, 101, 70]).unwrap().contains("30 s ahead of"));
+    }
+
+    /// For these seconds of the question, of the answer, and on the leader's clock.
+    fn problem(times: [i64; 3]) -> Option<String> {
+        let [asked, answered, leader] = times.map(|it| Timestamp::from_millis(it * 1000));
+        examine(asked, answered, leader, "master").map(|it| it.problem)
     }
 }

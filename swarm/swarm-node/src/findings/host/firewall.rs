@@ -18,7 +18,7 @@ use overlay_linux::{
 use crate::findings::{Cause, Finding, names};
 
 /// A port on which this node and its peers talk to each other.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct NodePort {
     pub(crate) transport: Transport,
     pub(crate) number: u16,
@@ -51,43 +51,8 @@ pub(crate) fn examine_forwarded(
     uplink: &Device,
     version: IpVersion,
 ) -> Option<Finding> {
-    let remote = Some(match version {
-        IpVersion::V4 => IpAddr::from(REMOTE_IPV4),
-        IpVersion::V6 => IpAddr::from(REMOTE_IPV6),
-    });
-    let published = |output| Packet {
-        input: Some(uplink.clone()),
-        output: Some(Device::named(output)),
-        source: remote,
-        has_dnat: true,
-        ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
-    };
-    let outbound = Packet {
-        input: Some(Device::named(GATEWAY_BRIDGE)),
-        output: Some(uplink.clone()),
-        destination: remote,
-        ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
-    };
-
-    // Packets of a workload arrive on the bridge, and those for it leave through its own link.
-    let to_workload = Packet {
-        output: Some(Device::named(WORKLOAD_LINK)),
-        ..outbound.reply()
-    };
-    let from_workload = Packet {
-        input: Some(Device::named(GATEWAY_BRIDGE)),
-        ..published(WORKLOAD_LINK).reply()
-    };
-    let of_ports = [
-        published(INGRESS_DEVICE),
-        published(INGRESS_DEVICE).reply(),
-        published(WORKLOAD_LINK),
-        from_workload,
-    ];
-
-    let find_drop = |packet: &Packet| firewall.find_drop(&Hook::Forward, packet);
-    let of_ports = of_ports.iter().find_map(find_drop);
-    let of_tasks = [outbound, to_workload].iter().find_map(find_drop);
+    let of_ports = find_forward_drop(firewall, &published_packets(uplink, version));
+    let of_tasks = find_forward_drop(firewall, &outbound_packets(uplink, version));
     let (blocker, affected) = match (of_ports, of_tasks) {
         (Some(blocker), Some(_)) => (
             blocker,
@@ -145,6 +110,60 @@ pub(crate) fn examine_ports(firewall: &Firewall, ports: &[NodePort]) -> Vec<Find
     findings
 }
 
+fn find_forward_drop(firewall: &Firewall, packets: &[Packet]) -> Option<Blocker> {
+    packets
+        .iter()
+        .find_map(|packet| firewall.find_drop(&Hook::Forward, packet))
+}
+
+/// Requests to a published port and their replies, for a task on another node and for a local one.
+fn published_packets(uplink: &Device, version: IpVersion) -> [Packet; 4] {
+    let to_mesh = Packet {
+        input: Some(uplink.clone()),
+        output: Some(Device::named(INGRESS_DEVICE)),
+        source: Some(remote_host(version)),
+        has_dnat: true,
+        ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
+    };
+    let from_mesh = to_mesh.reply();
+
+    // Packets for a workload leave through its own link, and its packets arrive on the bridge.
+    let to_workload = Packet {
+        output: Some(Device::named(WORKLOAD_LINK)),
+        ..to_mesh.clone()
+    };
+    let from_workload = Packet {
+        input: Some(Device::named(GATEWAY_BRIDGE)),
+        ..to_workload.reply()
+    };
+
+    [to_mesh, from_mesh, to_workload, from_workload]
+}
+
+/// A request of a task to another network, and its reply.
+fn outbound_packets(uplink: &Device, version: IpVersion) -> [Packet; 2] {
+    let request = Packet {
+        input: Some(Device::named(GATEWAY_BRIDGE)),
+        output: Some(uplink.clone()),
+        destination: Some(remote_host(version)),
+        ..Packet::new(version, Transport::Tcp, REMOTE_PORT)
+    };
+    let reply = Packet {
+        output: Some(Device::named(WORKLOAD_LINK)),
+        ..request.reply()
+    };
+
+    [request, reply]
+}
+
+/// A host outside of the swarm, with an address that is reserved for documentation.
+fn remote_host(version: IpVersion) -> IpAddr {
+    match version {
+        IpVersion::V4 => Ipv4Addr::new(198, 51, 100, 1).into(),
+        IpVersion::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
+    }
+}
+
 impl NodePort {
     fn find_drop(
         &self,
@@ -189,10 +208,10 @@ fn forwarding_remedy(blocker: &Blocker) -> String {
 
 fn port_remedy(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) -> String {
     if blocker.table.ends_with("firewalld") {
-        let options = ports
+        let options: String = ports
             .iter()
-            .map(|port| format!(" --add-port={}", port_name(port)));
-        let options: String = options.collect();
+            .map(|port| format!(" --add-port={}", port_name(port)))
+            .collect();
         return format!("Run \"firewall-cmd --permanent{options}; firewall-cmd --reload\"");
     }
 
@@ -214,7 +233,9 @@ fn port_remedy(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) -> String 
 
 /// The beginning of a command that adds a rule before all others of the base chain.
 fn insert_command(blocker: &Blocker) -> String {
-    let (tool, table, chain) = (blocker.tool, &blocker.table, &blocker.base_chain);
+    let tool = blocker.tool;
+    let table = &blocker.table;
+    let chain = &blocker.base_chain;
     match tool {
         Tool::Nft => format!("nft insert rule {table} {chain}"),
         Tool::IptablesLegacy(_) | Tool::IptablesNft(_) if table == "filter" => {
@@ -240,8 +261,5 @@ const FORWARDED_DEVICES: &str = "swarm-gateway swarm-ingress vg.+ ob0+";
 const WORKLOAD_LINK: &str = "vg.00000000";
 const SAVE: &str = "and add the same to the firewall's saved configuration";
 
-/// A host outside of the swarm, with addresses that are reserved for documentation.
-const REMOTE_IPV4: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
-const REMOTE_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 /// No rule is likely to name it.
 const REMOTE_PORT: u16 = 49_153;

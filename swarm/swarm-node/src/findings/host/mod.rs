@@ -69,14 +69,11 @@ mod tests {
     #[test]
     fn a_finding_begins_in_its_second_round_and_ends_at_once() {
         let mut debounce = Debounce::default();
-        let mut round = |object: &str| {
+        let confirmed = ["a", "a", "a", "b", "a", "a"].map(|object| {
             let finding = Finding::new(Cause::HostFirewall, "", "").about(object);
             debounce.confirmed(vec![finding]).len()
-        };
+        });
 
-        assert_eq!(
-            ["a", "a", "a", "b", "a", "a"].map(&mut round),
-            [0, 1, 1, 0, 0, 1]
-        );
+        assert_eq!(confirmed, [0, 1, 1, 0, 0, 1]);
     }
 }

@@ -68,8 +68,9 @@ impl Endpoints {
 
         for network in networks {
             if let Ok(id) = overlay_gossip::NetworkId::new(network.id.as_str()) {
-                let new_table = || TableDiff::new(&id, TABLE);
-                self.tables.entry(network.id).or_insert_with(new_table);
+                self.tables
+                    .entry(network.id)
+                    .or_insert_with(|| TableDiff::new(&id, TABLE));
             }
         }
     }

@@ -263,10 +263,7 @@ impl NodeNetwork {
                     && let Ok(id) = id.as_str().parse()
                     && Some(id) != except
                 {
-                    let task = assignment.task(id).map(|it| &it.task.name);
-                    let name = task.or(assignment.attachment(id).map(|it| &it.name));
-                    let name = name.cloned().unwrap_or_else(|| id.to_string());
-                    return Some((port_key(port), name));
+                    return Some((port_key(port), workload_name(&assignment, id)));
                 }
             }
             None
@@ -367,6 +364,17 @@ fn among<'a>(
 
 /// How long DNS queries and packets wait for the next daemon. Clients give up earlier.
 const SOCKET_HOLD_TIME: Duration = Duration::from_secs(60);
+
+/// The name of a task or attachment, or its id if it is not assigned.
+fn workload_name(assignment: &Assignment, id: TaskId) -> String {
+    if let Some(assigned) = assignment.task(id) {
+        assigned.task.name.clone()
+    } else if let Some(attachment) = assignment.attachment(id) {
+        attachment.name.clone()
+    } else {
+        id.to_string()
+    }
+}
 
 #[cfg(test)]
 mod tests;

@@ -34,8 +34,8 @@ pub(super) async fn run(
         let mut attempts = thread::scope(|scope| {
             let mut threads = Vec::new();
             for target in targets {
-                let work = move || attempt(protocol, target, mtu);
-                threads.push(thread::Builder::new().spawn_scoped(scope, work)?);
+                let builder = thread::Builder::new();
+                threads.push(builder.spawn_scoped(scope, move || attempt(protocol, target, mtu))?);
             }
 
             let results = threads.into_iter().filter_map(|it| it.join().ok());
@@ -72,10 +72,12 @@ fn attempt(protocol: Protocol, target: Target, mtu: Option<u16>) -> io::Result<A
     let reply = reply(result, clock::instant().duration_since(start));
     drop(socket);
 
-    let is_pinged = target.is_pinged && reply.is_answered();
-    let full_size = mtu
-        .filter(|_| is_pinged)
-        .and_then(|mtu| ping::full_size(to.ip(), mtu, client_port));
+    let full_size = match mtu {
+        Some(mtu) if target.is_pinged && reply.is_answered() => {
+            ping::full_size(to.ip(), mtu, client_port)
+        }
+        Some(_) | None => None,
+    };
 
     Ok(Attempt {
         to,
@@ -120,17 +122,18 @@ fn reply(result: io::Result<()>, time: Duration) -> Reply {
 
 /// Reads the destinations after DNAT. Without conntrack they stay unknown.
 fn add_conntrack_entries(protocol: Protocol, attempts: &mut [Attempt]) {
-    let is_of = |entry: &Entry, attempt: &Attempt| {
-        let original = entry.original;
-        let to = SocketAddr::new(original.destination, original.destination_port);
-        (original.source_port, to) == (attempt.client_port, attempt.to)
-    };
     let entries = conntrack_entries(protocol, |entry| attempts.iter().any(|it| is_of(entry, it)));
 
     for attempt in attempts {
         let entry = entries.iter().find(|entry| is_of(entry, attempt));
         attempt.tracked_to = entry.map(|it| it.translated_destination().unwrap_or(attempt.to));
     }
+}
+
+fn is_of(entry: &Entry, attempt: &Attempt) -> bool {
+    let original = entry.original;
+    let to = SocketAddr::new(original.destination, original.destination_port);
+    original.source_port == attempt.client_port && to == attempt.to
 }
 
 /// Linux repeats a SYN after one second.

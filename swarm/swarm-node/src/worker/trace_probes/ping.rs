@@ -23,9 +23,10 @@ pub(super) fn full_size(to: IpAddr, interface_mtu: u16, id: u16) -> Option<FullS
     socket.connect(&SocketAddr::new(to, 0).into()).ok()?;
 
     // The route may lead through another interface than the first one.
-    let route_mtu = getsockopt(&socket, IpMtu).ok().filter(|_| to.is_ipv4());
-    let route_mtu = route_mtu.and_then(|mtu| u16::try_from(mtu).ok());
-    let bytes = route_mtu.unwrap_or(interface_mtu);
+    let bytes = match getsockopt(&socket, IpMtu) {
+        Ok(route_mtu) if to.is_ipv4() => u16::try_from(route_mtu).unwrap_or(interface_mtu),
+        Ok(_) | Err(_) => interface_mtu,
+    };
     let large_len = usize::from(bytes).checked_sub(ip_header_len + HEADER_LEN)?;
 
     let mut small_replies = 0;

@@ -43,8 +43,9 @@ pub(super) async fn run(
         return Ok(Resolution::Found { addresses, by });
     }
 
-    let server = values(&files.resolv_conf, "nameserver").find_map(|it| it.parse().ok());
-    let server = server.unwrap_or(overlay_dataplane::dns::SERVER_ADDR.into());
+    let server = values(&files.resolv_conf, "nameserver")
+        .find_map(|it| it.parse().ok())
+        .unwrap_or(overlay_dataplane::dns::SERVER_ADDR.into());
     let mut names = vec![name.clone()];
     if !name.ends_with('.') {
         let domains = values(&files.resolv_conf, "search");
@@ -109,9 +110,10 @@ fn ask(server: IpAddr, name: &str, deadline: Instant) -> io::Result<Response> {
             Err(error) => return Err(error),
         };
 
-        let response = buffer.get(..len).and_then(parse_response);
-        let response = response.filter(|it| pending.contains(&it.id));
-        let mut response = response.ok_or(io::ErrorKind::InvalidData)?;
+        let mut response = match buffer.get(..len).and_then(parse_response) {
+            Some(response) if pending.contains(&response.id) => response,
+            Some(_) | None => return Err(io::ErrorKind::InvalidData.into()),
+        };
         pending.retain(|id| *id != response.id);
         merged.code = merged.code.max(response.code);
         merged.addresses.append(&mut response.addresses);
