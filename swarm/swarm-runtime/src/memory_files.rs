@@ -41,8 +41,11 @@ pub(crate) fn install(files: &[TaskFile], scratch: &Path) -> io::Result<()> {
 
 fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>) -> io::Result<()> {
     let parent = file.path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    let existing = parent.ancestors().find(|dir| dir.is_dir());
-    let existing = existing.ok_or(io::ErrorKind::NotFound)?.canonicalize()?;
+    let existing = parent
+        .ancestors()
+        .find(|dir| dir.is_dir())
+        .ok_or(io::ErrorKind::NotFound)?
+        .canonicalize()?;
 
     if !own_devices.contains(&existing.metadata()?.dev()) {
         cover(&existing, scratch)?;

@@ -106,10 +106,14 @@ impl ProcessRuntime {
             fs::File::create(dir.path().join("shim.log")).map_err(system_error("shim log"))?;
 
         // Secrets get to the task through a file in memory, which is open until the program runs.
-        let files = (!launch.files.is_empty()).then(|| memory_files::to_memory(&launch.files));
-        let files = files
-            .transpose()
-            .map_err(system_error("secrets and configs"))?;
+        let files = if launch.files.is_empty() {
+            None
+        } else {
+            Some(
+                memory_files::to_memory(&launch.files)
+                    .map_err(system_error("secrets and configs"))?,
+            )
+        };
         let files_path = files
             .as_ref()
             .map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));

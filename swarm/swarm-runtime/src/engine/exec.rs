@@ -58,10 +58,8 @@ pub(super) async fn exec(
     while output.len() > ExecOutput::MAX_LEN {
         output.pop();
     }
-    Ok(ExecOutput {
-        code: state.exit_code.filter(|_| !state.running),
-        output,
-    })
+    let code = if state.running { None } else { state.exit_code };
+    Ok(ExecOutput { code, output })
 }
 
 /// Reads to the end, so that the command never blocks, and keeps the beginning.

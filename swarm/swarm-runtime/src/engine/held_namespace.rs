@@ -63,8 +63,8 @@ impl HeldNamespace {
         };
 
         self.reset_files()?;
-        let body = pause::create_request(&self.shared, &engine, &launch, None);
-        let mut body = body.map_err(system_error("files for the pause container"))?;
+        let mut body = pause::create_request(&self.shared, &engine, &launch, None)
+            .map_err(system_error("files for the pause container"))?;
 
         // Podman starts it together with a container that joins it, also without us. That container
         // must not get the host's network.

@@ -99,12 +99,13 @@ impl Images {
             return local.ok_or(RuntimeError::Pull { image, reason });
         }
 
-        let pulled = inspect(client, image)
+        let Some(pulled) = inspect(client, image)
             .await
-            .map_err(engine_error(INSPECT))?;
-        let pulled = pulled.ok_or_else(|| RuntimeError::NoSuchImage {
-            image: image.to_owned(),
-        })?;
+            .map_err(engine_error(INSPECT))?
+        else {
+            let image = image.to_owned();
+            return Err(RuntimeError::NoSuchImage { image });
+        };
 
         self.change_record(|record| match local {
             None => record.extend([image.to_owned()]),

@@ -93,9 +93,12 @@ async fn follow_events(shared: &Shared, client: &Client, ended: &Notify) -> Infa
 
 async fn read_events(shared: &Shared, client: &Client) -> Result<(), ApiError> {
     // Not by label, which Podman 4 omits in some events.
-    let request = client.get("/events");
-    let request = request.query("filters", json!({"type": ["container"]}));
-    let events = request.stream().await;
+    let filters = json!({"type": ["container"]});
+    let events = client
+        .get("/events")
+        .query("filters", filters)
+        .stream()
+        .await;
 
     // Anything may have happened while nobody listened.
     shared.request_sweep();
@@ -115,8 +118,11 @@ fn handle_event(shared: &Shared, event: &Event) {
 
     // The names of a container and of its pause container end with the task.
     let name = attributes.get("name").map_or("", String::as_str);
-    let task = name.rsplit('.').next().and_then(|id| shared.task(id));
-    let task = task.filter(|task| task.exit().is_none());
+    let task = name
+        .rsplit('.')
+        .next()
+        .and_then(|id| shared.task(id))
+        .filter(|task| task.exit().is_none());
 
     match (event.action.as_str(), task) {
         ("die" | "died" | "destroy" | "remove", Some(task)) => task.inspect_soon(),

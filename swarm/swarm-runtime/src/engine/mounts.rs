@@ -299,7 +299,11 @@ fn describe(driver: &str, options: &BTreeMap<String, String>) -> String {
 
 /// Go's `FileMode` has its own bits for setuid, setgid and sticky. Most clients use those of Unix.
 fn unix_mode(mode: u32) -> u32 {
-    let special = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
-    let special = special.iter().filter(|(go, _)| mode & go != 0);
-    special.fold(mode & 0o7777, |mode, (_, unix)| mode | unix)
+    let mut unix = mode & 0o7777;
+    for (go_bit, unix_bit) in [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)] {
+        if mode & go_bit != 0 {
+            unix |= unix_bit;
+        }
+    }
+    unix
 }

@@ -200,8 +200,13 @@ impl Privileges {
             ("apparmor=unconfined", self.app_armor.mode == "disabled"),
             ("label=disable", selinux.disable),
         ];
-        let switches = switches.into_iter().filter(|(_, is_on)| *is_on);
-        let mut options: Vec<String> = switches.map(|(name, _)| name.to_owned()).collect();
+
+        let mut options = Vec::new();
+        for (name, is_on) in switches {
+            if is_on {
+                options.push(name.to_owned());
+            }
+        }
 
         for (key, value) in [
             ("user", &selinux.user),
@@ -243,12 +248,16 @@ impl Privileges {
 
 /// The image of a task, and those that it mounts.
 pub(super) fn images(launch: &LaunchSpec) -> Vec<String> {
-    let mounts = Options::parse(&launch.spec).map(|options| options.container.mounts);
-    let mounted = mounts.into_iter().flatten();
-    let mounted = mounted.filter(|mount| mount.kind() == Some(MountKind::Image));
-
     let mut images = vec![launch.image.clone()];
-    images.extend(mounted.map(|mount| mount.source));
+    let Ok(options) = Options::parse(&launch.spec) else {
+        return images;
+    };
+
+    for mount in options.container.mounts {
+        if mount.kind() == Some(MountKind::Image) {
+            images.push(mount.source);
+        }
+    }
     images
 }
 
@@ -270,8 +279,12 @@ pub(super) fn unsupported(reason: impl Into<String>) -> RuntimeError {
 pub(super) fn remove_nulls(json: &mut Value) {
     if let Value::Object(fields) = json {
         fields.retain(|_, value| !value.is_null());
-        fields.values_mut().for_each(remove_nulls);
+        for value in fields.values_mut() {
+            remove_nulls(value);
+        }
     } else if let Value::Array(items) = json {
-        items.iter_mut().for_each(remove_nulls);
+        for item in items {
+            remove_nulls(item);
+        }
     }
 }

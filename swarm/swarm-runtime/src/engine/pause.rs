@@ -51,8 +51,8 @@ pub(super) async fn start(
     netns: &NetNs,
     api_socket: Option<&Path>,
 ) -> Result<Pause, RuntimeError> {
-    let body = create_request(shared, engine, launch, api_socket);
-    let body = body.map_err(system_error("files for the pause container"))?;
+    let body = create_request(shared, engine, launch, api_socket)
+        .map_err(system_error("files for the pause container"))?;
     let created = create(shared, &engine.client, &launch.task, &body).await;
     let id = created.map_err(engine_error("create the pause container"))?;
 
@@ -68,8 +68,9 @@ pub(super) async fn run(
     id: &str,
     netns: &NetNs,
 ) -> Result<bool, RuntimeError> {
-    let listener = UnixListener::bind(memory.path().join(process::HANDOVER_SOCKET));
-    let listener = listener.map_err(system_error("socket for the pause container"))?;
+    let path = memory.path().join(process::HANDOVER_SOCKET);
+    let listener =
+        UnixListener::bind(path).map_err(system_error("socket for the pause container"))?;
 
     let request = client.post(&format!("/containers/{id}/start"));
     let started = request.timeout(LONG_TIMEOUT).send().await;
@@ -146,10 +147,13 @@ pub(super) async fn create(
     let one_at_a_time = shared.pause_image.lock().await;
     let image = client.get(&format!("/images/{IMAGE}/json"));
     if image.find::<Value>().await?.is_none() {
-        let import = client.post("/images/create").query("fromSrc", "-");
-        let import = import.query("repo", IMAGE);
-        let import = import.body("application/x-tar", EMPTY_ARCHIVE.into());
-        import.send().await?;
+        client
+            .post("/images/create")
+            .query("fromSrc", "-")
+            .query("repo", IMAGE)
+            .body("application/x-tar", EMPTY_ARCHIVE.into())
+            .send()
+            .await?;
     }
     drop(one_at_a_time);
 

@@ -147,8 +147,9 @@ impl Puller {
         let mut messages = request.stream().await.map_err(|error| error.to_string())?;
         let mut layers = Layers::default();
         loop {
-            let next = timeout(MAX_SILENCE, messages.message::<Message>()).await;
-            let next = next.unwrap_or(Err(ApiError::Timeout(MAX_SILENCE)));
+            let next = timeout(MAX_SILENCE, messages.message::<Message>())
+                .await
+                .unwrap_or(Err(ApiError::Timeout(MAX_SILENCE)));
             let Some(message) = next.map_err(|error| error.to_string())? else {
                 return Ok(());
             };

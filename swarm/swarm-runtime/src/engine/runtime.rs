@@ -143,8 +143,10 @@ impl EngineRuntime {
     /// Gives the engine 5 s to remove the containers of removed tasks. Call it before the program
     /// ends; otherwise they stay until the next daemon starts.
     pub async fn flush(&self) {
-        let engine = self.shared.engine().filter(Engine::works);
-        if let Some(engine) = engine.filter(|_| self.recovery.is_completed()) {
+        if let Some(engine) = self.shared.engine()
+            && engine.works()
+            && self.recovery.is_completed()
+        {
             let _ = timeout(FLUSH_TIMEOUT, sweep::sweep(&self.shared, &engine.client)).await;
         }
     }
@@ -204,10 +206,15 @@ impl EngineRuntime {
         for image in &images {
             // The service's credentials must not reach the registry of another image.
             let is_own = *image == launch.image;
+            let auth = if is_own {
+                launch.registry_auth.as_ref()
+            } else {
+                None
+            };
             let request = ImageRequest {
                 client: &engine.client,
                 image,
-                auth: launch.registry_auth.as_ref().filter(|_| is_own),
+                auth,
                 has_stand_in,
                 progress,
             };

@@ -105,8 +105,10 @@ impl Shared {
             return Ok(engine);
         }
 
-        let failure = self.engine().and_then(|engine| engine.status.failure);
-        let failure = failure.unwrap_or_else(|| "this node has none".to_owned());
+        let failure = self
+            .engine()
+            .and_then(|engine| engine.status.failure)
+            .unwrap_or_else(|| "this node has none".to_owned());
         Err(engine_error("use the container engine")(failure))
     }
 

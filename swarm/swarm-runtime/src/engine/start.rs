@@ -38,8 +38,9 @@ pub(super) async fn start(
 
     let engine = shared.require_engine().await?;
     let options = Options::parse(&launch.spec)?;
-    let netns = netns.try_clone();
-    let netns = netns.map_err(system_error("network namespace"))?;
+    let netns = netns
+        .try_clone()
+        .map_err(system_error("network namespace"))?;
 
     let task = Arc::new(Task::new(shared, launch));
     shared.insert(&task);
@@ -227,8 +228,11 @@ impl Starter {
             ..
         } = self;
 
-        let api_socket = shared.config.api_socket.as_deref();
-        let api_socket = api_socket.filter(|_| self.options.binds_api_socket());
+        let api_socket = if self.options.binds_api_socket() {
+            shared.config.api_socket.as_deref()
+        } else {
+            None
+        };
         let request = CreateRequest {
             shared,
             engine,
@@ -250,7 +254,11 @@ impl Starter {
 
     /// The container's process, if `pid` means the same to the daemon as to the engine.
     fn own_process(&self, pause: &Pause, pid: u32) -> Option<Process> {
-        let process = Process::find(pid).filter(|_| pause.is_visible)?;
+        if !pause.is_visible {
+            return None;
+        }
+
+        let process = Process::find(pid)?;
         let is_in_task = self.netns.is_at(format!("/proc/{pid}/ns/net")).ok()?;
         is_in_task.then_some(process)
     }

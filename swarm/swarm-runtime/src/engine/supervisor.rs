@@ -153,12 +153,14 @@ fn exit_of(task: &Task, state: &ContainerState) -> Option<TaskExit> {
     }
 
     let code = state.exit_code;
-    let kill = task.state.borrow().kill.filter(|_| code == KILLED_CODE);
+    let kill = task.state.borrow().kill;
     let cause = if code == 0 {
         ExitCause::Program
     } else if state.is_oom_killed {
         ExitCause::OutOfMemory
-    } else if let Some(cause) = kill {
+    } else if code == KILLED_CODE
+        && let Some(cause) = kill
+    {
         cause
     } else if pause::runs(&task.memory) {
         ExitCause::Program

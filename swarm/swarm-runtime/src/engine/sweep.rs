@@ -67,9 +67,12 @@ pub(crate) fn remove_containers(data_dir: &Path) {
 /// Removes the containers of unknown tasks, and kills those of ended tasks.
 pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), ApiError> {
     let label = format!("{NODE_LABEL}={}", shared.node());
-    let request = client.get("/containers/json").query("all", 1);
-    let request = request.query("filters", json!({"label": [label]}));
-    let containers: Vec<Listed> = request.parse().await?;
+    let containers: Vec<Listed> = client
+        .get("/containers/json")
+        .query("all", 1)
+        .query("filters", json!({"label": [label]}))
+        .parse()
+        .await?;
 
     // Podman refuses to remove a pause container before its task's container.
     let (pauses, programs): (Vec<_>, Vec<_>) = containers
