@@ -49,9 +49,10 @@ impl DemoEngine {
             return Ok(Self::Absent("you have chosen --engine none".to_owned()));
         }
 
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build();
-        let runtime = runtime.context("start the asynchronous runtime")?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("start the asynchronous runtime")?;
         let Some(mut status) = runtime.block_on(choice.find()) else {
             return Ok(Self::Absent(NOT_INSTALLED.to_owned()));
         };

@@ -104,9 +104,9 @@ fn check_health_check(container: &ContainerSpec) -> Result<(), RequestError> {
     let Some((_, value)) = fields.find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck")) else {
         return Ok(());
     };
-    let check: Option<HealthCheck> = serde_json::from_value(value.clone())
-        .map_err(|error| invalid(format!("ContainerSpec: invalid health check: {error}")))?;
-    let check = check.unwrap_or_default();
+    let check = serde_json::from_value::<Option<HealthCheck>>(value.clone())
+        .map_err(|error| invalid(format!("ContainerSpec: invalid health check: {error}")))?
+        .unwrap_or_default();
 
     for (name, duration) in [
         ("Interval", check.interval),

@@ -30,8 +30,10 @@ pub(crate) struct Daemon {
 impl Daemon {
     /// `socket` is the value of the network's option: a path, with or without `unix://`.
     pub(crate) fn new(socket: Option<&str>) -> Result<Self, PluginError> {
-        let socket = socket.unwrap_or(DEFAULT_SOCKET);
-        let socket = socket.strip_prefix("unix://").unwrap_or(socket);
+        let socket = match socket {
+            Some(value) => value.strip_prefix("unix://").unwrap_or(value),
+            None => DEFAULT_SOCKET,
+        };
         if !socket.starts_with('/') {
             return Err(PluginError::invalid(
                 socket,

@@ -114,8 +114,9 @@ impl Client {
             return Ok(sender);
         }
 
-        let socket = transport::connect(&self.host).await;
-        let socket = socket.map_err(|source| self.unreachable(source))?;
+        let socket = transport::connect(&self.host)
+            .await
+            .map_err(|source| self.unreachable(source))?;
         let handshake = http1::handshake(TokioIo::new(socket)).await;
         let (sender, connection) = handshake.map_err(|source| self.broken(method, path, source))?;
 

@@ -255,7 +255,7 @@ fn table(attachments: &Value) -> String {
 
 /// What the workload needs to know.
 fn settings(attachment: &Value) -> String {
-    let lines = [
+    let fields = [
         ("Interface:", text(attachment, "/Interface").to_owned()),
         ("MAC address:", text(attachment, "/Mac").to_owned()),
         ("Addresses:", list(attachment, "/Addresses")),
@@ -263,7 +263,8 @@ fn settings(attachment: &Value) -> String {
         ("MTU:", number(attachment, "/Mtu").to_string()),
         ("DNS server:", text(attachment, "/DnsServer").to_owned()),
     ];
-    let lines = lines
+
+    let lines = fields
         .iter()
         .filter(|(_, value)| !value.is_empty())
         .map(|(name, value)| format!("{name:13}{value}"));

@@ -143,7 +143,8 @@ mod tests {
         assert_eq!(received, "backup");
 
         let dir = tempfile::tempdir().unwrap();
-        let [file, link] = ["file", "link"].map(|name| dir.path().join(name));
+        let file = dir.path().join("file");
+        let link = dir.path().join("link");
         symlink(&file, &link).unwrap();
         fs::write(&file, "former backup").unwrap();
         write_private(&link, b"backup").unwrap();

@@ -95,17 +95,7 @@ impl NodeCommand {
                 output.print(&nodes, |nodes| table(nodes, &info));
                 print_findings(&nodes);
             }
-            Self::Inspect { nodes } => {
-                let mut objects = Vec::new();
-                for mut node in nodes {
-                    if node == "self" {
-                        let info = client.get("/info").await?;
-                        text(&info, "/Swarm/NodeID").clone_into(&mut node);
-                    }
-                    objects.push(client.get(&format!("/nodes/{}", encode(&node))).await?);
-                }
-                out::json(&Value::Array(objects));
-            }
+            Self::Inspect { nodes } => inspect(&client, nodes).await?,
             Self::Promote { nodes } => set_role(&client, nodes, Role::Manager).await?,
             Self::Demote { nodes } => set_role(&client, nodes, Role::Worker).await?,
             Self::Update(args) => args.run(&client).await?,
@@ -233,6 +223,20 @@ pub(super) fn capitalized(word: &str) -> String {
         Some(first) => first.to_uppercase().chain(chars).collect(),
         None => String::new(),
     }
+}
+
+async fn inspect(client: &Client, nodes: Vec<String>) -> Result<(), ClientError> {
+    let mut objects = Vec::new();
+    for mut node in nodes {
+        if node == "self" {
+            let info = client.get("/info").await?;
+            text(&info, "/Swarm/NodeID").clone_into(&mut node);
+        }
+        objects.push(client.get(&format!("/nodes/{}", encode(&node))).await?);
+    }
+
+    out::json(&Value::Array(objects));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -94,8 +94,8 @@ pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
     // Another thread reads, so that Ctrl-C still ends the command.
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(read_line()));
-    let key = receiver.await.unwrap_or_else(|_| Ok(String::new()));
-    let key = key.map_err(|source| ClientError::File {
+    let read = receiver.await.unwrap_or_else(|_| Ok(String::new()));
+    let key = read.map_err(|source| ClientError::File {
         path: "standard input".to_owned(),
         source,
     })?;

@@ -80,11 +80,9 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
 
 /// How long the number of running tasks may stay the same.
 fn timeout(service: &Value) -> Duration {
-    let configured = |field: &str| {
-        let nanos = number(service, &format!("/Spec/UpdateConfig/{field}"));
-        Duration::from_nanos(nanos)
-    };
-    PROGRESS_TIMEOUT + configured("Delay") + configured("Monitor")
+    let delay = Duration::from_nanos(number(service, "/Spec/UpdateConfig/Delay"));
+    let monitor = Duration::from_nanos(number(service, "/Spec/UpdateConfig/Monitor"));
+    PROGRESS_TIMEOUT + delay + monitor
 }
 
 #[derive(Debug, Eq, PartialEq)]

@@ -166,9 +166,11 @@ impl Forwards {
             }
         }
 
-        let lines = self.open.iter();
-        let lines = lines.map(|(port, it)| format!("{port} -> localhost:{}\n", it.local_port));
-        let list = lines.collect::<String>() + &failures;
+        let mut list = String::new();
+        for (port, forward) in &self.open {
+            list += &format!("{port} -> localhost:{}\n", forward.local_port);
+        }
+        list += &failures;
         if list != self.list && fs::write(self.demo.dir.join(PORTS_FILE), &list).is_ok() {
             self.list = list;
         }

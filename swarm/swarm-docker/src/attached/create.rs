@@ -100,8 +100,11 @@ async fn create_plain(engine: &Engine, parts: Parts, mut body: Value) -> Result<
             body.entries(ENDPOINTS)
                 .map(|(name, it)| (name.clone(), it.clone())),
         );
-        let first = later.remove_entry(body.text(MODE));
-        let first = first.or_else(|| later.remove_entry(&later.keys().next()?.clone()));
+
+        // The container is created in the network of its `NetworkMode`, or else in any of them.
+        let first = later
+            .remove_entry(body.text(MODE))
+            .or_else(|| later.remove_entry(&later.keys().next()?.clone()));
 
         if let Some((name, settings)) = first {
             if settings.is_set("/MacAddress") {

@@ -66,8 +66,8 @@ fn resolv_conf(record: &Record, attachments: &[AttachmentStatus]) -> String {
     let mut content = nameservers(attachments);
 
     // `--dns-search .` means none.
-    let search = record.setting("/HostConfig/DnsSearch").texts("");
-    let search: Vec<&str> = search.filter(|domain| *domain != ".").collect();
+    let domains = record.setting("/HostConfig/DnsSearch").texts("");
+    let search: Vec<&str> = domains.filter(|domain| *domain != ".").collect();
     if !search.is_empty() {
         let _ = writeln!(content, "search {}", search.join(" "));
     }

@@ -106,8 +106,9 @@ impl Endpoint {
 
 impl Records {
     pub(crate) fn load(data_dir: &Path) -> Self {
-        let dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        let dir = dir.join("attached");
+        let dir = std::path::absolute(data_dir)
+            .unwrap_or_else(|_| data_dir.to_owned())
+            .join("attached");
 
         let mut entries = BTreeMap::new();
         for found in fs::read_dir(&dir).into_iter().flatten().flatten() {

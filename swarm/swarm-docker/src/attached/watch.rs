@@ -37,8 +37,10 @@ pub(crate) fn watch(app: &AppState) {
 
 /// Releases what ended containers still have, for a request that may need it.
 pub(crate) async fn catch_up(app: &AppState) {
-    let has_any = !app.containers.all().is_empty();
-    let Some(engine) = Engine::working(&app.node).filter(|_| has_any) else {
+    if app.containers.all().is_empty() {
+        return;
+    }
+    let Some(engine) = Engine::working(&app.node) else {
         return;
     };
 

@@ -120,14 +120,14 @@ pub(crate) async fn service(
         found => found?,
     };
 
-    let found = found.filter(|service| service.networks.contains(&network));
-    found.map(Json).ok_or_else(|| {
-        ApiError::not_found(format!(
+    match found {
+        Some(service) if service.networks.contains(&network) => Ok(Json(service)),
+        Some(_) | None => Err(ApiError::not_found(format!(
             "network {} has no attachable service {}",
             truncated(&network),
             truncated(&name)
-        ))
-    })
+        ))),
+    }
 }
 
 async fn find(app: &AppState, params: &Params) -> Result<Attachment, ApiError> {

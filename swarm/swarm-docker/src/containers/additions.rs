@@ -160,10 +160,11 @@ impl<'a> Additions<'a> {
             HealthStatus::Healthy => "healthy",
             HealthStatus::Unhealthy => "unhealthy",
         };
-        let log = health.log.iter().map(|it| {
-            json!({"Start": it.start, "End": it.end, "ExitCode": it.exit_code, "Output": it.output})
-        });
-        let log: Vec<Value> = log.collect();
+
+        let mut log = Vec::new();
+        for it in &health.log {
+            log.push(json!({"Start": it.start, "End": it.end, "ExitCode": it.exit_code, "Output": it.output}));
+        }
         Some(json!({"Status": status, "FailingStreak": health.failing_streak, "Log": log}))
     }
 }

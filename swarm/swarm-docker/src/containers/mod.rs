@@ -43,8 +43,8 @@ pub(crate) async fn request(
     params: Params,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let path = request.uri().path().trim_start_matches("/containers/");
-    let path = path.trim_start_matches('/').to_owned();
+    let rest = request.uri().path().trim_start_matches("/containers/");
+    let path = rest.trim_start_matches('/').to_owned();
     let (term, action) = path.split_once('/').unwrap_or((&path, ""));
 
     match find(&app, &decoded(term)).await {

@@ -94,8 +94,9 @@ impl Engine {
     }
 
     pub(super) async fn connect(&self) -> Result<SendRequest<Body>, ApiError> {
-        let stream = UnixStream::connect(&self.status.socket).await;
-        let stream = stream.map_err(|error| self.unavailable(error))?;
+        let stream = UnixStream::connect(&self.status.socket)
+            .await
+            .map_err(|error| self.unavailable(error))?;
 
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = handshake.map_err(|error| self.unavailable(error))?;
@@ -133,8 +134,10 @@ impl Engine {
     }
 
     async fn ping(&self) -> Option<()> {
-        let request = Request::get("/_ping").header(header::HOST, HOST);
-        let request = request.body(Body::empty()).ok()?;
+        let request = Request::get("/_ping")
+            .header(header::HOST, HOST)
+            .body(Body::empty())
+            .ok()?;
 
         let mut connection = self.connect().await.ok()?;
         connection.send_request(request).await.ok().map(drop)

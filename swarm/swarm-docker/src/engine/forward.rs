@@ -52,8 +52,10 @@ impl Engine {
 
     /// The path with the client's API version, or with the engine's if that is older.
     fn uri_for(&self, request: &Request) -> Result<Uri, ApiError> {
-        let path = request.uri().path_and_query();
-        let path = path.map_or("/", |path| path.as_str());
+        let path = request
+            .uri()
+            .path_and_query()
+            .map_or("/", |path| path.as_str());
 
         let prefix = match request.extensions().get::<ApiVersion>() {
             Some(&client) => format!("/v{}", client.min(self.api_version().unwrap_or(client))),

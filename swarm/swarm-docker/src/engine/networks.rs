@@ -166,12 +166,8 @@ async fn ask_both(
 ) -> Result<(Value, Result<Value, ApiError>), ApiError> {
     let (parts, body) = request.into_parts();
     let own = read_json(next.run(Request::from_parts(parts.clone(), body)).await).await?;
-    let no_answer = || {
-        let text = "the container engine does not answer; see `docker info`";
-        Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text))
-    };
     let Some(engine) = Engine::working(&app.node) else {
-        return Ok((own, no_answer()));
+        return Ok((own, Err(no_answer())));
     };
 
     let mut request = Request::from_parts(parts, Body::empty());
@@ -179,7 +175,12 @@ async fn ask_both(
     let of_engine = timeout(engine_timeout, async {
         read_json(engine.forward(request).await?).await
     });
-    Ok((own, of_engine.await.unwrap_or_else(|_| no_answer())))
+    Ok((own, of_engine.await.unwrap_or_else(|_| Err(no_answer()))))
+}
+
+fn no_answer() -> ApiError {
+    let text = "the container engine does not answer; see `docker info`";
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
 /// The engine may be in a swarm of its own, whose networks would be mistaken for ours.

@@ -79,34 +79,13 @@ pub(super) fn write_links(
 }
 
 fn write_traffic(out: &mut Writer<'_>, services: &BTreeMap<String, Traffic>) -> fmt::Result {
-    let samples = |counter: fn(&Traffic) -> u64| {
-        let services = services.iter();
-        by(
-            "service",
-            services.map(move |(name, it)| (name, counter(it))),
-        )
-    };
-
-    out.counters(
-        "swarm_service_accepted_connections",
-        "TCP connections to the tasks of a service on this node.",
-        samples(|it| it.accepted_connections),
-    )?;
-    out.counters(
-        "swarm_service_opened_connections",
-        "TCP connections that the tasks of a service on this node have tried to open.",
-        samples(|it| it.opened_connections),
-    )?;
-    out.counters(
-        "swarm_service_received_bytes",
-        "Bytes that the tasks of a service on this node have received, with headers.",
-        samples(|it| it.received_bytes),
-    )?;
-    out.counters(
-        "swarm_service_sent_bytes",
-        "Bytes that the tasks of a service on this node have sent, with headers.",
-        samples(|it| it.sent_bytes),
-    )
+    for TrafficCounter { name, help, value } in TRAFFIC_COUNTERS {
+        let samples = services
+            .iter()
+            .map(|(service, traffic)| (service, value(traffic)));
+        out.counters(name, help, by("service", samples))?;
+    }
+    Ok(())
 }
 
 fn write_drops(out: &mut Writer<'_>, stats: &DataPlaneStats) -> fmt::Result {
@@ -128,3 +107,33 @@ fn write_drops(out: &mut Writer<'_>, stats: &DataPlaneStats) -> fmt::Result {
         samples,
     )
 }
+
+/// A metric for one field of [`Traffic`].
+struct TrafficCounter {
+    name: &'static str,
+    help: &'static str,
+    value: fn(&Traffic) -> u64,
+}
+
+const TRAFFIC_COUNTERS: [TrafficCounter; 4] = [
+    TrafficCounter {
+        name: "swarm_service_accepted_connections",
+        help: "TCP connections to the tasks of a service on this node.",
+        value: |it| it.accepted_connections,
+    },
+    TrafficCounter {
+        name: "swarm_service_opened_connections",
+        help: "TCP connections that the tasks of a service on this node have tried to open.",
+        value: |it| it.opened_connections,
+    },
+    TrafficCounter {
+        name: "swarm_service_received_bytes",
+        help: "Bytes that the tasks of a service on this node have received, with headers.",
+        value: |it| it.received_bytes,
+    },
+    TrafficCounter {
+        name: "swarm_service_sent_bytes",
+        help: "Bytes that the tasks of a service on this node have sent, with headers.",
+        value: |it| it.sent_bytes,
+    },
+];

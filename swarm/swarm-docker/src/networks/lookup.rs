@@ -186,8 +186,8 @@ mod tests {
             ("", Err("network  not found")),
             ("x", Err("network x not found")),
         ] {
-            let found = find(networks.to_vec(), term, "").map(|network| network.id);
-            let found = found.as_deref().map_err(|error| error.message.as_str());
+            let result = find(networks.to_vec(), term, "").map(|network| network.id);
+            let found = result.as_deref().map_err(|error| error.message.as_str());
             assert_eq!(found, expected, "{term}");
         }
         assert_eq!(

@@ -120,13 +120,13 @@ mod tests {
 
     #[test]
     fn only_values_that_would_be_ignored_are_refused() {
-        let init = |raft| json!({"Spec": {"Name": "default", "Raft": raft, "TaskDefaults": {}}});
         for (raft, is_accepted) in [
             (json!({"ElectionTick": 0, "HeartbeatTick": null}), true),
             (json!({"ElectionTick": 10, "HeartbeatTick": 1}), true),
             (json!({"ElectionTick": 20}), false),
         ] {
-            let result = refuse_unsupported(&init(raft), "InitRequest");
+            let init = json!({"Spec": {"Name": "default", "Raft": raft, "TaskDefaults": {}}});
+            let result = refuse_unsupported(&init, "InitRequest");
             assert_eq!(result.is_ok(), is_accepted, "{result:?}");
         }
 

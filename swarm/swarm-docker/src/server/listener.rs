@@ -120,8 +120,9 @@ impl MutualTls {
         for root in read_certificates(ca)? {
             roots.add(root).map_err(|error| invalid(ca, error))?;
         }
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
-        let verifier = verifier.build().map_err(|error| invalid(ca, error))?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
+            .build()
+            .map_err(|error| invalid(ca, error))?;
 
         let chain = read_certificates(certificate)?;
         let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, error))?;

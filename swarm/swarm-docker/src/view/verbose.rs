@@ -95,8 +95,9 @@ pub(crate) fn assigned_services(
 
     let mut all = BTreeMap::new();
     for service in &assignment.services {
-        let tasks = service.tasks.iter();
-        let tasks: Vec<BackendView> = tasks
+        let tasks: Vec<BackendView> = service
+            .tasks
+            .iter()
             .filter_map(|task| assigned_backend(assignment, network, task))
             .collect();
 

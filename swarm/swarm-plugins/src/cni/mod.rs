@@ -152,8 +152,8 @@ fn collect_garbage(daemon: &Daemon, target: &Target, input: &Value) -> Result<()
     let Some(list) = GC_KEYS.iter().find_map(|key| input.get(key)) else {
         return Ok(());
     };
-    let valid: Option<Vec<Container>> = decode(list)?;
-    let valid: Vec<String> = valid
+    let containers: Option<Vec<Container>> = decode(list)?;
+    let valid: Vec<String> = containers
         .iter()
         .flatten()
         .map(|container| target.key(container).owner)
