@@ -14,35 +14,21 @@ pub(crate) fn release_acquire_16() -> f64 {
     create(&mut ipam, "n", 0);
     let mut live: Vec<Owner> = (0..58_000).map(owner).collect();
     fill(&mut ipam, "n", &live);
-    let (mut state, mut now, mut next) = (1, 0, 58_000);
+
     // The commands are created before the measurement.
-    let steps: Vec<(Command, Command)> = (0..400_000)
-        .map(|_| {
+    let mut state = 1;
+    let steps: Vec<[Command; 2]> = (1..=400_000)
+        .map(|step| {
             let index = random(&mut state) % live.len();
-            next += 1;
-            let old = live
-                .get_mut(index)
-                .map(|old| std::mem::replace(old, owner(next)));
-            let request = AddressRequest {
-                network: "n".into(),
-                owner: owner(next),
-                addrs: Vec::new(),
-            };
-            let release = Command::ReleaseOwner {
-                owner: old.unwrap_or(Owner::Gateway),
-            };
-            (
-                release,
-                Command::Acquire {
-                    requests: vec![request],
-                },
-            )
+            replace_owner(live.get_mut(index), owner(58_000 + step), "n".into())
         })
         .collect();
-    let mut steps = steps.iter();
+
+    let mut now = 0;
+    let mut remaining = steps.iter();
     nanos_per_call(400_000, || {
         now += 1;
-        if let Some((release, acquire)) = steps.next() {
+        if let Some([release, acquire]) = remaining.next() {
             assert_eq!(ipam.apply(now, release), Ok(Reply::Done));
             assert!(black_box(ipam.apply(now, acquire)).is_ok());
         }
@@ -52,13 +38,14 @@ pub(crate) fn release_acquire_16() -> f64 {
 /// Milliseconds for the creation of all /24 networks of a /8, each with its gateway.
 pub(crate) fn networks() -> f64 {
     let mut ipam = Ipam::default();
-    let create: Vec<Command> = (0..65_536)
+    let commands: Vec<Command> = (0..65_536)
         .map(|index| Command::CreateNetwork {
             network: format!("{index:025}").into(),
             subnets: vec![],
         })
         .collect();
-    let mut create = create.iter();
+
+    let mut create = commands.iter();
     let each = nanos_per_call(65_536, || {
         assert!(
             create
@@ -79,26 +66,15 @@ pub(crate) fn applies() -> f64 {
             .map(|_| {
                 let index = random(&mut state) % million.live.len();
                 million.next += 1;
-                let network = million.networks.get(index % NETWORKS).cloned();
-                let network = network.unwrap_or_else(|| NetworkKey::new(""));
-                let old = million.live.get_mut(index);
-                let old = old.map(|old| std::mem::replace(old, owner(million.next)));
-                let release = Command::ReleaseOwner {
-                    owner: old.unwrap_or(Owner::Gateway),
-                };
-                let request = AddressRequest {
-                    network,
-                    owner: owner(million.next),
-                    addrs: Vec::new(),
-                };
-                [
-                    release,
-                    Command::Acquire {
-                        requests: vec![request],
-                    },
-                ]
+                let network = million
+                    .networks
+                    .get(index % NETWORKS)
+                    .cloned()
+                    .unwrap_or_else(|| NetworkKey::new(""));
+                replace_owner(million.live.get_mut(index), owner(million.next), network)
             })
             .collect();
+
         let start = cpu_time();
         for command in steps.iter().flatten() {
             million.now += 1;
@@ -259,3 +235,18 @@ thread_local! {
 }
 
 const NETWORKS: usize = 17;
+
+/// Puts a new owner into the slot. Returns the commands that release the addresses of the old one,
+/// and acquire one for the new one.
+fn replace_owner(slot: Option<&mut Owner>, new: Owner, network: NetworkKey) -> [Command; 2] {
+    let old = slot.map_or(Owner::Gateway, |old| std::mem::replace(old, new.clone()));
+    let requests = vec![AddressRequest {
+        network,
+        owner: new,
+        addrs: Vec::new(),
+    }];
+    [
+        Command::ReleaseOwner { owner: old },
+        Command::Acquire { requests },
+    ]
+}

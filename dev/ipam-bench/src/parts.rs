@@ -43,7 +43,9 @@ fn release_allocate(net: IpNet, percent: u32, times: u32) -> f64 {
 fn release_allocate_of(net: IpNet, live: u32, times: u32) -> f64 {
     let mut pool = AddrPool::new(net, None);
     let mut live: Vec<IpAddr> = (0..live).filter_map(|_| pool.allocate()).collect();
-    let (mut state, mut now_ms) = (1, 0);
+
+    let mut state = 1;
+    let mut now_ms = 0;
     let mut step = || {
         now_ms += 1;
         let index = random(&mut state) % live.len();
@@ -60,7 +62,11 @@ fn release_allocate_of(net: IpNet, live: u32, times: u32) -> f64 {
             *addr = pool.allocate().unwrap_or(*addr);
         }
     };
-    (0..times / 2).for_each(|_| step()); // free addresses are scattered, as after a long time
+
+    // Free addresses are scattered, as after a long time.
+    for _ in 0..times / 2 {
+        step();
+    }
     nanos_per_call(times, step)
 }
 
@@ -69,7 +75,9 @@ pub(crate) fn set_16() -> f64 {
     let mut set = NumberSet::new(65_535);
     set.insert_range(0, 65_535 * 9 / 10);
     let mut live: Vec<u128> = (0..=65_535 * 9 / 10).collect();
-    let (mut state, mut cursor) = (1, 0);
+
+    let mut state = 1;
+    let mut cursor = 0;
     nanos_per_call(2_000_000, || {
         let index = random(&mut state) % live.len();
         if let Some(slot) = live.get_mut(index) {

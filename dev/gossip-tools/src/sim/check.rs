@@ -180,13 +180,18 @@ impl World {
         else {
             return;
         };
-        let (incarnation, addr, state) = (member.incarnation, member.addr, member.state);
+        let incarnation = member.incarnation;
+        let addr = member.addr;
+        let state = member.state;
+
         if !self.has_forged_messages
             && incarnation > self.checks.incarnations[subject].highest.max(1)
             && addr == self.nodes[subject].addr
         {
             self.add_violation(node, format!("stores an incarnation that {name} never had"));
         }
+
+        // Only a restart or a newer incarnation may revive a member that was declared dead.
         match is_up {
             Some(false) => drop(self.checks.deaths.insert((node, subject), incarnation)),
             Some(true) if state.is_up() => {
@@ -205,6 +210,7 @@ impl World {
         let Some(membership) = self.membership(node) else {
             return;
         };
+
         let local_name = super::name(node);
         for record in membership.records(network, table) {
             let Record {
@@ -224,6 +230,7 @@ impl World {
                 table,
                 key,
             };
+
             if is_own {
                 self.checks
                     .written
@@ -240,6 +247,7 @@ impl World {
                     self.add_violation(node, format!("stores what the owner never wrote: {id}"));
                 }
             }
+
             let last = self.checks.seen.insert((node, id.clone()), version);
             if last.is_some_and(|last| last > version) {
                 self.add_violation(node, format!("returns to an older version of {id}"));

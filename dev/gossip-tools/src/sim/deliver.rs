@@ -28,6 +28,7 @@ impl World {
                 }
             }
         }
+
         match delivery {
             Delivery::Timeout { .. } | Delivery::DialTimeout { .. } => {}
             Delivery::Datagram { from, to, payload } => {
@@ -109,16 +110,23 @@ impl World {
                 Output::Action(Action::Reply { id, payload }) => self.send_reply(id, payload),
             }
         }
+
         self.check(node);
+        self.schedule_timeout(node);
+    }
+
+    fn schedule_timeout(&mut self, node: usize) {
         let membership = self.nodes[node].membership.as_ref();
         let Some(at) = membership.and_then(Membership::poll_timeout) else {
             return;
         };
+
         // The clock must advance even if the timeout is due at once.
-        let at = at.max(self.now + Duration::from_micros(10));
-        let at = self
-            .process_stalled_until(node)
-            .map_or(at, |until| at.max(until));
+        let mut at = at.max(self.now + Duration::from_micros(10));
+        if let Some(until) = self.process_stalled_until(node) {
+            at = at.max(until);
+        }
+
         if self.nodes[node]
             .next_timeout
             .is_none_or(|scheduled| at < scheduled)
@@ -132,14 +140,16 @@ impl World {
     pub(super) fn break_streams(&mut self, node: usize) {
         let run = self.nodes[node].runs;
         self.streams.retain(|_, stream| stream.dialler != node);
-        let broken = self
+
+        let broken: Vec<u64> = self
             .streams
             .iter()
-            .filter(|(_, s)| s.target == Some(node) && s.target_run == run);
-        let broken: Vec<u64> = broken.map(|(id, _)| *id).collect();
-        broken
-            .into_iter()
-            .for_each(|stream| self.fail_stream(stream, DialError::Broken));
+            .filter(|(_, it)| it.target == Some(node) && it.target_run == run)
+            .map(|(id, _)| *id)
+            .collect();
+        for stream in broken {
+            self.fail_stream(stream, DialError::Broken);
+        }
     }
 
     fn on_timeout(&mut self, node: usize) {
@@ -240,7 +250,8 @@ impl World {
         wants_reply: bool,
     ) -> u64 {
         self.last_stream += 1;
-        let (run, target) = (self.nodes[dialler].runs, self.by_addr.get(&to).copied());
+        let run = self.nodes[dialler].runs;
+        let target = self.by_addr.get(&to).copied();
         self.streams.insert(
             self.last_stream,
             Stream {
@@ -301,26 +312,28 @@ impl World {
         if !self.is_reachable(target, to) {
             return;
         }
+
         self.streams.remove(&id.0);
         self.traffic.stream_bytes += payload.len() as u64;
+
+        // An empty reply closes the connection without an answer.
+        let delivery = if wants_reply && payload.is_empty() {
+            Delivery::DialFailed {
+                to,
+                run,
+                id: dial,
+                error: DialError::Broken,
+            }
+        } else {
+            Delivery::Reply {
+                to,
+                run,
+                id: dial,
+                payload,
+            }
+        };
         let delay = self.send_delay(target) + self.network.stream_delay();
-        self.schedule(
-            delay,
-            match wants_reply && payload.is_empty() {
-                true => Delivery::DialFailed {
-                    to,
-                    run,
-                    id: dial,
-                    error: DialError::Broken,
-                },
-                false => Delivery::Reply {
-                    to,
-                    run,
-                    id: dial,
-                    payload,
-                },
-            },
-        );
+        self.schedule(delay, delivery);
     }
 
     /// Ends a TCP connection on the side of the target.

@@ -167,8 +167,10 @@ impl World {
             .iter()
             .map(|member| vec![Arc::clone(member)])
             .collect();
+
+        let now = world.now;
         for _ in 0..count {
-            let (node, now) = (world.add_node(), world.now);
+            let node = world.add_node();
             if let Some(membership) = &mut world.nodes[node].membership {
                 membership.preload(now, &members);
             }
@@ -254,7 +256,9 @@ impl World {
 
     /// All nodes join this one at the same time.
     pub fn join_all(&mut self, seed: usize) {
-        (0..self.nodes.len()).for_each(|node| self.join(node, seed));
+        for node in 0..self.nodes.len() {
+            self.join(node, seed);
+        }
     }
 
     /// A node joins another one.

@@ -50,7 +50,8 @@ impl Views {
     }
 
     pub(super) fn set(&mut self, observer: usize, subject: usize, is_up: bool) {
-        let (word, bit) = (subject / 64, 1u64 << (subject % 64));
+        let word = subject / 64;
+        let bit = 1u64 << (subject % 64);
         let row = &mut self.rows[observer];
         if row.len() <= word {
             row.resize(word + 1, 0);
@@ -76,7 +77,9 @@ impl Views {
         let count = self.rows.len();
         for row in &mut self.rows {
             *row = vec![u64::MAX; count.div_ceil(64)];
-            if let Some(last) = row.last_mut().filter(|_| !count.is_multiple_of(64)) {
+            if !count.is_multiple_of(64)
+                && let Some(last) = row.last_mut()
+            {
                 *last = (1u64 << (count % 64)) - 1;
             }
         }
@@ -116,17 +119,22 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(3);
         let mut views = Views::default();
         let count = 70;
-        (0..count).for_each(|_| views.add_node());
+        for _ in 0..count {
+            views.add_node();
+        }
+
         for _ in 0..4000 {
-            let (i, j) = (rng.random_range(0..count), rng.random_range(0..count));
+            let i = rng.random_range(0..count);
+            let j = rng.random_range(0..count);
             match (rng.random_range(0..6), views.running[i]) {
                 (0, true) => views.stop(i),
                 (_, false) => views.start(i),
                 (n, true) => views.set(i, j, n % 2 == 0),
             }
+
             let running = (0..count).filter(|i| views.running[*i]);
-            let errors = running.flat_map(|i| (0..count).map(move |j| (i, j)));
-            let errors = errors
+            let pairs = running.flat_map(|i| (0..count).map(move |j| (i, j)));
+            let errors = pairs
                 .filter(|(i, j)| views.get(*i, *j) != views.running[*j])
                 .count();
             assert_eq!(views.errors(), errors);

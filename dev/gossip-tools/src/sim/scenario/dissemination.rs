@@ -58,6 +58,7 @@ pub(super) fn burst(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
         });
     }
     run_for(&mut world, Duration::from_secs(5), progress);
+
     let before = world.traffic;
     world.with(0, |membership, now| {
         for i in 0..plan.records {
@@ -70,14 +71,18 @@ pub(super) fn burst(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
             debug_assert!(result.is_ok());
         }
     });
+
+    // The times at which half of all copies of the records exist, and all of them.
     let start = world.elapsed();
-    let (mut half, mut all) = (None, None);
+    let mut half = None;
+    let mut all = None;
     while all.is_none() && world.elapsed() - start <= Duration::from_secs(120) {
         world.run_for(Duration::from_millis(5));
         let memberships = (0..plan.nodes).filter_map(|node| world.membership(node));
         let stored: Vec<usize> = memberships
             .map(|membership| membership.records(&network, "endpoints").len())
             .collect();
+
         let time = Some(world.elapsed() - start);
         if half.is_none() && stored.iter().sum::<usize>() * 2 >= plan.nodes * plan.records {
             half = time;
@@ -86,6 +91,7 @@ pub(super) fn burst(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
             all = time;
         }
     }
+
     let bytes = usize::try_from(sent_bytes(&world, before)).unwrap_or(usize::MAX);
     outcome(
         &world,
@@ -100,13 +106,18 @@ pub(super) fn burst(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
 pub(super) fn idle(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> Outcome {
     let mut world = plan.connected_world(seed, plan.nodes);
     run_for(&mut world, Duration::from_secs(20), progress);
-    let (before, time) = (world.traffic, Duration::from_secs(60));
+
+    let before = world.traffic;
+    let time = Duration::from_secs(60);
     run_for(&mut world, time, progress);
-    let (mut suspicions, mut deaths) = (0, 0);
+
+    let mut suspicions = 0;
+    let mut deaths = 0;
     for (_, event) in (0..plan.nodes).flat_map(|node| world.events(node)) {
         suspicions += usize::from(matches!(event, Event::MemberSuspect { .. }));
         deaths += usize::from(matches!(event, Event::MemberDead { .. }));
     }
+
     let errors = [
         count("suspicions", suspicions),
         count("false_deaths", deaths),

@@ -14,18 +14,22 @@ use crate::sim::{Traffic, World};
 
 pub(super) fn death(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> Outcome {
     let mut world = plan.connected_world(seed, plan.nodes);
+
     // Each node has received something from each other one, if the cluster is not too large. The
     // phase of the probes is random.
     let warm_up = Duration::from_secs(if plan.nodes <= 300 { 60 } else { 15 });
     let phase = Duration::from_millis(world.rng().random_range(0..2000));
     run_for(&mut world, warm_up + phase, progress);
+
     let victim = world.rng().random_range(0..plan.nodes);
     if plan.scenario == Scenario::Crash {
         world.kill(victim);
     } else {
         world.power_off(victim);
     }
-    let (observers, limit) = (world.observers(victim), Duration::from_secs(120));
+
+    let observers = world.observers(victim);
+    let limit = Duration::from_secs(120);
     let first = run_until(&mut world, limit, progress, |world| {
         world.observers(victim) < observers
     });
@@ -33,6 +37,7 @@ pub(super) fn death(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
         world.observers(victim) == 0
     });
     let last = first.zip(others).map(|(first, others)| first + others);
+
     let false_deaths = deaths_by_observer(&world, |subject| subject != victim)
         .into_iter()
         .sum();
@@ -50,6 +55,8 @@ pub(super) fn slow_nodes(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World
     let mut world = plan.connected_world(seed, plan.nodes);
     world.keep_events = true;
     run_for(&mut world, Duration::from_secs(15), progress);
+
+    // The first nodes stall again and again, and run for about a second in between.
     let cycle = plan.stall_time + Duration::from_millis(1024);
     let end = world.elapsed() + Duration::from_secs(120);
     let mut next_stalls: BTreeSet<(Duration, usize)> = BTreeSet::new();
@@ -61,6 +68,7 @@ pub(super) fn slow_nodes(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World
         };
         next_stalls.insert((world.elapsed() + phase, node));
     }
+
     while let Some((at, node)) = next_stalls.pop_first().filter(|(at, _)| *at < end) {
         let wait = at.saturating_sub(world.elapsed());
         run_for(&mut world, wait, progress);
@@ -69,6 +77,7 @@ pub(super) fn slow_nodes(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World
     }
     let remaining = end.saturating_sub(world.elapsed());
     run_for(&mut world, remaining, progress);
+
     let false_deaths = deaths_by_observer(&world, |subject| subject >= plan.slow);
     let deaths_of_slow = deaths_by_observer(&world, |subject| subject < plan.slow);
     let healed = run_until(&mut world, Duration::from_secs(120), progress, World::agree);
@@ -87,10 +96,13 @@ pub(super) fn slow_nodes(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World
 pub(super) fn partition(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> Outcome {
     let mut world = plan.connected_world(seed, plan.nodes);
     run_for(&mut world, Duration::from_secs(15), progress);
+
     world.partition(plan.nodes / 2);
     run_for(&mut world, Duration::from_secs(60), progress);
     world.heal();
-    let (before, limit) = (world.traffic, Duration::from_secs(600));
+
+    let before = world.traffic;
+    let limit = Duration::from_secs(600);
     let healed = run_until(&mut world, limit, progress, World::agree);
     let time = healed.unwrap_or(limit).max(Duration::from_secs(1));
     let traffic = traffic_per_node(&world, before, time);
@@ -113,6 +125,7 @@ pub(super) fn churn(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
     for (i, (at, joins)) in schedule.iter().enumerate() {
         let wait = Duration::from_millis(*at).saturating_sub(world.elapsed());
         run_for(&mut world, wait, progress);
+
         if *joins {
             let node = world.add_node();
             let seed = candidates[world.rng().random_range(0..candidates.len())];
@@ -127,10 +140,13 @@ pub(super) fn churn(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
             }
         }
     }
+
     let end = Duration::from_secs(60);
     let remaining = end.saturating_sub(world.elapsed());
     let agreed = run_until(&mut world, remaining, progress, World::agree);
     let disagreements = world.disagreements();
+
+    // The traffic is that of the whole time, also if the nodes agree earlier.
     let remaining = end.saturating_sub(world.elapsed());
     run_for(&mut world, remaining, progress);
     let traffic = traffic_per_node(&world, Traffic::default(), end);
