@@ -36,6 +36,7 @@ impl Goal {
         Self::new("change/all_nodes", 100.0, 30.0),
         Self::new("idle/daemon_cpu", 20.0, 5.0),
         Self::new("monitoring/watched_cpu", 1.0, 0.5),
+        Self::new("monitoring/worker_cpu", 1.0, 0.5),
         Self::new("monitoring/added_memory", 5.0, 2.0),
         Self::new("restart/term/failed", 0.0, 0.0),
         Self::new("restart/kill/failed", 0.0, 0.0),

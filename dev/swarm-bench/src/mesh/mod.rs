@@ -41,7 +41,7 @@ Rows:
   …/vs_direct            divided by the result of connections to the task's own node
   change/all_nodes       from the end of a task's program until the kernels of all nodes have the new rules; at most 5 s
   change/daemon_cpu      CPU time of one daemon for that, average of the nodes, without its idle load
-  monitoring/…           with --monitoring: CPU time and memory of the manager's daemon, idle and watched by Prometheus and a page
+  monitoring/…           with --monitoring: CPU time and memory of the daemons, idle and watched by Prometheus and a page
   soak/…                 with --soak: the rate, lost first packets, and the size of the ingress node's conntrack table
 
 Examples:
