@@ -37,8 +37,8 @@ impl TunnelTraffic {
     }
 
     fn read(&self, ip: IpFields) -> Option<BTreeMap<IpAddr, u64>> {
-        let nft = self.0.as_ref()?;
-        let mut nft = nft.lock().unwrap_or_else(PoisonError::into_inner);
+        let mutex = self.0.as_ref()?;
+        let mut nft = mutex.lock().unwrap_or_else(PoisonError::into_inner);
         nft.bytes_by_address(&ip.table(TABLE), SET).ok()
     }
 }

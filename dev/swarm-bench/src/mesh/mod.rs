@@ -182,6 +182,7 @@ async fn create_service(
     let program = std::env::current_exe().context("find this program")?;
     let image = format!("host://{}", program.display());
     let address = format!("0.0.0.0:{port}");
+
     let body = json!({
         "Name": name,
         "TaskTemplate": {
@@ -197,6 +198,7 @@ async fn create_service(
             "Protocol": "tcp", "TargetPort": port, "PublishedPort": port, "PublishMode": "ingress",
         }]},
     });
+
     let created = manager(cluster).post("/services/create", &body).await;
     created.map(drop).map_err(|source| {
         DemoError::Api {

@@ -36,13 +36,13 @@ pub(super) async fn require_loopback_host(
 }
 
 pub(super) async fn add_security_headers(response: Response) -> Response {
-    let headers = [
+    let texts = [
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"), // the URL contains the token
         (header::CACHE_CONTROL, "no-store"),
     ];
-    let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    let headers = texts.map(|(name, value)| (name, HeaderValue::from_static(value)));
     (headers, response).into_response()
 }
 

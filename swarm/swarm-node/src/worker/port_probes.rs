@@ -229,8 +229,8 @@ impl Prober<'_> {
             }
         }
 
-        let interface = self.worker.network.data_plane.tunnel_interface();
-        let interface = interface.as_deref().unwrap_or("INTERFACE");
+        let name = self.worker.network.data_plane.tunnel_interface();
+        let interface = name.as_deref().unwrap_or("INTERFACE");
         Some(explain(endpoint(own)?, interface, &faults))
     }
 

@@ -14,6 +14,7 @@ let isDrawPending = false;
 start(drawSoon);
 openDetails();
 addEventListener("hashchange", navigate);
+addEventListener("resize", drawSoon);
 addEventListener("keydown", handleShortcut);
 
 function drawSoon() {

@@ -132,7 +132,8 @@ function linksOf({ at, nodes, links }) {
       if (!cell) return;
 
       const [linkState, roundTrip, mtu, bytes] = cell;
-      const link = { state: linkState, roundTrip, mtu, bytes, at };
+      // The round-trip time of a broken link is that of its last answer.
+      const link = { state: linkState, roundTrip: linkState === "up" ? roundTrip : null, mtu, bytes, at };
       const before = state.links?.get(nodes[sender])?.get(nodes[receiver]);
       byReceiver.set(nodes[receiver], { ...link, traffic: bytesPerSecond(before, link) });
     });
@@ -142,7 +143,7 @@ function linksOf({ at, nodes, links }) {
 }
 
 function bytesPerSecond(before, now) {
-  // A counter starts again with its daemon.
+  // A counter starts again after a reboot.
   if (!before || before.bytes === null || now.bytes === null || now.bytes < before.bytes) return null;
   if (now.at <= before.at) return before.traffic;
 

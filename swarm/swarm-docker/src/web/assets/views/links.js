@@ -19,8 +19,9 @@ const STATES = {
 const METRICS = { roundTrip: "Round-trip time", traffic: "Traffic", mtu: "MTU" };
 const UNKNOWN_LINK = { state: "unknown", roundTrip: null, mtu: null, traffic: null };
 
-/** With more nodes, a cell is a square whose shade shows one metric. */
+/** With more nodes, or on a phone, a cell is a square whose shade shows one metric. */
 const MAX_DETAILED_NODES = 8;
+const PHONE = matchMedia("(width < 600px)");
 
 export function linkBetween(sender, receiver) {
   return state.links?.get(sender.id)?.get(receiver.id) ?? UNKNOWN_LINK;
@@ -50,12 +51,13 @@ export function linksView() {
   if (nodes.length < 2) return empty("A swarm of one node has no links.");
 
   const senders = nodes.filter((node) => matches(node.name, node.address, hasBrokenLink(node) && "problem"));
-  const isDense = nodes.length > MAX_DETAILED_NODES;
+  const isDense = nodes.length > MAX_DETAILED_NODES || PHONE.matches;
   const panel = h(
     "section.panel",
     null,
     h("header", null, h("h2", null, "From the node of each row to that of each column"), isDense && metricSelector()),
     senders.length > 0 ? h("div.scroll", { tabindex: 0 }, matrix(senders, nodes, isDense)) : empty(""),
+    isDense && h("p.muted", null, "Select a row for the numbers of its links."),
     h("ul.key", null, Object.values(STATES).map((it) => h("li", null, badge(it.tone, it.text), it.meaning))),
   );
 
@@ -98,7 +100,7 @@ function matrix(senders, receivers, isDense) {
 
   return h(
     "table.matrix",
-    { class: isDense && "dense" },
+    { class: isDense && (receivers.length > MAX_DETAILED_NODES ? "dense" : "dense few") },
     h("thead", null, h("tr", null, h("td"), head)),
     h("tbody", null, rows),
   );
@@ -110,7 +112,7 @@ function detailedCell(sender, receiver) {
   return h(
     "td",
     { key: receiver.id, class: linkTone(link) },
-    h("header", null, h("strong", null, link.state === "up" ? roundTrip(link.roundTrip) : "–"), linkBadge(link)),
+    h("header", null, h("strong", null, roundTrip(link.roundTrip)), linkBadge(link)),
     h("footer", null, h("small", null, `MTU ${link.mtu ?? "–"}`, h("br"), `sent ${traffic(link.traffic)}`), blockButton(sender, receiver)),
   );
 }

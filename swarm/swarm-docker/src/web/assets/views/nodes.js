@@ -50,10 +50,14 @@ export function nodeDetails(node) {
     return parts.row(peer.id, parts.nodeLink(peer.id), linkBadge(link), ...values, blockButton(node, peer));
   });
 
+  // The status message of a node with findings repeats them.
+  const findings = findingsOf(node);
+  const message = findings.length > 0 ? "" : node.message;
+
   return [
     h("div.actions", null, statusBadges(node), powerButton(node)),
-    parts.facts(["Role", node.role], ["Address", node.address], ["Message", node.message], ["ID", node.id]),
-    findingList(findingsOf(node)),
+    parts.facts(["Role", node.role], ["Address", node.address], ["Message", message], ["ID", node.id]),
+    findingList(findings),
     h("h3", null, "Tasks and attachments"),
     workloads.length > 0 ? parts.table(["Name", "State", "Addresses"], workloads) : h("p.muted", null, "None."),
     links.length > 0 && [h("h3", null, "Links"), parts.table(["To", "State", "Round trip", "MTU", "Sent", ""], links)],
