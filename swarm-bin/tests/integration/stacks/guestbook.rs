@@ -142,7 +142,7 @@ fn remove_stack(nodes: &[Machine]) {
 
     for node in nodes {
         expect_no_containers(node);
-        node.eventually("! nft list ruleset | grep -w 8000");
+        node.eventually("! nft --stateless list ruleset | grep -w 8000");
     }
     manager.eventually_within(STARTS_TIMEOUT, "! docker network ls | grep guestbook");
     assert_eq!(manager.sh("docker secret ls -q"), "");
