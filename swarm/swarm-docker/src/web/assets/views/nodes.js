@@ -60,7 +60,7 @@ export function nodeDetails(node) {
     findingList(findings),
     h("h3", null, "Tasks and attachments"),
     workloads.length > 0 ? parts.table(["Name", "State", "Addresses"], workloads) : h("p.muted", null, "None."),
-    links.length > 0 && [h("h3", null, "Links"), parts.table(["To", "State", "Round trip", "MTU", "Sent", ""], links)],
+    links.length > 0 && [h("h3", null, "Links"), parts.table(["To", "State", "RTT", "MTU", "Sent", ""], links)],
   ];
 }
 
