@@ -169,9 +169,7 @@ impl Cli {
             Command::Demo(args) => return Ok(args.run()?),
             Command::DemoKill(args) => args.run()?,
             Command::DemoStop(args) => args.run()?,
-            Command::Doctor(args) => {
-                return Ok(args.run(host.daemon().ok()));
-            }
+            Command::Doctor(args) => return Ok(args.run(host.daemon()?)),
             Command::Trace(args) => return run_trace(host, args),
             Command::Enter(args) => return Ok(args.run(host.daemon()?)?),
             Command::RaftLog(args) => args.run()?,

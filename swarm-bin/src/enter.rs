@@ -6,6 +6,7 @@ use std::os::unix::{net::UnixStream, process::CommandExt as _};
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
+use clap::builder::NonEmptyStringValueParser;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use swarm_client::api::{ApiError, Client, encode};
 use swarm_client::daemon_address::DaemonAddress;
@@ -31,6 +32,7 @@ pub(crate) struct EnterArgs {
     json: bool,
     /// A task such as web.1, the beginning of its id, a service with a task on this node, or an
     /// attachment
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     task: String,
     /// The program and its arguments [default: $SHELL]
     #[arg(trailing_var_arg = true)]

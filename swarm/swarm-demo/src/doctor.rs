@@ -22,7 +22,7 @@ use tokio::time::timeout;
 ///
 /// If the daemon at --host or DOCKER_HOST is in a swarm, all nodes are asked what they observe:
 /// blocked ports, small MTUs, problems of their hosts and tasks. This works on every node and takes
-/// at most 10 s. The exit code is 1 if something is wrong.
+/// at most 10 s. The exit code is 1 if something is wrong, also if that daemon has stopped.
 ///
 /// Otherwise, it checks in temporary namespaces what this computer supports, and changes nothing.
 /// The exit code is 0 if the demo can run.
@@ -75,11 +75,12 @@ impl CheckResult {
 
 impl DoctorArgs {
     /// Runs all checks and prints their results.
-    pub fn run(self, daemon: Option<DaemonAddress>) -> ExitCode {
-        let swarm = daemon
-            .clone()
-            .filter(|_| !self.computer)
-            .and_then(check_swarm);
+    pub fn run(self, daemon: DaemonAddress) -> ExitCode {
+        let swarm = if self.computer {
+            None
+        } else {
+            check_swarm(daemon.clone())
+        };
         let is_healthy = match swarm {
             Some(swarm) => self.print_swarm(&swarm),
             None => self.check_computer(daemon),
@@ -103,10 +104,10 @@ impl DoctorArgs {
     }
 
     /// Returns whether the demo can run.
-    fn check_computer(self, daemon: Option<DaemonAddress>) -> bool {
+    fn check_computer(self, daemon: DaemonAddress) -> bool {
         let mut results = vec![check_root()];
         results.extend(run_probe());
-        results.extend(daemon.and_then(check_daemon).unwrap_or_default());
+        results.extend(check_daemon(daemon).unwrap_or_default());
 
         if self.json {
             out::line(serde_json::to_string(&results).unwrap_or_default());
@@ -206,7 +207,10 @@ fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
         let note = format!("no answer within {DAEMON_TIMEOUT:?}; see its log");
         return Some(vec![CheckResult::optional(name, false, note)]);
     };
-    let info = info.ok()?;
+    let Ok(info) = info else {
+        let note = "not running, so no swarm was checked; the demo does not need it".to_owned();
+        return Some(vec![CheckResult::optional(name, false, note)]);
+    };
 
     let warnings = items(&info, "/Warnings").iter().map(|it| text(it, ""));
     let problems: Vec<&str> = warnings

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::api::{Client, items, number, text, with_own_commands};
+use crate::api::{ApiError, Client, items, number, text, with_own_commands};
 use crate::clock;
+use crate::daemon_address::DaemonAddress;
 
 /// Time for the daemon's own report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,20 +31,24 @@ pub struct SwarmCheck {
     nodes: Vec<Value>,
     /// Those of the swarm and of all nodes, each with the field `node`.
     findings: Vec<Value>,
-    /// Why only the daemon's own node was checked.
+    /// Why at most the daemon's own node was checked.
     error: Option<String>,
 }
 
 impl SwarmCheck {
     /// Checks the swarm of the daemon within 10 s; without a leader, only the daemon's node.
-    /// `None` if no daemon runs there, or if it is not in a swarm.
+    /// `None` if it is not in a swarm, or if this computer has no daemon and none was named.
     pub async fn run(client: &Client) -> Option<Self> {
         let start = clock::now();
         let Ok(report) = timeout(REPORT_TIMEOUT, client.get("/diagnosis/node")).await else {
             let error = "the daemon does not answer; read its log, and restart it";
-            return Some(Self::of_node(&Value::Null, error.to_owned()));
+            return Some(Self::without_daemon(error));
         };
-        let report = report.ok()?;
+        let report = match report {
+            Ok(report) => report,
+            Err(error) if is_no_node(&error) => return None,
+            Err(error) => return Some(Self::without_daemon(&error.to_string())),
+        };
         if text(&report, "/state") == "inactive" {
             return None;
         }
@@ -51,6 +57,7 @@ impl SwarmCheck {
             let remaining = TIMEOUT.saturating_sub(clock::now() - start);
             let check = match timeout(remaining, client.get("/diagnosis")).await {
                 Ok(Ok(diagnosis)) => Self::of_swarm(&diagnosis),
+                Ok(Err(ApiError::Refused { message, .. })) => Self::of_node(&report, message),
                 Ok(Err(error)) => Self::of_node(&report, error.to_string()),
                 Err(_) => Self::of_node(&report, "the leader does not answer".to_owned()),
             };
@@ -100,6 +107,14 @@ impl SwarmCheck {
         }
     }
 
+    fn without_daemon(error: &str) -> Self {
+        Self {
+            nodes: Vec::new(),
+            findings: Vec::new(),
+            error: Some(error.to_owned()),
+        }
+    }
+
     fn is_incomplete(&self) -> bool {
         let mut causes = self.findings.iter().map(|it| text(it, "/cause"));
         self.error.is_some() || causes.any(|cause| cause == "silent_node")
@@ -110,8 +125,8 @@ impl SwarmCheck {
             return writeln!(f, "Checked only this node: {error}");
         }
 
-        let reports = self.nodes.iter().filter_map(|node| node.get("report"));
-        let reports: Vec<&Value> = reports.filter(|report| report.is_object()).collect();
+        let answers = self.nodes.iter().filter_map(|node| node.get("report"));
+        let reports: Vec<&Value> = answers.filter(|report| report.is_object()).collect();
         writeln!(
             f,
             "Nodes:    {} of {} answer",
@@ -175,6 +190,15 @@ impl SwarmCheck {
 
 impl fmt::Display for SwarmCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(error) = &self.error
+            && self.nodes.is_empty()
+        {
+            return write!(
+                f,
+                "PROBLEM: {error}\n\nNo swarm was checked. Run doctor on another node, or check this computer with --computer."
+            );
+        }
+
         self.write_checks(f)?;
         self.write_findings(f)?;
 
@@ -190,6 +214,16 @@ impl fmt::Display for SwarmCheck {
             "\nThe swarm is healthy."
         })
     }
+}
+
+/// Whether the error means that there is no node, and not that one has failed.
+fn is_no_node(error: &ApiError) -> bool {
+    if let ApiError::Unreachable { host, source } = error {
+        return *host == DaemonAddress::default() && source.kind() == io::ErrorKind::NotFound;
+    }
+
+    // Docker itself does not know the request.
+    error.is_not_found()
 }
 
 fn with_node(findings: &[Value], node: Option<&str>) -> Vec<Value> {

@@ -31,6 +31,9 @@ pub enum ServiceCommand {
         /// IDs or names
         #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
+        /// Shows the whole IDs
+        #[arg(long)]
+        no_trunc: bool,
         /// The format of the output.
         #[command(flatten)]
         output: OutputArgs,
@@ -43,6 +46,11 @@ pub enum ServiceCommand {
     },
     /// Changes a service
     Update(UpdateArgs),
+    /// Returns to the specification before the last update, without waiting for the tasks
+    Rollback {
+        /// ID or name
+        service: String,
+    },
     /// Changes the number of tasks
     #[command(after_help = "\
 Example:
@@ -79,7 +87,11 @@ impl ServiceCommand {
                 let services = client.get("/services?status=true").await?;
                 output.print(&services, service_table);
             }
-            Self::Ps { services, output } => ps(&client, &services, output).await?,
+            Self::Ps {
+                services,
+                no_trunc,
+                output,
+            } => ps(&client, &services, no_trunc, output).await?,
             Self::Inspect { services } => {
                 let mut objects = Vec::new();
                 for service in services {
@@ -88,6 +100,7 @@ impl ServiceCommand {
                 out::json(&Value::Array(objects));
             }
             Self::Update(args) => args.run(&client).await?,
+            Self::Rollback { service } => rollback(&client, &service).await?,
             Self::Scale { scales, detach } => scale(&client, &scales, detach).await?,
             Self::Rm { services } => {
                 for service in services {
@@ -100,6 +113,19 @@ impl ServiceCommand {
 
         Ok(())
     }
+}
+
+async fn rollback(client: &Client, service: &str) -> Result<(), ClientError> {
+    let found = find(client, service).await?;
+    let spec = found.get("Spec").cloned().unwrap_or_default();
+
+    let id = text(&found, "/ID");
+    let version = number(&found, "/Version/Index");
+    let path = format!("/services/{id}/update?version={version}&rollback=previous");
+    client.post(&path, &spec).await?;
+
+    out::line(service);
+    Ok(())
 }
 
 async fn scale(client: &Client, arguments: &[String], detach: bool) -> Result<(), ClientError> {
@@ -132,7 +158,12 @@ fn parse_scale(text: &str) -> Result<(&str, u64), ClientError> {
     })
 }
 
-async fn ps(client: &Client, services: &[String], output: OutputArgs) -> Result<(), ClientError> {
+async fn ps(
+    client: &Client,
+    services: &[String],
+    no_trunc: bool,
+    output: OutputArgs,
+) -> Result<(), ClientError> {
     let mut tasks = Vec::new();
     // The names of services and nodes, by ID.
     let mut names = BTreeMap::new();
@@ -160,6 +191,7 @@ async fn ps(client: &Client, services: &[String], output: OutputArgs) -> Result<
         tasks.sort_by_key(|task| (text(task, "/ServiceID").to_owned(), number(task, "/Slot")));
         task_table(
             &tasks,
+            no_trunc,
             |id| names.get(id).map_or(id, String::as_str).to_owned(),
             clock::unix_seconds(),
         )
@@ -203,7 +235,7 @@ fn format_port(port: &Value) -> String {
     format!("*:{published}->{target}/{}", text(port, "/Protocol"))
 }
 
-fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> String {
+fn task_table(tasks: &[Value], no_trunc: bool, name: impl Fn(&str) -> String, now: u64) -> String {
     let header = [
         "ID",
         "NAME",
@@ -233,9 +265,10 @@ fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> Strin
         };
         previous = task_name;
 
+        let id = text(task, "/ID");
         let error = text(task, "/Status/Err");
         table.row([
-            short_id(text(task, "/ID")).to_owned(),
+            if no_trunc { id } else { short_id(id) }.to_owned(),
             indented,
             text(task, "/Spec/ContainerSpec/Image").to_owned(),
             name(text(task, "/NodeID")),
@@ -284,7 +317,10 @@ ID             NAME        IMAGE   NODE   DESIRED STATE   CURRENT STATE         
 dedc9rv1fquk   web.1       hello   node   Running         Running 16 seconds ago
 ul545gci85uj    \\_ web.1   hello   node   Shutdown        Failed 16 seconds ago";
         let names = BTreeMap::from([("s", "web"), ("n", "node")]);
-        assert_eq!(task_table(&tasks, |id| names[id].to_owned(), 16), expected);
+        assert_eq!(
+            task_table(&tasks, false, |id| names[id].to_owned(), 16),
+            expected
+        );
     }
 
     fn task(id: &str, state: &str, desired_state: &str) -> Value {

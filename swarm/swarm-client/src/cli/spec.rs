@@ -183,6 +183,7 @@ mod tests {
             });
             assert_eq!(parse_port(text).unwrap(), expected, "{text}");
         }
+
         for bad in [
             "",
             "a:b",

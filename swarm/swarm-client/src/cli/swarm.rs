@@ -190,6 +190,7 @@ impl SwarmCommand {
                     "AutoLockManagers": autolock, "Availability": "", "Spec": default_spec(),
                 });
                 init(&client, &body).await?;
+
                 if autolock {
                     security::unlock_key(&client, false, false).await?;
                 }

@@ -53,7 +53,8 @@ impl TraceArgs {
 }
 
 fn describe(trace: &Value) -> String {
-    let (source, destination) = (text(trace, "/source"), text(trace, "/destination"));
+    let source = text(trace, "/source");
+    let destination = text(trace, "/destination");
     let mut lines = vec![format!("From {source} to {destination}"), String::new()];
 
     let steps = items(trace, "/steps");
@@ -62,7 +63,8 @@ fn describe(trace: &Value) -> String {
             "failed" => "FAILED",
             outcome => outcome,
         };
-        let (kind, configured) = (text(step, "/kind"), text(step, "/configured"));
+        let kind = text(step, "/kind");
+        let configured = text(step, "/configured");
         lines.push(format!("{outcome:8}{kind:9}{configured}"));
         lines.push(format!("{:17}seen: {}", "", text(step, "/observed")));
     }
