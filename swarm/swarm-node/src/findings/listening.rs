@@ -2,9 +2,13 @@
 //!
 //! | the task | its sockets | it is reported after |
 //! |---|---|---|
-//! | has a target port | that port only on loopback | 8 s |
-//! | has a target port | other ports, the other protocol, or none | 16 s: the program may still start |
-//! | has only networks | TCP ports, but all on loopback | 16 s, unless the service has [`LOOPBACK_LABEL`] |
+//! | has a target port | that port only on loopback | 7 s |
+//! | has a target port | other ports, or the other protocol | 15 s: the program may still start |
+//! | has a target port | none | 20 s |
+//! | has only networks | TCP ports, but all on loopback | 15 s, unless the service has [`LOOPBACK_LABEL`] |
+//!
+//! A task for which an update still waits is reported only if its sockets differ from those of the
+//! task before it.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
@@ -47,9 +51,7 @@ pub(crate) fn examine(
 
     let reachable = listeners.iter().filter(|it| !it.is_loopback());
     let mut unused: BTreeSet<TaskPort> = reachable.map(Listener::port).collect();
-    let is_loopback_only = unused
-        .iter()
-        .all(|port| port.protocol == Protocol::Udp && is_ephemeral(*port))
+    let is_loopback_only = unused.iter().all(|port| is_ephemeral_udp(*port))
         && listeners
             .iter()
             .any(|it| it.protocol == Protocol::Tcp && !is_ephemeral(it.port()));
@@ -61,11 +63,8 @@ pub(crate) fn examine(
 
     // The sockets of UDP clients look like those of servers.
     let targets: BTreeSet<TaskPort> = published.iter().map(target).collect();
-    let is_client = |port: TaskPort| {
-        port.protocol == Protocol::Udp && is_ephemeral(port) && !targets.contains(&port)
-    };
-    listeners.retain(|it| !is_client(it.port()));
-    unused.retain(|port| !is_client(*port) && !targets.contains(port));
+    listeners.retain(|it| !is_ephemeral_udp(it.port()) || targets.contains(&it.port()));
+    unused.retain(|port| !is_ephemeral_udp(*port) && !targets.contains(port));
 
     Some(Unreachable {
         closed,
@@ -77,15 +76,27 @@ pub(crate) fn examine(
 impl Unreachable {
     /// How long it must last before it is reported.
     pub(crate) fn grace(&self) -> Duration {
-        Duration::from_secs(if self.target_on_loopback().is_some() {
-            7
+        if self.target_on_loopback().is_some() {
+            Duration::from_secs(7)
+        } else if self.listeners.is_empty() {
+            Duration::from_secs(20)
         } else {
-            15
-        })
+            Duration::from_secs(15)
+        }
     }
 
-    pub(crate) fn has_listeners(&self) -> bool {
-        !self.listeners.is_empty()
+    /// Whether these can be the first sockets of a slow program, whose earlier tasks have listened
+    /// on the `expected` ports. Such a program often opens a port for monitoring before the others.
+    pub(crate) fn may_be_starting(&self, expected: &BTreeSet<TaskPort>) -> bool {
+        let has_moved = self.listeners.iter().any(|listener| {
+            let port = listener.port();
+            if listener.is_loopback() {
+                expected.contains(&port)
+            } else {
+                !expected.contains(&port) && !is_ephemeral(port)
+            }
+        });
+        !has_moved && self.target_on_loopback().is_none()
     }
 
     /// The finding of a service whose `tasks` on this node have this problem.
@@ -119,7 +130,7 @@ impl Unreachable {
                 publish_option(port, likely)
             ),
             None => format!(
-                "Let the program listen on {}, or change the target port. If the port is not needed, run \"docker service update -d {removal} {service}\"",
+                "Let the program listen on {}, or change the target port. If it only starts slowly, give the service a health check. If the port is not needed, run \"docker service update -d {removal} {service}\"",
                 target(port)
             ),
         }
@@ -136,10 +147,10 @@ impl Unreachable {
         if candidates.iter().any(|it| it.protocol == port.protocol()) {
             candidates.retain(|it| it.protocol == port.protocol());
         }
-        candidates
-            .first()
-            .copied()
-            .filter(|_| candidates.len() == 1)
+        if candidates.len() > 1 {
+            return None;
+        }
+        candidates.pop_first()
     }
 }
 
@@ -204,6 +215,10 @@ const fn is_ephemeral(port: TaskPort) -> bool {
     port.number >= 32_768
 }
 
+fn is_ephemeral_udp(port: TaskPort) -> bool {
+    port.protocol == Protocol::Udp && is_ephemeral(port)
+}
+
 const LISTEN_EVERYWHERE: &str =
     "Configure the program to listen on 0.0.0.0 or :: instead of a loopback address";
 
@@ -258,6 +273,26 @@ mod tests {
                 examine(&published, listeners).map(|it| it.finding("web", &["web.1"]).to_string());
             assert_eq!(text.is_none(), expected.is_empty(), "{sockets}: {text:?}");
             assert!(text.as_deref().unwrap_or("").contains(expected), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_task_may_still_start_unless_its_sockets_differ_from_those_before() {
+        let expected = [TaskPort::tcp(80), TaskPort::tcp(9100)].into();
+
+        for (sockets, may_be_starting) in [
+            ("", true),
+            ("[::]:9100/tcp [::]:40000/tcp 127.0.0.1:5005/tcp", true),
+            ("[::]:9100/tcp [::]:8080/tcp", false),
+            ("127.0.0.1:80/tcp", false),
+        ] {
+            let listeners = sockets.split_whitespace().map(listener).collect();
+            let problem = examine(&[published(80)], listeners).unwrap();
+            assert_eq!(
+                problem.may_be_starting(&expected),
+                may_be_starting,
+                "{sockets}"
+            );
         }
     }
 

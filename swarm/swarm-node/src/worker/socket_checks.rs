@@ -1,7 +1,7 @@
 //! Looks at the sockets of the local tasks, and reports those that clients cannot reach.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::Arc,
     time::{Duration, Instant},
@@ -10,7 +10,7 @@ use std::{
 use overlay_dataplane::NetNs;
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
-    object::{TaskState, TaskStatus},
+    object::{TaskPort, TaskState, TaskStatus},
     spec::{PortConfig, Protocol},
 };
 use tokio::time::sleep;
@@ -24,18 +24,24 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(8);
+/// A round comes earlier if the grace period of a task ends.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A task whose sockets are listed.
 struct Candidate {
     id: TaskId,
     published: Vec<PortConfig>,
+    /// The ports of earlier tasks; `None` once it counts as running.
+    awaited: Option<BTreeSet<TaskPort>>,
 }
 
 /// Runs until the worker stops.
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
+    let mut pause = INTERVAL;
     loop {
-        sleep(INTERVAL).await;
+        sleep(pause).await;
+        pause = INTERVAL;
         let Some(assignment) = worker.cluster.assignment() else {
             continue;
         };
@@ -44,17 +50,25 @@ pub(super) async fn run(worker: Arc<Worker>) {
         let examined = visit_each(candidates(&worker, &assignment), |it| {
             examine(&it.published)
         });
+        let problems = examined.await;
+        first_seen.retain(|id, _| problems.iter().any(|(task, _)| task.id == *id));
+
         let mut unreachable = BTreeMap::new();
-        for (Candidate { id, .. }, problem) in examined.await {
-            // A program without any socket may need long to start. An update waits for it.
-            if problem.has_listeners() || is_running(&worker, id) {
-                unreachable.insert(id, problem);
+        for (task, problem) in problems {
+            let due = *first_seen.entry(task.id).or_insert(now) + problem.grace();
+            if now < due {
+                pause = pause.min(due - now).max(MIN_INTERVAL);
+                continue;
+            }
+
+            // A program may need long to start. An update waits for it.
+            if !task
+                .awaited
+                .is_some_and(|ports| problem.may_be_starting(&ports))
+            {
+                unreachable.insert(task.id, problem);
             }
         }
-
-        first_seen.retain(|id, _| unreachable.contains_key(id));
-        unreachable
-            .retain(|id, problem| now >= *first_seen.entry(*id).or_insert(now) + problem.grace());
 
         worker.unreachable_tasks.send_if_modified(|known| {
             let is_modified = *known != unreachable;
@@ -99,11 +113,17 @@ fn candidates(worker: &Worker, assignment: &Assignment) -> Vec<(Arc<NetNs>, Cand
             .get(id)
             .is_none_or(|it| it.status == HealthStatus::Healthy);
         if is_healthy
-            && status.is_some_and(|status| needs_check(&status, ports))
+            && let Some(status) = status
+            && needs_check(&status, ports)
             && let Some(netns) = worker.network.netns(id)
         {
-            let published = ports.clone();
-            candidates.push((netns, Candidate { id, published }));
+            let is_starting = status.state != TaskState::Running;
+            let candidate = Candidate {
+                id,
+                published: ports.clone(),
+                awaited: is_starting.then(|| assigned.task.expected_ports.clone()),
+            };
+            candidates.push((netns, candidate));
         }
     }
     candidates
@@ -121,13 +141,6 @@ fn expects_clients(assigned: &AssignedTask) -> bool {
 fn needs_check(status: &TaskStatus, published: &[PortConfig]) -> bool {
     let has_program = status.container.is_some() && status.state <= TaskState::Running;
     has_program && (!published.is_empty() || status.listening.is_empty())
-}
-
-fn is_running(worker: &Worker, id: TaskId) -> bool {
-    let statuses = worker.reports.tasks.borrow();
-    statuses
-        .get(&id)
-        .is_some_and(|it| it.state == TaskState::Running)
 }
 
 /// Examines the calling thread's namespace. `None` also if the kernel does not list its sockets.
