@@ -92,6 +92,43 @@ fn a_published_port_that_another_program_holds_is_named() {
     expect_page(&cluster, 86);
 }
 
+#[test(programs("docker", "nsenter", "curl"))]
+fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
+    let cluster = healthy_swarm(User::current(), 1, 1);
+    let create = "docker service create -d --restart-delay 1s";
+    shell(
+        &cluster,
+        0,
+        &format!(
+            "{create} --name crash host:///bin/sh -c 'sleep 3; exit 3'
+            {create} --name quits host:///bin/true
+            {create} --name nowhere --mode global --constraint node.labels.a==b hello
+            docker service update -d --image host:///bin/false web"
+        ),
+    );
+
+    for text in [
+        "service crash runs 1 of 1 replicas: crash.1 fails again and again",
+        "quits.1 ends again and again",
+        "global service nowhere has no task",
+        "service web is only partly updated",
+    ] {
+        expect_finding(&cluster, None, &[text]);
+    }
+
+    // `doctor` prints the commands for its own program. One of them rolls `web` back.
+    let report = cluster.swarm_bin(0, "doctor").stdout;
+    for part in report.split('"') {
+        if let Some(arguments) = part.strip_prefix("swarm-bin ") {
+            cluster.swarm_bin(0, arguments).expect_success();
+        }
+    }
+    cluster
+        .docker(0, "service rm crash quits nowhere")
+        .expect_success();
+    expect_healthy(&cluster);
+}
+
 /// Creates a service on the worker, whose HTTP server follows the address in a file.
 fn create_server(cluster: &Cluster, service: &str, option: &str, address: &str) {
     let script = r#"

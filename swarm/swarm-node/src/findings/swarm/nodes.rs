@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use swarm_state::{
     NodeId, State,
     object::Node,
-    spec::{Availability, NodeState},
+    spec::{Availability, NodeRole, NodeState},
 };
 
 use crate::findings::{Cause, Finding, names};
@@ -21,15 +21,15 @@ enum Absence {
 }
 
 pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding> {
-    let mut groups: BTreeMap<Absence, Vec<&str>> = BTreeMap::new();
+    let mut groups: BTreeMap<Absence, Vec<&Node>> = BTreeMap::new();
     for node in state.nodes().values().filter(|node| is_down(node)) {
-        let names = groups.entry(absence(node, running)).or_default();
-        names.push(node.display_name());
+        groups.entry(absence(node, running)).or_default().push(node);
     }
 
     let mut findings = Vec::new();
-    for (absence, names) in groups {
-        findings.push(down_nodes(absence, &names));
+    for (absence, mut nodes) in groups {
+        nodes.sort_by_key(|node| node.display_name());
+        findings.push(down_nodes(state, absence, &nodes));
     }
     findings.extend(quorum_at_risk(state));
     findings
@@ -82,13 +82,20 @@ fn absence(node: &Node, running: &BTreeSet<NodeId>) -> Absence {
     }
 }
 
-fn down_nodes(absence: Absence, nodes: &[&str]) -> Finding {
-    let names = names::list(nodes);
-    let (subject, argument) = match nodes {
-        [node] => (format!("node {node} is down"), *node),
-        _ => (format!("nodes {names} are down"), "NODE"),
+fn down_nodes(state: &State, absence: Absence, nodes: &[&Node]) -> Finding {
+    let names = names::list(nodes.iter().map(|node| node.display_name()));
+    let command = removal_command(state, nodes);
+    let (subject, removal) = if nodes.len() == 1 {
+        (
+            format!("node {names} is down"),
+            format!("If it is gone for good, run \"{command}\""),
+        )
+    } else {
+        (
+            format!("nodes {names} are down"),
+            format!("If they are gone for good, run \"{command}\""),
+        )
     };
-    let removal = format!("If it is gone for good, run \"docker node rm {argument}\"");
 
     let finding = match absence {
         Absence::Failed => Finding::new(
@@ -113,12 +120,53 @@ fn down_nodes(absence: Absence, nodes: &[&str]) -> Finding {
     finding.about(names)
 }
 
+/// The command that removes the first of these nodes. Managers have to be demoted before.
+fn removal_command(state: &State, nodes: &[&Node]) -> String {
+    let nodes = nodes.get(..MAX_ARGUMENTS).unwrap_or(nodes);
+    let removal = format!("docker node rm {}", arguments(state, nodes));
+
+    let mut managers = nodes.to_vec();
+    managers.retain(|node| node.spec.role == NodeRole::Manager);
+    if managers.is_empty() {
+        return removal;
+    }
+    format!(
+        "docker node demote {} && {removal}",
+        arguments(state, &managers)
+    )
+}
+
+/// The words by which `docker node` finds these nodes.
+fn arguments(state: &State, nodes: &[&Node]) -> String {
+    let words = nodes.iter().map(|node| {
+        // A host that has joined again has the same name twice. Each node chooses its own name.
+        let name = node.display_name();
+        let namesakes = state
+            .nodes()
+            .values()
+            .filter(|it| it.display_name() == name);
+        if namesakes.count() == 1 && is_host_name(name) {
+            name
+        } else {
+            node.id.as_str()
+        }
+    });
+    Vec::from_iter(words).join(" ")
+}
+
+fn is_host_name(name: &str) -> bool {
+    name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
+}
+
 fn quorum_at_risk(state: &State) -> Option<Finding> {
     let total = state.managers().count();
-    let down = state.managers().filter(|node| is_down(node));
-    let down: Vec<&str> = down.map(Node::display_name).collect();
+    let down: Vec<&Node> = state.managers().filter(|node| is_down(node)).collect();
 
-    let (running, quorum) = (total - down.len(), total / 2 + 1);
+    let running = total - down.len();
+    let quorum = total / 2 + 1;
     if down.is_empty() || running > quorum {
         return None;
     }
@@ -127,11 +175,17 @@ fn quorum_at_risk(state: &State) -> Option<Finding> {
         Cause::QuorumAtRisk,
         format!(
             "only {running} of {total} managers run, without {}: if one more fails, the swarm loses its quorum and cannot be changed",
-            names::list(down)
+            names::list(down.iter().map(|node| node.display_name()))
         ),
-        "Start the missing managers, or replace each with \"docker node demote NODE\" and \"docker node promote OTHER\"",
+        format!(
+            "Start the missing managers, or run \"docker node demote {}\" and promote other nodes",
+            arguments(state, &down)
+        ),
     ))
 }
+
+/// As many as the text of a finding names.
+const MAX_ARGUMENTS: usize = 4;
 
 /// The status message of a node that has left the swarm.
 pub(crate) const LEFT: &str = "the node has left";
