@@ -5,9 +5,10 @@ use std::thread;
 
 use serde_json::Value;
 
-use super::{healthy_swarm, shell, wait_or_explain};
-use crate::common::{Cluster, User, UserSession};
+use super::{expect_finding, healthy_swarm, run_remedy, shell, wait_or_explain};
+use crate::common::{Cluster, User, UserSession, kill_process};
 use crate::handbook;
+
 const PYTHON: &str = "host:///usr/bin/python3";
 
 #[test(programs("docker", "nsenter", "curl", "/usr/bin/python3"))]
@@ -16,6 +17,8 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
     for line in [
         "network create -d overlay --opt encrypted back",
         "network create -d overlay --internal closed",
+        "network create -d overlay --attachable loose",
+        "service create -d --name bare --network host -e PORT=8555 hello",
         "service create -d --name lonely --network back hello",
         "service create -d --name locked --network closed hello",
         "service create -d --name shop_api --network front -p 9000:8080 hello",
@@ -29,18 +32,27 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
         cluster.docker(0, line).expect_success();
     }
 
+    let attach = "swarm-bin attachment add far --netns /proc/$$/ns/net --network loose";
+    run(
+        &cluster,
+        1,
+        &format!("unshare -n sh -c '{attach}; exec sleep 600' &"),
+    );
+
     let server = ["/usr/bin/python3", "-m", "http.server", "7000"];
     let outside = cluster.session().start_on_node(cluster.client_pid, &server);
 
     // The command of the first group changes the swarm. That of the second is the correct trace.
     let repaired = [
         ("lonely web:8080", "dns", "network front"),
+        ("far shop_api:8080", "dns", "far is in network loose"),
         ("web idle:8080", "dns", "scaled to 0"),
         ("web shy:80", "socket", "only on loopback"),
         ("203.0.113.9 node01:9001", "socket", "but on 8080/tcp"),
         ("locked 192.168.99.10:7000", "firewall", "(internal)"),
     ];
     let corrected = [
+        ("web bare:8555", "dns", "is in the network host"),
         ("web api:8080", "dns", "Use the name shop_api"),
         ("web shop_api:9000", "socket", "9000 is the published port"),
         ("web tasks.shop_api:81/udp", "socket", "8080/udp"),
@@ -66,6 +78,7 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
             expect_connection(cluster, 0, arguments);
         }
         expect_failure(cluster, 0, "web unplaced:80", "dns", "no suitable node");
+        expect_failure(cluster, 0, "web localhost:81", "network", "itself");
     });
     outside.kill();
 
@@ -73,9 +86,18 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
     assert!(refusal.contains("on a manager"), "{refusal}");
 }
 
-#[test(programs("docker", "nsenter", "curl", "nft", "iptables"))]
+#[test(programs(
+    "docker",
+    "nsenter",
+    "curl",
+    "nft",
+    "iptables",
+    "iptables-legacy",
+    "ip",
+    "busybox"
+))]
 fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
-    let cluster = healthy_swarm(User::current(), 2, 1);
+    let cluster = healthy_swarm(User::current(), 3, 0);
     for line in [
         "network create -d overlay --ipv6 --opt encrypted back",
         "service create -d --name db --network back --mode global hello",
@@ -84,7 +106,7 @@ fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
         cluster.docker(0, line).expect_success();
     }
 
-    // The follower traces, and the faults are at the worker.
+    // One follower traces, and the faults are at the other one.
     wait_or_explain("all backends are ready", || {
         let steps = expect_connection(&cluster, 1, "app db:8080");
         steps.contains("3 of 3 backends").then_some(()).ok_or(steps)
@@ -106,18 +128,98 @@ fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
     expect_failure(&cluster, 1, "app db:8080", "mtu", "on node02 answers small");
     in_task("delete table inet own");
 
-    // First the requests are lost, and then the replies.
-    for (from, to) in [(0, 2), (2, 0)] {
-        let (sender, receiver) = (&cluster.nodes[from], &cluster.nodes[to]);
-        let rule = format!("-s {} -p udp --dport 4789", sender.addr);
-        run(&cluster, to, &format!("iptables -A INPUT {rule} -j DROP"));
+    expect_host_rules_named(&cluster);
 
-        let lost = format!("from {} to 4789/udp of {}", sender.name, receiver.name);
-        let arguments = "203.0.113.9 master:8080";
-        let command = expect_failure(&cluster, 1, arguments, "tunnel", &lost);
-        run(&cluster, to, &command);
-        expect_connection(&cluster, 1, arguments);
+    // A node without power is not taken for a firewall. As a manager, it needs a demotion, too.
+    run(&cluster, 2, "ip link set eth1 down");
+    expect_failure(
+        &cluster,
+        1,
+        "203.0.113.9 node02:8080",
+        "port",
+        "does not answer the managers",
+    );
+    run_remedy(
+        &cluster,
+        0,
+        &expect_finding(&cluster, None, &["node node02 is down"]).remedy,
+    );
+    cluster.docker(0, "node inspect node02").expect_error();
+    kill_process(cluster.nodes[2].daemon_pid);
+}
+
+/// Each rule is named with its tool, and the printed command repairs it on its node.
+fn expect_host_rules_named(cluster: &Cluster) {
+    let early = "add table inet own; add chain inet own early { type filter hook prerouting priority raw; }";
+    run(cluster, 2, &format!("nft '{early}'"));
+
+    let faults = [
+        (
+            "nft add rule inet own early ip saddr 192.168.99.100 udp dport 4789 drop",
+            "app db:8080",
+            "tunnel",
+            "from master to 4789/udp of node02 are lost; node02 drops",
+        ),
+        (
+            "iptables-legacy -A OUTPUT -d 192.168.99.100 -p udp --dport 4789 -j DROP",
+            "203.0.113.9 master:8080",
+            "tunnel",
+            "from node02 to 4789/udp of master are lost; node02 drops",
+        ),
+        (
+            "nft add rule inet own early ip saddr 192.168.99.10 tcp dport 8080 drop",
+            "192.168.99.10 node02:8080",
+            "firewall",
+            "node02 drops packets from 192.168.99.10 to",
+        ),
+        (
+            "nft insert rule inet own early ip daddr 192.168.99.102 tcp dport 8080 drop",
+            "192.168.99.10 node02:8080",
+            "firewall",
+            "rule 1 of the chain early (nft, table inet own)",
+        ),
+        (
+            "busybox httpd -p 7000; iptables -A INPUT -p tcp --dport 7000 -j REJECT",
+            "app node02:7000",
+            "firewall",
+            "so it is for a program of node02",
+        ),
+        (
+            "docker service create -d --name near --constraint node.hostname==node02 hello",
+            "near 172.18.0.1:7000",
+            "firewall",
+            "node02 drops packets from its tasks",
+        ),
+    ];
+    for (fault, arguments, kind, text) in faults {
+        run(cluster, 2, fault);
+        run(
+            cluster,
+            2,
+            &expect_failure(cluster, 1, arguments, kind, text),
+        );
+        expect_connection(cluster, 1, arguments);
     }
+
+    run(cluster, 2, "swarm-bin enter near -- ip route del default");
+    let command = expect_failure(
+        cluster,
+        1,
+        "near 192.0.2.1:80",
+        "reply",
+        "cannot send there",
+    );
+    run(cluster, 2, &command);
+
+    // The node's own check needs two rounds, but the first trace already has the cause.
+    run(cluster, 2, "iptables-legacy -P FORWARD DROP");
+    let steps = cluster
+        .swarm_bin(1, "trace 192.168.99.10 node02:8080")
+        .stdout;
+    assert!(
+        steps.contains("policy DROP of the chain FORWARD"),
+        "{steps}"
+    );
 }
 
 #[test(programs("docker", "curl", "getent"))]
@@ -152,7 +254,7 @@ fn the_handbook_page_works_as_printed_for_the_user_of_a_demo() {
 /// Waits until the trace ends with a failed step of this kind that contains the text. Returns the
 /// command of its remedy.
 #[track_caller]
-fn expect_failure(
+pub(super) fn expect_failure(
     cluster: &Cluster,
     node: usize,
     arguments: &str,

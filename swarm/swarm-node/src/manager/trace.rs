@@ -14,6 +14,7 @@ use crate::{
         names,
         path::Path,
         probe::{Attempt, Inspection, MAX_ATTEMPTS, Probe, ProbeResult, Resolution},
+        remedies,
         source::Source,
     },
     rpc::questions::{Answer, Question},
@@ -143,13 +144,12 @@ fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
         let advice = "Try again, or trace from another workload of the same network";
         (reason, Remedy::advice(advice))
     } else {
-        let advice = format!("Check that {node} and its daemon run");
         let observed = format!("{node} does not answer the managers");
-        (observed, Remedy::command(advice, "docker node ls"))
+        (observed, remedies::check_node(node))
     };
 
     let configured = format!("{source} sends the probes");
-    let step = Step::new(StepKind::Source, &configured, &observed);
+    let step = Step::new(StepKind::Source, &configured).seen(&observed);
     step.on(node).failed(remedy)
 }
 

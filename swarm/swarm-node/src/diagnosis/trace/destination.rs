@@ -2,7 +2,10 @@
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
-use swarm_state::{RequestError, RequestErrorKind, spec::Protocol};
+use swarm_state::{
+    RequestError, RequestErrorKind,
+    spec::{PortConfig, Protocol},
+};
 
 /// `HOST:PORT[/PROTOCOL]`.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -31,6 +34,12 @@ impl Destination {
             port,
             ..self.clone()
         }
+    }
+
+    /// The one of these ports that is published with the destination's number and protocol.
+    pub(super) fn find_published<'a>(&self, ports: &'a [PortConfig]) -> Option<&'a PortConfig> {
+        let mut ports = ports.iter();
+        ports.find(|it| it.published_port == self.port && it.protocol() == self.protocol)
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -88,11 +97,14 @@ impl fmt::Display for Destination {
 
 /// An IPv4 address has this form, too.
 fn is_dns_name(text: &str) -> bool {
-    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    let is_label = |it: &str| (1..=63).contains(&it.len()) && it.bytes().all(is_name_byte);
-
     let name = text.strip_suffix('.').unwrap_or(text);
     name.len() <= MAX_NAME_LEN && name.split('.').all(is_label)
+}
+
+fn is_label(text: &str) -> bool {
+    let mut bytes = text.bytes();
+    (1..=63).contains(&text.len())
+        && bytes.all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
 }
 
 const MAX_NAME_LEN: usize = 253;

@@ -16,7 +16,7 @@ pub(crate) mod judge;
 pub(crate) mod names;
 pub(crate) mod path;
 pub(crate) mod probe;
-mod remedies;
+pub(crate) mod remedies;
 pub(crate) mod source;
 mod text;
 pub(crate) mod workload;
@@ -134,16 +134,21 @@ impl Trace {
 }
 
 impl Step {
-    /// A step that works. Both texts may quote nodes and tasks, so they are made safe to print.
-    pub(crate) fn new(kind: StepKind, configured: &str, observed: &str) -> Self {
+    /// A step that works. All its texts may quote nodes and tasks, so they are made safe to print.
+    pub(crate) fn new(kind: StepKind, configured: &str) -> Self {
         Self {
             kind,
             node: None,
             outcome: Outcome::Ok,
             configured: text::printable(configured),
-            observed: text::printable(observed),
+            observed: String::new(),
             remedy: None,
         }
+    }
+
+    pub(crate) fn seen(mut self, observed: &str) -> Self {
+        self.observed = text::printable(observed);
+        self
     }
 
     pub(crate) fn on(mut self, node: &str) -> Self {

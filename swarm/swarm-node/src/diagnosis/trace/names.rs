@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use swarm_state::{
     State,
-    object::{Network, Service},
+    object::{Network, Service, TaskState},
 };
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
     remedies,
     source::Source,
     text::{list, shell_word},
-    workload::{WorkloadKind, find_node},
+    workload::{Workload, WorkloadKind, find_node},
 };
 
 /// A name of a service or an attachment in one network.
@@ -38,7 +38,7 @@ pub(crate) fn without_dns(state: &State, destination: &Destination) -> Option<(S
         }
     };
 
-    let step = Step::new(StepKind::Dns, &configured, "no query was sent");
+    let step = Step::new(StepKind::Dns, &configured).seen("no query was sent");
     Some((step.skipped(), addr))
 }
 
@@ -50,12 +50,12 @@ pub(crate) fn judge(
     resolution: &Resolution,
 ) -> Step {
     let host = &destination.host;
-    let names = all_names(state);
-    let is_visible = |name: &&Name<'_>| name.network.is_some_and(|it| source.is_in(state, it.id));
+    let (visible_names, other_names): (Vec<_>, Vec<_>) = all_names(state)
+        .into_iter()
+        .partition(|name| name.network.is_some_and(|it| source.is_in(state, it.id)));
 
-    let meant = || names.iter().filter(|name| name.answers(host));
-    let visible = meant().find(is_visible);
-    let name = visible.or_else(|| meant().next());
+    let visible = visible_names.iter().find(|name| name.answers(host));
+    let name = visible.or_else(|| other_names.iter().find(|name| name.answers(host)));
 
     let configured = match name {
         Some(name) if visible.is_some() => name.describe(host),
@@ -70,48 +70,44 @@ pub(crate) fn judge(
         ),
         None => format!("{host} is no name of the swarm"),
     };
-    let step =
-        |observed: &str| Step::new(StepKind::Dns, &configured, observed).on(&source.host.name);
+    let step = Step::new(StepKind::Dns, &configured).on(&source.host.name);
 
     let observed = match resolution {
         Resolution::Found { addresses, by } => {
-            return step(&format!("{by} answers {}", list(addresses)));
+            return step.seen(&format!("{by} answers {}", list(addresses)));
         }
         Resolution::NotFound(text) | Resolution::NoAnswer(text) => text,
     };
 
-    match name {
+    let remedy = match name {
         Some(name) if visible.is_none() => {
-            let remedy =
-                remedies::share_network(state, source, destination, name.network, name.service);
-            step(observed).failed(remedy)
+            remedies::share_network(state, source, destination, name.network, name.service)
         }
-        Some(_) if matches!(resolution, Resolution::NoAnswer(_)) => {
-            step(observed).failed(check_resolver(source))
-        }
+        Some(_) if matches!(resolution, Resolution::NoAnswer(_)) => check_resolver(source),
         Some(name) => {
-            let (reason, remedy) = name.explain_absence(state);
-            step(&format!("{observed}, because nothing is ready: {reason}")).failed(remedy)
+            let (reason, remedy) = name.explain_absence(state, source);
+            let observed = format!("{observed}, because nothing is ready: {reason}");
+            return step.seen(&observed).failed(remedy);
         }
         None => {
             // A near name that the source can resolve is the more probable one.
-            let near = nearest(host, names.iter().filter(is_visible).map(|it| it.text))
-                .or_else(|| nearest(host, names.iter().map(|it| it.text)));
-            step(observed).failed(unknown_name(state, source, destination, near))
+            let near = nearest(host, visible_names.iter().map(|it| it.text))
+                .or_else(|| nearest(host, other_names.iter().map(|it| it.text)));
+            unknown_name(state, source, destination, near)
         }
-    }
+    };
+    step.seen(observed).failed(remedy)
 }
 
 /// The name that was probably meant: the same with or without the prefix of a stack, or with a typo.
 pub(super) fn nearest<'a>(term: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // The comparison takes quadratic time, and a source can have any length.
     let term = without_prefix(term.get(..MAX_TERM_LEN).unwrap_or(term)).to_ascii_lowercase();
-    let without_stack = |name: &str| name.split_once('_').map_or(name, |it| it.1).to_owned();
 
     let distances = names.map(|name| {
         let lower = name.to_ascii_lowercase();
         let whole = strsim::osa_distance(&term, &lower);
-        let short = strsim::osa_distance(&without_stack(&term), &without_stack(&lower));
+        let short = strsim::osa_distance(without_stack(&term), without_stack(&lower));
         (whole.min(short), whole, name)
     });
     let (distance, _, name) = distances.min()?;
@@ -142,13 +138,24 @@ impl Name<'_> {
         }
     }
 
-    fn explain_absence(&self, state: &State) -> (String, Remedy) {
-        match self.service {
-            Some(service) => remedies::explain_tasks(state, service),
-            None => (
-                "its owner has not declared it ready, or its node is down".to_owned(),
+    fn explain_absence(&self, state: &State, source: &Source) -> (String, Remedy) {
+        let Some(service) = self.service else {
+            let reason = "its owner has not declared it ready, or its node is down".to_owned();
+            return (
+                reason,
                 Remedy::command("Look at it on its node", "swarm-bin attachment ls"),
+            );
+        };
+
+        // A task counts as running only after its node has announced it as ready.
+        let mut tasks = state.tasks_of(service.id);
+        let running = tasks.find(|it| it.should_run() && it.status.state == TaskState::Running);
+        match running.and_then(|task| Workload::of_task(state, task)) {
+            Some(workload) => (
+                format!("the managers know that {workload} runs, but DNS does not"),
+                remedies::check_gossip(&workload, &source.host),
             ),
+            None => remedies::explain_tasks(state, service),
         }
     }
 }
@@ -157,20 +164,23 @@ fn all_names(state: &State) -> Vec<Name<'_>> {
     let mut names = Vec::new();
 
     for service in state.services().values() {
-        let name = |text, network| Name {
-            text,
-            network,
-            service: Some(service),
-        };
-
         let targets = service.spec.task_networks();
         for target in targets {
             let network = target.target.parse().ok().and_then(|id| state.network(id));
             let texts = [&service.spec.name].into_iter().chain(&target.aliases);
-            names.extend(texts.map(|text| name(text, network)));
+            names.extend(texts.map(|text| Name {
+                text,
+                network,
+                service: Some(service),
+            }));
         }
+
         if targets.is_empty() {
-            names.push(name(&service.spec.name, None));
+            names.push(Name {
+                text: &service.spec.name,
+                network: None,
+                service: Some(service),
+            });
         }
     }
 
@@ -182,6 +192,10 @@ fn all_names(state: &State) -> Vec<Name<'_>> {
         }));
     }
     names
+}
+
+fn without_stack(name: &str) -> &str {
+    name.split_once('_').map_or(name, |(_, rest)| rest)
 }
 
 /// Removes `tasks.`, `all-tasks.` or the number of a replica.
@@ -265,8 +279,6 @@ mod tests {
 
     #[test]
     fn a_near_name_has_another_stack_or_a_typo() {
-        let near = |term| nearest(term, ["shop_db", "postgres", "web"].into_iter());
-
         assert_eq!(near("db"), Some("shop_db"));
         assert_eq!(near("tasks.db"), Some("shop_db"));
         assert_eq!(near("shop-db"), Some("shop_db"));
@@ -274,5 +286,9 @@ mod tests {
         assert_eq!(near("postgers"), Some("postgres"));
         assert_eq!(near("mq"), None);
         assert_eq!(near("example.com"), None);
+    }
+
+    fn near(term: &str) -> Option<&'static str> {
+        nearest(term, ["shop_db", "postgres", "web"].into_iter())
     }
 }

@@ -49,6 +49,8 @@ pub(crate) enum Route {
     Mesh { ingress: NetworkId },
     /// A port in the mode `host`.
     HostPort,
+    /// Another port of a node, which a program of its host may have.
+    HostProgram,
     /// Nothing of the swarm.
     Outside,
 }
@@ -112,6 +114,9 @@ impl Path {
             path.plan_at_node(state, node);
         }
 
+        if addr.is_loopback() && source.namespace().is_some() {
+            path.restrict_to_own_sockets();
+        }
         if source.is_internal(state) && !addr.is_loopback() {
             let configured = format!(
                 "{}, so it cannot connect to anything outside of them",
@@ -125,29 +130,40 @@ impl Path {
 
     /// The connections that the source makes. The first one is that of an ordinary client.
     pub(crate) fn targets(&self) -> Vec<Target> {
-        let target = |addr, is_pinged| Target { addr, is_pinged };
-
         // The backends of a published port have no addresses that a client could use. With this
         // number of connections, nearly always each one gets some.
         let count = match self.route {
             Route::Mesh { .. } => {
                 (self.backends.len() * ATTEMPTS_PER_BACKEND).clamp(1, MAX_ATTEMPTS)
             }
-            Route::Vip { .. } | Route::HostPort | Route::Outside => 1,
+            Route::Vip { .. } | Route::HostPort | Route::HostProgram | Route::Outside => 1,
             Route::Direct => 0,
         };
 
-        let mut targets = vec![target(self.addr, false); count];
+        let ordinary = Target {
+            addr: self.addr,
+            is_pinged: false,
+        };
+        let mut targets = vec![ordinary; count];
+
         let direct = self.backends.iter().filter_map(|backend| backend.addr);
-        targets.extend(direct.map(|addr| target(addr, true)));
+        targets.extend(direct.map(|addr| Target {
+            addr,
+            is_pinged: true,
+        }));
         targets
+    }
+
+    /// Whether the destination is a published port.
+    pub(crate) const fn is_published(&self) -> bool {
+        matches!(self.route, Route::Mesh { .. } | Route::HostPort)
     }
 
     /// The network in which the entry node selects among ready backends.
     pub(crate) const fn balanced_network(&self) -> Option<NetworkId> {
         match self.route {
             Route::Vip { network, .. } | Route::Mesh { ingress: network } => Some(network),
-            Route::Direct | Route::HostPort | Route::Outside => None,
+            Route::Direct | Route::HostPort | Route::HostProgram | Route::Outside => None,
         }
     }
 
@@ -160,11 +176,10 @@ impl Path {
         let addr = self.addr.ip();
         let name = &network.spec.name;
 
-        let has_vip = |service: &&Service| {
+        let vip_owner = state.services().values().find(|service| {
             let mut vips = service.endpoint.virtual_ips.iter();
             vips.any(|vip| vip.addr.addr() == addr)
-        };
-        let vip_owner = state.services().values().find(has_vip);
+        });
         let workloads: Vec<Workload> = match vip_owner {
             Some(service) => Workload::of_service(state, service.id),
             None => Workload::all(state)
@@ -180,7 +195,7 @@ impl Path {
                 "Use a name, because the addresses of tasks change. See what this one is",
                 format!("swarm-bin ipam explain {addr}"),
             );
-            let step = Step::new(StepKind::Network, &configured, observed);
+            let step = Step::new(StepKind::Network, &configured).seen(observed);
             return Err(Box::new(step.failed(remedy)));
         }
 
@@ -192,8 +207,13 @@ impl Path {
             let remedy = if network.is_ingress() {
                 Remedy::advice("The ingress network only carries published ports. Use a name")
             } else {
-                let (source, destination) = (&self.source, &self.destination);
-                remedies::share_network(state, source, destination, Some(network), service)
+                remedies::share_network(
+                    state,
+                    &self.source,
+                    &self.destination,
+                    Some(network),
+                    service,
+                )
             };
             self.restrict(StepKind::Network, &configured, remedy);
             return Ok(());
@@ -211,12 +231,10 @@ impl Path {
     }
 
     fn plan_at_node(&mut self, state: &State, node: &Node) {
-        let (port, protocol) = (self.destination.port, self.destination.protocol);
-        let is_wanted = |it: &&PortConfig| it.published_port == port && it.protocol() == protocol;
         self.entry = node.into();
 
         for task in state.tasks_on(node.id) {
-            if let Some(published) = task.status.port_status.iter().find(is_wanted)
+            if let Some(published) = self.destination.find_published(&task.status.port_status)
                 && published.mode() == PublishMode::Host
                 && let Some(workload) = Workload::of_task(state, task)
             {
@@ -227,7 +245,7 @@ impl Path {
         }
 
         for service in state.services().values() {
-            let Some(published) = service.endpoint.ports.iter().find(is_wanted) else {
+            let Some(published) = self.destination.find_published(&service.endpoint.ports) else {
                 continue;
             };
 
@@ -261,7 +279,8 @@ impl Path {
             && let Some(limit) = service.spec.labels.get(PublishOn::LABEL)
             && self.source.host.id != self.entry.id
         {
-            let (name, label) = (&service.spec.name, PublishOn::LABEL);
+            let name = &service.spec.name;
+            let label = PublishOn::LABEL;
             let configured = format!("the label {label} opens the ports of {name} only at {limit}");
             let remedy = Remedy::command(
                 "Connect to such an address, or open the ports at all addresses",
@@ -315,20 +334,22 @@ impl Path {
 
     /// For a port of a node that no service publishes. A program of the host may have it.
     fn restrict_to_published_ports(&mut self, state: &State) {
-        let (port, protocol) = (self.destination.port, self.destination.protocol);
-        let ports = state.services().values().flat_map(|service| {
+        let Destination { port, protocol, .. } = self.destination;
+        let mut ports = state.services().values().flat_map(|service| {
             let ports = service.endpoint.ports.iter();
             ports.map(|it| (&service.spec.name, it))
         });
 
         // The same number with another protocol is as easy to confuse as the target port.
-        let mut similar = ports.filter(|(_, it)| it.published_port != 0);
-        let similar = similar.find(|(_, it)| [it.target_port, it.published_port].contains(&port));
+        let similar = ports.find(|(_, it)| {
+            it.published_port != 0 && [it.target_port, it.published_port].contains(&port)
+        });
 
         let mut configured = format!("no service publishes {port}/{protocol}");
         let remedy = match similar {
             Some((service, it)) => {
-                let (target, published) = (it.target_port, it.published_port);
+                let target = it.target_port;
+                let published = it.published_port;
                 let meant = Destination {
                     protocol: it.protocol(),
                     ..self.destination.with_port(published)
@@ -339,13 +360,30 @@ impl Path {
                 );
                 Remedy::command("Use the published port", self.source.trace_command(&meant))
             }
-            None => Remedy::advice(format!(
-                "Publish the port with \"docker service update --publish-add \
-                 {port}:TARGET/{protocol} SERVICE\", or check the program on {} that should have it",
-                self.entry.name
-            )),
+            None => {
+                self.route = Route::HostProgram;
+                Remedy::advice(format!(
+                    "Publish the port with \"docker service update --publish-add \
+                     {port}:TARGET/{protocol} SERVICE\", or check the program on {} that should have it",
+                    self.entry.name
+                ))
+            }
         };
         self.restrict(StepKind::Port, &configured, remedy);
+    }
+
+    /// For a loopback address in a workload.
+    fn restrict_to_own_sockets(&mut self) {
+        let configured = format!(
+            "{} is {} itself, and neither its node nor another task",
+            self.addr.ip(),
+            self.source.name()
+        );
+        let remedy = Remedy::command(
+            "For a program of the host, use the node's address. For a service, use its name",
+            "docker service ls",
+        );
+        self.restrict(StepKind::Network, &configured, remedy);
     }
 
     fn restrict(&mut self, kind: StepKind, configured: &str, remedy: Remedy) {
@@ -354,11 +392,7 @@ impl Path {
         } else {
             &self.source.host
         };
-        self.restriction = Some(
-            Step::new(kind, configured, "")
-                .on(&host.name)
-                .failed(remedy),
-        );
+        self.restriction = Some(Step::new(kind, configured).on(&host.name).failed(remedy));
     }
 }
 

@@ -106,6 +106,42 @@ pub(crate) struct InspectRequest {
     pub(crate) peers: BTreeSet<NodeId>,
     /// The endpoints of which it tells whether its data plane gives them connections.
     pub(crate) endpoints: Vec<(TaskId, NetworkId)>,
+    /// The packets for which it evaluates the firewall of its host.
+    pub(crate) packets: Vec<HostPacket>,
+}
+
+/// The first packet of a connection or a tunnel, at the firewall of one host.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct HostPacket {
+    pub(crate) passage: Passage,
+    /// `None` if a workload of this host sends it.
+    pub(crate) from: Option<IpAddr>,
+    pub(crate) to: SocketAddr,
+    pub(crate) protocol: Protocol,
+    /// The packets of tunnels bypass conntrack.
+    pub(crate) is_tunnel: bool,
+}
+
+/// What a host does with a packet.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Passage {
+    Received,
+    /// It is for a published port.
+    Published,
+    /// A workload sends it out of the swarm, or to an address that only the host knows as its own.
+    Outbound,
+    Sent,
+}
+
+/// The rule or policy of a host's firewall that drops a packet.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct HostDrop {
+    pub(crate) packet: HostPacket,
+    /// Such as `rule 2 of the chain input (nft, table inet filter)`.
+    pub(crate) rule: String,
+    /// The command that accepts the packet.
+    pub(crate) command: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -116,6 +152,7 @@ pub(crate) struct Inspection {
     /// Whether the echo has returned. Peers to which none can be sent are missing.
     pub(crate) echoes: BTreeMap<NodeId, bool>,
     pub(crate) ready: BTreeSet<TaskId>,
+    pub(crate) drops: Vec<HostDrop>,
 }
 
 /// The inside of a workload's network namespace.

@@ -10,7 +10,7 @@ use super::{
     destination::Destination,
     source::Source,
     text::{is_plain, list, shell_word},
-    workload::WorkloadKind,
+    workload::{Host, Workload, WorkloadKind},
 };
 
 /// Lets the source reach a destination that is only in another network, or in none.
@@ -21,6 +21,11 @@ pub(super) fn share_network(
     network: Option<&Network>,
     service: Option<&Service>,
 ) -> Remedy {
+    if let Some(service) = service
+        && service.spec.task_networks().iter().any(|it| it.is_host())
+    {
+        return use_node_address(state, source, destination, service);
+    }
     if source.namespace().is_none() {
         return use_published_port(source, destination, service);
     }
@@ -29,11 +34,7 @@ pub(super) fn share_network(
     if let Some(network) = network {
         let name = &network.spec.name;
         let Some(own) = own_service else {
-            let owner = source.name();
-            return Remedy::advice(format!(
-                "Attach {owner} to network {name} too, as with \"docker network connect {name} \
-                 {owner}\". The network must be attachable"
-            ));
+            return attach_source(state, source, network, service);
         };
 
         let own_name = &own.spec.name;
@@ -48,7 +49,8 @@ pub(super) fn share_network(
 
     match (service, source.networks(state).first(), own_service) {
         (Some(service), Some(network), _) => {
-            let (service, network) = (&service.spec.name, &network.spec.name);
+            let service = &service.spec.name;
+            let network = &network.spec.name;
             let advice = format!("Connect {service} to network {network}");
             Remedy::command(advice, network_add(network, service))
         }
@@ -65,6 +67,33 @@ pub(super) fn share_network(
     }
 }
 
+/// For an attachment, whose networks only its owner can change.
+fn attach_source(
+    state: &State,
+    source: &Source,
+    network: &Network,
+    service: Option<&Service>,
+) -> Remedy {
+    let advice = format!(
+        "Attach {} to network {} too, which must be attachable: a container with \"docker network \
+         connect\", a namespace with \"swarm-bin attachment add\"",
+        source.name(),
+        network.spec.name
+    );
+
+    let own_networks = source.networks(state);
+    let Some((service, own)) = service.zip(own_networks.first()) else {
+        return Remedy::advice(advice);
+    };
+    Remedy::command(
+        format!(
+            "{advice}. Or connect {} to network {}",
+            service.spec.name, own.spec.name
+        ),
+        network_add(&own.spec.name, &service.spec.name),
+    )
+}
+
 /// Gives a source of internal networks a way out.
 pub(super) fn leave_internal_networks(state: &State, source: &Source) -> Remedy {
     let advice = "If it may leave the swarm, add a network that is not internal";
@@ -76,6 +105,24 @@ pub(super) fn leave_internal_networks(state: &State, source: &Source) -> Remedy 
     let mut commands = network_create(state, &network);
     commands.push(network_add(&network, &service.spec.name));
     Remedy::command(advice, commands.join(" && "))
+}
+
+/// For a node that does not answer the managers.
+pub(crate) fn check_node(name: &str) -> Remedy {
+    Remedy::command(
+        format!("Check that {name} and its daemon run"),
+        "docker node ls",
+    )
+}
+
+/// For a workload that is ready, although another node does not know that.
+pub(super) fn check_gossip(workload: &Workload, other: &Host) -> Remedy {
+    let advice = format!(
+        "{workload} is ready, but the gossip has not told {}. Allow 7946/tcp and 7946/udp between \
+         both nodes, and check that both run",
+        other.name
+    );
+    Remedy::command(advice, "swarm-bin doctor")
 }
 
 /// Why the tasks of a service get no connections as far as the managers know, and what to do.
@@ -96,10 +143,13 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
     let mut reasons: Vec<String> = Vec::new();
     for task in current.take(2).chain(last_failure) {
         let status = &task.status;
-        let detail = [&status.err, &status.message]
-            .into_iter()
-            .find(|text| !text.is_empty());
-        let detail = detail.map(|it| format!(" ({it})")).unwrap_or_default();
+        let detail = match [&status.err, &status.message]
+            .iter()
+            .find(|it| !it.is_empty())
+        {
+            Some(text) => format!(" ({text})"),
+            None => String::new(),
+        };
         reasons.push(format!("{}: {}{detail}", task.name, status.state));
     }
     if reasons.is_empty() {
@@ -128,19 +178,12 @@ pub(super) fn listen_everywhere(service: &Service, port: u16) -> Option<String> 
 }
 
 fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String> {
-    let replaced = |word: &String| {
-        let value = word.rsplit('=').next()?;
-        let host = value.strip_suffix(&format!(":{port}")).unwrap_or(value);
-        let is_loopback = ["127.0.0.1", "localhost"].contains(&host);
-        is_loopback.then(|| word.replace(value, &value.replace(host, "0.0.0.0")))
-    };
-
     let mut options = Vec::new();
-    for variable in env.iter().filter_map(replaced) {
+    for variable in env.iter().filter_map(|it| without_loopback(it, port)) {
         options.push(format!("--env-add {}", shell_word(&variable)));
     }
     for (index, arg) in args.iter().enumerate() {
-        if let Some(new) = replaced(arg) {
+        if let Some(new) = without_loopback(arg, port) {
             let mut words = args.to_vec();
             words.splice(index..=index, [new]);
             if !words.iter().all(|word| is_plain(word)) {
@@ -154,6 +197,35 @@ fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String
     Some(option)
 }
 
+/// The word with `0.0.0.0`, if its value is a loopback address, alone or with this port.
+fn without_loopback(word: &str, port: u16) -> Option<String> {
+    let value = word.rsplit('=').next()?;
+    let host = value.strip_suffix(&format!(":{port}")).unwrap_or(value);
+    let is_loopback = ["127.0.0.1", "localhost"].contains(&host);
+    is_loopback.then(|| word.replace(value, &value.replace(host, "0.0.0.0")))
+}
+
+/// For a service in the network `host`, which cannot be added to another network.
+fn use_node_address(
+    state: &State,
+    source: &Source,
+    destination: &Destination,
+    service: &Service,
+) -> Remedy {
+    let workloads = Workload::of_service(state, service.id);
+    let Some(addr) = workloads.iter().find_map(|it| it.host.addr) else {
+        return explain_tasks(state, service).1;
+    };
+
+    Remedy::command(
+        format!(
+            "{} is in the network host, and has no name in DNS. Use the address of a task's node",
+            service.spec.name
+        ),
+        source.trace_command(&destination.with_host(&addr.to_string())),
+    )
+}
+
 /// For a source that is in the network of a host, or outside of the swarm.
 fn use_published_port(
     source: &Source,
@@ -165,7 +237,7 @@ fn use_published_port(
     };
 
     let name = &service.spec.name;
-    let (port, protocol) = (destination.port, destination.protocol);
+    let Destination { port, protocol, .. } = *destination;
     let published = service.endpoint.ports.iter().find(|it| {
         it.protocol() == protocol
             && it.published_port != 0
@@ -190,10 +262,10 @@ fn use_published_port(
 /// The service whose specification decides on the networks of the source.
 fn service_of<'a>(state: &'a State, source: &Source) -> Option<&'a Service> {
     let workload = source.workload.as_ref()?;
-    let service = workload
-        .service
-        .filter(|_| workload.kind == WorkloadKind::Task);
-    state.service(service?)
+    if workload.kind != WorkloadKind::Task {
+        return None;
+    }
+    state.service(workload.service?)
 }
 
 /// No command if the network exists.
@@ -215,11 +287,6 @@ mod tests {
 
     #[test]
     fn a_loopback_address_is_replaced_only_if_it_is_the_only_one() {
-        let option = |args: &str, env: &str| {
-            let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
-            replace_loopback(&words(args), &words(env), 80)
-        };
-
         let by_argument = option("serve --bind=localhost:80", "DB=localhost:5432");
         assert_eq!(by_argument.unwrap(), "--args 'serve --bind=0.0.0.0:80'");
         let by_variable = option("", "HOST=127.0.0.1");
@@ -227,5 +294,13 @@ mod tests {
 
         assert_eq!(option("", "HOST=127.0.0.1 DB=localhost"), None);
         assert_eq!(option("serve", "URL=http://localhost"), None);
+    }
+
+    fn option(args: &str, env: &str) -> Option<String> {
+        replace_loopback(&words(args), &words(env), 80)
+    }
+
+    fn words(text: &str) -> Vec<String> {
+        text.split_whitespace().map(str::to_owned).collect()
     }
 }

@@ -42,27 +42,35 @@ impl Source {
         workloads.retain(|workload| nodes.insert(workload.host.id));
         workloads.truncate(MAX_SOURCES);
 
-        let source = |host, workload, client| Self {
-            term: term.to_owned(),
-            host,
-            workload,
-            client,
-        };
         if !workloads.is_empty() {
-            let workloads = workloads.into_iter();
-            let sources = workloads.map(|it| source(it.host.clone(), Some(it), None));
+            let sources = workloads.into_iter().map(|workload| Self {
+                workload: Some(workload.clone()),
+                ..Self::on_host(term, workload.host)
+            });
             return Ok(sources.collect());
         }
 
         if let Some(node) = find_node(state, term) {
-            return Ok(vec![source(node.into(), None, None)]);
+            return Ok(vec![Self::on_host(term, node.into())]);
         }
         if addr.is_some()
             && let Some(host) = stand_in(state, destination)
         {
-            return Ok(vec![source(host, None, addr)]);
+            return Ok(vec![Self {
+                client: addr,
+                ..Self::on_host(term, host)
+            }]);
         }
         Err(not_found(state, term))
+    }
+
+    fn on_host(term: &str, host: Host) -> Self {
+        Self {
+            term: term.to_owned(),
+            host,
+            workload: None,
+            client: None,
+        }
     }
 
     /// The workload in whose namespace the probes run; `None` means the host's.
@@ -130,17 +138,21 @@ impl Source {
         if let Some(client) = self.client {
             let configured = format!("{client} is a client outside of the swarm");
             let observed = format!(
-                "{host} connects in its place. That does not show the client's routes, a firewall \
-                 in front of the nodes, or rules for its address"
+                "{host} connects in its place. That does not show the client's routes, or a \
+                 firewall in front of the nodes"
             );
-            return Step::new(StepKind::Source, &configured, &observed).skipped();
+            return Step::new(StepKind::Source, &configured)
+                .seen(&observed)
+                .skipped();
         }
 
         let observed = match all {
             [_] => format!("probes are sent from {self}"),
             _ => format!("probes are sent from {}; this is {self}", list(all)),
         };
-        Step::new(StepKind::Source, &self.describe_networks(state), &observed).on(host)
+        Step::new(StepKind::Source, &self.describe_networks(state))
+            .seen(&observed)
+            .on(host)
     }
 
     /// The command that traces from here to another destination.

@@ -5,8 +5,8 @@ use std::fmt::Display;
 /// Joins items with commas. Of a long list it names the first ones, and counts the others.
 pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
-    let named = items.by_ref().take(MAX_LISTED).map(|it| it.to_string());
-    let named = named.collect::<Vec<_>>().join(", ");
+    let first = items.by_ref().take(MAX_LISTED).map(|it| it.to_string());
+    let named = Vec::from_iter(first).join(", ");
 
     match items.count() {
         0 => named,
@@ -21,8 +21,8 @@ pub(super) fn printable(text: &str) -> String {
 
 /// Whether a shell and `nft` read this text as one word without a special meaning.
 pub(super) fn is_plain(text: &str) -> bool {
-    let is_plain_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/=".contains(&byte);
-    !text.is_empty() && text.bytes().all(is_plain_byte)
+    let mut bytes = text.bytes();
+    !text.is_empty() && bytes.all(|it| it.is_ascii_alphanumeric() || b"-_.:/=".contains(&it))
 }
 
 /// The text as one argument of a shell command.

@@ -32,6 +32,7 @@ pub(crate) enum WorkloadKind {
 pub(crate) struct Host {
     pub(crate) id: NodeId,
     pub(crate) name: String,
+    pub(crate) addr: Option<IpAddr>,
     /// The address of its tunnels.
     pub(crate) vtep: Option<IpAddr>,
 }
@@ -44,10 +45,13 @@ impl Workload {
             return Self::of_service(state, service.id);
         }
 
-        let owned = state.attachments().values().filter(|it| it.owner == term);
-        let owned: Vec<TaskId> = owned.map(|it| it.id).collect();
-        let is_named = |it: &Self| is_named(term, &it.name, it.id) || owned.contains(&it.id);
-        Self::all(state).filter(is_named).collect()
+        let mut workloads: Vec<Self> = Self::all(state).collect();
+        workloads.retain(|workload| {
+            let attachment = state.attachments().get(&workload.id);
+            is_named(term, &workload.name, workload.id)
+                || attachment.is_some_and(|it| it.owner == term)
+        });
+        workloads
     }
 
     pub(super) fn all(state: &State) -> impl Iterator<Item = Self> {
@@ -126,6 +130,7 @@ impl From<&Node> for Host {
         Self {
             id: node.id,
             name: node.display_name().to_owned(),
+            addr: node.status.addr,
             vtep: node.data_path_addr.or(node.status.addr),
         }
     }
@@ -141,12 +146,10 @@ pub(crate) fn is_named(term: &str, name: &str, id: TaskId) -> bool {
 /// The node with this host name, id or address.
 pub(super) fn find_node<'a>(state: &'a State, term: &str) -> Option<&'a Node> {
     let addr = term.parse::<IpAddr>().ok();
-    let has_addr =
-        |node: &Node| addr.is_some() && (node.status.addr == addr || node.data_path_addr == addr);
-    let found = state
-        .nodes()
-        .values()
-        .filter(|node| node.display_name() == term || node.id.as_str() == term || has_addr(node));
+    let found = state.nodes().values().filter(|node| {
+        let has_addr = addr.is_some() && [node.status.addr, node.data_path_addr].contains(&addr);
+        node.display_name() == term || node.id.as_str() == term || has_addr
+    });
 
     // A host that has joined again is listed twice.
     found.max_by_key(|node| node.may_be_running())

@@ -232,7 +232,7 @@ fn port_remedy(blocker: &Blocker, ports: &BTreeSet<(u16, Transport)>) -> String 
 }
 
 /// The beginning of a command that adds a rule before all others of the base chain.
-fn insert_command(blocker: &Blocker) -> String {
+pub(crate) fn insert_command(blocker: &Blocker) -> String {
     let tool = blocker.tool;
     let table = &blocker.table;
     let chain = &blocker.base_chain;

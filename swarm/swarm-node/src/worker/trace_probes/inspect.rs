@@ -11,7 +11,7 @@ use overlay_linux::{
 };
 use swarm_state::spec::Protocol;
 
-use super::run_in;
+use super::{host_firewall, run_in};
 use crate::{
     diagnosis::trace::probe::{Direction, Filter, InspectRequest, Inspection, Namespace},
     worker::{listening::program_sockets, shared::Worker},
@@ -42,8 +42,16 @@ pub(super) async fn run(worker: &Worker, request: InspectRequest) -> Inspection 
         ready.map(|(id, _)| *id).collect()
     });
 
+    let packets = request.packets.clone();
+    let examined = run_in(worker, None, move || host_firewall::examine(&packets));
+    let verdict = examined.await.unwrap_or_default();
+
+    let mut report = worker.report();
+    report.findings.splice(..0, verdict.forwarding);
+
     Inspection {
-        report: worker.report(),
+        report,
+        drops: verdict.drops,
         namespaces: namespaces.into_iter().flatten().collect(),
         echoes: echoes.into_iter().flatten().collect(),
         ready,

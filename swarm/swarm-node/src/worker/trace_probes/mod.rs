@@ -3,6 +3,7 @@
 //! Each probe ends before the manager stops waiting for its answer.
 
 mod connect;
+mod host_firewall;
 mod inspect;
 mod ping;
 mod resolve;

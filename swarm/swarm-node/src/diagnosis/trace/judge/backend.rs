@@ -2,8 +2,9 @@
 
 use super::Evidence;
 use crate::diagnosis::trace::{
-    Remedy, Step, StepKind,
+    Step, StepKind,
     path::{Backend, Route},
+    remedies,
     text::list,
 };
 
@@ -29,21 +30,23 @@ pub(super) fn judge_address(evidence: &Evidence) -> Option<Step> {
                 path.addr.port()
             ),
         ),
-        Route::Direct | Route::Outside => return None,
+        Route::Direct | Route::HostProgram | Route::Outside => return None,
     };
-    let step = |observed: &str| Step::new(kind, &configured, observed).on(&path.entry.name);
+    let step = Step::new(kind, &configured).on(&path.entry.name);
 
     let dnat = attempt.tracked_to.filter(|to| *to != attempt.to);
     let selected = path.backends.iter().find(|it| it.addr == dnat);
     if let Some((to, backend)) = dnat.zip(selected) {
         let observed = format!("conntrack: DNAT to {to}, which is {}", backend.workload);
-        return Some(step(&observed));
+        return Some(step.seen(&observed));
     }
 
     let mut attempts = evidence.client_attempts();
     Some(match attempts.find_map(|it| evidence.receiver(it)) {
-        Some(backend) => step(&format!("conntrack: it arrives in {}", backend.workload)),
-        None => step(&format!("no conntrack entry; {}", attempt.reply)).skipped(),
+        Some(backend) => step.seen(&format!("conntrack: it arrives in {}", backend.workload)),
+        None => step
+            .seen(&format!("no conntrack entry; {}", attempt.reply))
+            .skipped(),
     })
 }
 
@@ -58,40 +61,47 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     if path.omitted > 0 {
         configured += &format!("; {} further ones are not probed", path.omitted);
     }
-    let step = |observed: &str| Step::new(StepKind::Backend, &configured, observed);
+    let step = Step::new(StepKind::Backend, &configured);
 
     if path.balanced_network().is_none() {
-        return Some(step("no load balancer is on the way"));
+        return Some(step.seen("no load balancer is on the way"));
     }
     let entry = &path.entry.name;
     if !evidence.inspections.contains_key(&path.entry.id) {
-        return Some(step(&format!("{entry} does not tell which are ready")).skipped());
+        return Some(
+            step.seen(&format!("{entry} does not tell which are ready"))
+                .skipped(),
+        );
     }
     if !serving.is_empty() {
-        let (ready, all) = (serving.len(), path.backends.len());
-        return Some(step(&format!("{entry} has {ready} of {all} as ready")));
+        let ready = serving.len();
+        let all = path.backends.len();
+        return Some(step.seen(&format!("{entry} has {ready} of {all} as ready")));
     }
 
     // A task waits for its published port before it is ready. Then the port is the cause.
     let none_ready = format!("{entry} has none as ready");
     let is_published = matches!(path.route, Route::Mesh { .. });
     if is_published && super::socket::has_wrong_socket(evidence) {
-        return Some(step(&none_ready).skipped());
+        return Some(step.seen(&none_ready).skipped());
+    }
+
+    // The managers learn only some seconds later that a node is down.
+    let mut hosts = path.backends.iter().map(|it| &it.workload.host);
+    if let Some(host) = hosts.find(|it| !evidence.inspections.contains_key(&it.id)) {
+        let observed = format!("{none_ready}; {} does not answer the managers", host.name);
+        return Some(
+            step.seen(&observed)
+                .failed(remedies::check_node(&host.name)),
+        );
     }
 
     let (reason, remedy) = path.service.as_ref()?.absence.clone();
     let remedy = match path.backends.iter().find(|it| is_unannounced(evidence, it)) {
-        Some(backend) => Remedy::command(
-            format!(
-                "{} is ready, but the gossip has not told {entry}. Allow 7946/tcp and 7946/udp \
-                 between both nodes, and check them",
-                backend.workload
-            ),
-            "swarm-bin doctor",
-        ),
+        Some(backend) => remedies::check_gossip(&backend.workload, &path.entry),
         None => remedy,
     };
-    Some(step(&format!("{none_ready}; {reason}")).failed(remedy))
+    Some(step.seen(&format!("{none_ready}; {reason}")).failed(remedy))
 }
 
 /// Whether a backend of another node counts as ready there, although not at the entry node.

@@ -1,14 +1,14 @@
-//! Firewalls in the namespaces of both ends, and in front of a published port.
+//! Firewalls in the namespaces of both ends, in the hosts, and in front of a published port.
 //!
-//! Rules are not interpreted. The conntrack entries tell in which half of the way a packet was lost,
-//! and a chain of another program in that half is blamed.
+//! The rules of workloads are not interpreted. The conntrack entries tell in which half of the way a
+//! packet was lost, and a chain of another program in that half is blamed.
 
 use std::net::IpAddr;
 
-use super::{Evidence, socket};
+use super::{Evidence, host_firewall, socket};
 use crate::diagnosis::trace::{
     Remedy, Step, StepKind,
-    path::{Backend, Route},
+    path::Backend,
     probe::{Attempt, Direction, Filter, Reply},
     text::{is_plain, list, shell_word},
     workload::Workload,
@@ -28,6 +28,9 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     if serving.is_empty() && evidence.path.balanced_network().is_some() {
         return None;
     }
+    if let Some(step) = host_firewall::judge(evidence) {
+        return Some(step);
+    }
 
     for backend in &serving {
         // Without a socket, the kernel refuses. That needs no firewall.
@@ -39,8 +42,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
         }
     }
 
-    let mut failed = evidence.client_attempts();
-    if let Some(attempt) = failed.find(|it| !evidence.has_succeeded(it))
+    if let Some(attempt) = evidence.failed_client_attempts().next()
         && attempt.reply != Reply::Refused
         && let Some(step) = blame(evidence, None, attempt)
     {
@@ -63,24 +65,25 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
         names => format!("these have a firewall of their own: {names}"),
     };
 
-    let step = |observed| Step::new(StepKind::Firewall, &configured, observed);
-    let has_passed = |it: &Attempt| evidence.has_succeeded(it) || it.reply == Reply::Refused;
-    Some(if evidence.attempts.iter().all(has_passed) {
-        step("no packet was dropped")
-    } else {
-        step("no rule was found that explains the loss").skipped()
-    })
+    let step = Step::new(StepKind::Firewall, &configured);
+    let mut attempts = evidence.attempts.iter();
+    if attempts.all(|it| evidence.has_succeeded(it) || it.reply == Reply::Refused) {
+        return Some(step.seen("no packet was dropped"));
+    }
+    Some(
+        step.seen("no rule was found that explains the loss")
+            .skipped(),
+    )
 }
 
 /// The failed step, if no connection to a published port has arrived although the tunnels work.
 fn blame_entry_node(evidence: &Evidence) -> Option<Step> {
     let path = &evidence.path;
-    let is_lost = |it: &Attempt| {
-        !it.reply.is_answered() && it.reply != Reply::Refused && evidence.receiver(it).is_none()
-    };
-    if !matches!(path.route, Route::Mesh { .. } | Route::HostPort)
-        || !evidence.attempts.iter().all(is_lost)
-    {
+    let is_refused = evidence
+        .attempts
+        .iter()
+        .any(|it| it.reply == Reply::Refused);
+    if !path.is_published() || is_refused || evidence.has_any_passed() {
         return None;
     }
 
@@ -97,7 +100,7 @@ fn blame_entry_node(evidence: &Evidence) -> Option<Step> {
         "no connection has arrived in one: {}",
         evidence.attempts.first()?.reply
     );
-    let step = Step::new(StepKind::Firewall, &configured, &observed);
+    let step = Step::new(StepKind::Firewall, &configured).seen(&observed);
     Some(step.on(entry).failed(remedy))
 }
 
@@ -108,12 +111,13 @@ fn blame(evidence: &Evidence, backend: Option<&Backend>, attempt: &Attempt) -> O
     let has_arrived = backend.is_some_and(|it| evidence.arrival(it, attempt).is_some());
 
     // A conntrack entry is stored only after its first packet has passed the filters.
+    let has_left = attempt.tracked_to.is_some() || attempt.reply == Reply::Refused;
     let suspects = if has_arrived {
-        [(server, Direction::Output), (source, Direction::Input)]
+        vec![(server, Direction::Output), (source, Direction::Input)]
+    } else if has_left {
+        vec![(server, Direction::Input)]
     } else {
-        let has_left = attempt.tracked_to.is_some() || attempt.reply == Reply::Refused;
-        let source = source.filter(|_| !has_left);
-        [(source, Direction::Output), (server, Direction::Input)]
+        vec![(source, Direction::Output), (server, Direction::Input)]
     };
 
     suspects.into_iter().find_map(|(workload, direction)| {
@@ -128,10 +132,8 @@ fn blame(evidence: &Evidence, backend: Option<&Backend>, attempt: &Attempt) -> O
 
 fn blame_place(evidence: &Evidence, place: Place<'_>, attempt: &Attempt) -> Option<Step> {
     let workload = place.workload;
-    let filters = evidence.namespace(workload)?.filters.iter();
-    let filters: Vec<&Filter> = filters
-        .filter(|it| it.direction == place.direction && applies_to(it, attempt.to.ip()))
-        .collect();
+    let mut filters = Vec::from_iter(&evidence.namespace(workload)?.filters);
+    filters.retain(|it| it.direction == place.direction && applies_to(it, attempt.to.ip()));
     if filters.is_empty() {
         return None;
     }
@@ -145,7 +147,9 @@ fn blame_place(evidence: &Evidence, place: Place<'_>, attempt: &Attempt) -> Opti
     };
     let observed = format!("the {packet} does not {verb} {name}: {}", attempt.reply);
 
-    let step = Step::new(StepKind::Firewall, &configured, &observed).on(&workload.host.name);
+    let step = Step::new(StepKind::Firewall, &configured)
+        .seen(&observed)
+        .on(&workload.host.name);
     Some(step.failed(accept(evidence, place, &filters)))
 }
 

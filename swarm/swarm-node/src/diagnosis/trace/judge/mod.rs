@@ -2,6 +2,7 @@
 
 mod backend;
 mod firewall;
+mod host_firewall;
 mod reply;
 mod socket;
 #[cfg(test)]
@@ -13,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use swarm_state::{NodeId, spec::Protocol};
 
 use super::{
-    Remedy, Step,
+    Remedy, Step, StepKind,
     path::{Backend, Path, Route},
     probe::{Attempt, InspectRequest, Inspection, Namespace, Reply},
-    text::printable,
+    remedies,
     workload::{Host, Workload},
 };
 use crate::Cause;
@@ -47,6 +48,7 @@ pub(crate) fn questions(path: &Path, attempts: &[Attempt]) -> BTreeMap<NodeId, I
             protocol: path.destination.protocol,
             client_ports: attempts.iter().map(|it| it.client_port).collect(),
             target_port: path.target_port,
+            packets: host_firewall::packets_at(path, node),
             ..InspectRequest::default()
         };
 
@@ -64,12 +66,12 @@ pub(crate) fn questions(path: &Path, attempts: &[Attempt]) -> BTreeMap<NodeId, I
 impl Evidence {
     /// The steps after DNS, up to the first one that has failed.
     pub(crate) fn judge(&self) -> Vec<Step> {
-        if let Some(step) = self.restriction() {
+        if let Some(step) = self.silent_entry().or_else(|| self.restriction()) {
             return vec![step];
         }
 
         let judges: &[fn(&Self) -> Option<Step>] = match self.path.route {
-            Route::Outside => &[firewall::judge, reply::judge],
+            Route::HostProgram | Route::Outside => &[firewall::judge, reply::judge],
             Route::Vip { .. } | Route::Direct | Route::Mesh { .. } | Route::HostPort => &[
                 backend::judge_address,
                 backend::judge,
@@ -92,39 +94,73 @@ impl Evidence {
         steps
     }
 
+    /// The failed step, if the destination is a node that answers neither the source nor the managers.
+    fn silent_entry(&self) -> Option<Step> {
+        let entry = &self.path.entry;
+        let attempt = self.attempts.first()?;
+        if entry.id == self.path.source.host.id
+            || self.inspections.contains_key(&entry.id)
+            || attempt.reply == Reply::Refused
+            || self.has_any_passed()
+        {
+            return None;
+        }
+
+        let configured = format!("{} is node {}", attempt.to.ip(), entry.name);
+        let observed = format!("{}, and it does not answer the managers", attempt.reply);
+        let remedy = remedies::check_node(&entry.name);
+        let step = Step::new(StepKind::Port, &configured).on(&entry.name);
+        Some(step.seen(&observed).failed(remedy))
+    }
+
     /// A restriction is the cause only if nothing has passed it.
     fn restriction(&self) -> Option<Step> {
-        let mut step = self.path.restriction.clone()?;
-        let has_passed = |it: &Attempt| it.reply.is_answered() || self.receiver(it).is_some();
-        if self.attempts.iter().any(has_passed) {
+        let step = self.path.restriction.clone()?;
+        if self.has_any_passed() {
             return None;
         }
 
         // A backend has sent this refusal. Restrictions of its port drop packets.
         let attempt = self.attempts.first()?;
-        let is_published = matches!(self.path.route, Route::Mesh { .. } | Route::HostPort);
-        if is_published && attempt.reply == Reply::Refused {
+        if self.path.is_published() && attempt.reply == Reply::Refused {
             return None;
         }
 
-        step.observed = printable(&format!("{}: {}", attempt.to, attempt.reply));
-        Some(step)
+        // A port that no service publishes may be open, but behind the host's firewall.
+        if matches!(self.path.route, Route::HostProgram)
+            && step.kind == StepKind::Port
+            && let Some(dropped) = host_firewall::judge(self)
+        {
+            return Some(dropped);
+        }
+
+        Some(step.seen(&format!("{}: {}", attempt.to, attempt.reply)))
+    }
+
+    /// Whether any attempt was answered, or has arrived in a backend.
+    fn has_any_passed(&self) -> bool {
+        let mut attempts = self.attempts.iter();
+        attempts.any(|it| it.reply.is_answered() || self.receiver(it).is_some())
     }
 
     /// The backends that get connections. Without the word of the entry node, all count.
     fn serving(&self) -> Vec<&Backend> {
-        let entry = self.inspections.get(&self.path.entry.id);
-        let ready = entry.filter(|_| self.path.balanced_network().is_some());
-
-        let backends = self.path.backends.iter();
+        let mut backends = Vec::from_iter(&self.path.backends);
+        if self.path.balanced_network().is_some()
+            && let Some(entry) = self.inspections.get(&self.path.entry.id)
+        {
+            backends.retain(|backend| entry.ready.contains(&backend.workload.id));
+        }
         backends
-            .filter(|backend| ready.is_none_or(|it| it.ready.contains(&backend.workload.id)))
-            .collect()
     }
 
     /// The attempts to the address that an ordinary client uses.
     fn client_attempts(&self) -> impl Iterator<Item = &Attempt> {
         self.attempts.iter().filter(|it| it.to == self.path.addr)
+    }
+
+    fn failed_client_attempts(&self) -> impl Iterator<Item = &Attempt> {
+        self.client_attempts().filter(|it| !self.has_succeeded(it))
     }
 
     fn direct_attempt(&self, backend: &Backend) -> Option<&Attempt> {
@@ -175,10 +211,18 @@ impl Evidence {
             return None;
         }
 
-        let failed = || self.client_attempts().filter(|it| !self.has_succeeded(it));
-        self.direct_attempt(backend)
-            .or_else(|| failed().find(|it| self.arrival(backend, it).is_some()))
-            .or_else(|| failed().find(|it| self.receiver(it).is_none()))
+        if let Some(attempt) = self.direct_attempt(backend) {
+            return Some(attempt);
+        }
+
+        // An attempt that has arrived nowhere may have been for any backend.
+        let arrived = self
+            .failed_client_attempts()
+            .find(|it| self.arrival(backend, it).is_some());
+        arrived.or_else(|| {
+            self.failed_client_attempts()
+                .find(|it| self.receiver(it).is_none())
+        })
     }
 
     fn namespace(&self, workload: &Workload) -> Option<&Namespace> {

@@ -7,6 +7,7 @@ use crate::diagnosis::trace::{
     Remedy, Step, StepKind,
     path::{Backend, Route},
     probe::{Attempt, Reply},
+    text::shell_word,
 };
 
 pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
@@ -16,22 +17,22 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     } else {
         format!("a TCP connection to {}", path.addr)
     };
-    let step = |observed: &str| {
-        Step::new(StepKind::Reply, &configured, observed).on(&path.source.host.name)
-    };
+    let step = Step::new(StepKind::Reply, &configured).on(&path.source.host.name);
 
     let serving = evidence.serving();
     for backend in &serving {
         if let Some(attempt) = evidence.failed_attempt(backend) {
             let observed = format!("{}: {}", backend.workload, attempt.reply);
-            return Some(step(&observed).failed(remedy(evidence, Some(backend), attempt)));
+            return Some(
+                step.seen(&observed)
+                    .failed(remedy(evidence, Some(backend), attempt)),
+            );
         }
     }
 
-    let mut attempts = evidence.client_attempts();
-    if let Some(attempt) = attempts.find(|it| !evidence.has_succeeded(it)) {
+    if let Some(attempt) = evidence.failed_client_attempts().next() {
         let observed = attempt.reply.to_string();
-        return Some(step(&observed).failed(remedy(evidence, None, attempt)));
+        return Some(step.seen(&observed).failed(remedy(evidence, None, attempt)));
     }
 
     let mut observed = match &evidence.attempts.first()?.reply {
@@ -44,19 +45,34 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
         let reached = serving.iter().filter(|it| evidence.is_reached(it)).count();
         observed += &format!("; {reached} of {} backends were reached", serving.len());
     }
-    Some(step(&observed))
+    Some(step.seen(&observed))
 }
 
 fn remedy(evidence: &Evidence, backend: Option<&Backend>, attempt: &Attempt) -> Remedy {
     let path = &evidence.path;
-    let (addr, node) = (path.addr, &path.source.host.name);
+    let addr = path.addr;
+    let node = &path.source.host.name;
 
-    let hosts = [&path.source.host, &path.entry].into_iter();
-    let mut hosts = hosts.chain(backend.map(|it| &it.workload.host));
+    let mut hosts = vec![&path.source.host, &path.entry];
+    hosts.extend(backend.map(|it| &it.workload.host));
     if attempt.reply != Reply::Refused
-        && let Some(remedy) = hosts.find_map(|host| evidence.finding(host))
+        && let Some(remedy) = hosts.iter().find_map(|host| evidence.finding(host))
     {
         return remedy;
+    }
+
+    // Without a conntrack entry, the packet has not left the source.
+    if path.source.namespace().is_some()
+        && matches!(attempt.reply, Reply::Error(_))
+        && attempt.tracked_to.is_none()
+    {
+        let source = path.source.name();
+        return Remedy::command(
+            format!(
+                "{source} cannot send there. Its program may have changed its routes. On {node}, run"
+            ),
+            format!("swarm-bin enter {} -- ip route", shell_word(source)),
+        );
     }
 
     let is_udp = path.destination.protocol == Protocol::Udp;
@@ -75,8 +91,9 @@ fn remedy(evidence: &Evidence, backend: Option<&Backend>, attempt: &Attempt) -> 
         (_, Reply::Refused) => {
             "Its socket may accept only the other IP version, or has just been closed".to_owned()
         }
-        _ => "The program may be too busy to accept connections. Watch the packets with \
-              \"swarm-bin enter TASK -- tcpdump -ni any\" at both ends"
+        _ => "The program may be too busy to accept connections, or may have changed its \
+              interfaces. Watch the packets with \"swarm-bin enter TASK -- tcpdump -ni any\" at \
+              both ends"
             .to_owned(),
     })
 }

@@ -6,37 +6,39 @@ use swarm_state::spec::{PortConfig, Protocol};
 
 use super::Evidence;
 use crate::diagnosis::trace::{
-    Remedy, Step, StepKind,
-    destination::Destination,
-    path::{Backend, Route},
-    text::list,
+    Remedy, Step, StepKind, destination::Destination, path::Backend, text::list,
 };
 
 pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let configured = format!("connections arrive at port {}", evidence.target_port());
-    let step = |observed: &str| Step::new(StepKind::Socket, &configured, observed);
+    let step = Step::new(StepKind::Socket, &configured);
 
     let examined = examined(evidence);
     let faulty: Vec<&Backend> = faulty(evidence).collect();
     let Some(backend) = faulty.first() else {
-        let sockets = examined.iter().flat_map(|it| fitting(evidence, it));
-        let sockets: BTreeSet<SocketAddr> = sockets.collect();
+        let sockets: BTreeSet<SocketAddr> = examined
+            .iter()
+            .flat_map(|it| fitting(evidence, it))
+            .collect();
         return Some(if sockets.is_empty() {
-            step("no listening socket could be read").skipped()
+            step.seen("no listening socket could be read").skipped()
         } else {
-            step(&format!("listening at {}", list(sockets)))
+            step.seen(&format!("listening at {}", list(sockets)))
         });
     };
 
     let (problem, remedy) = explain(evidence, backend);
     let mut observed = format!("{} {problem}", backend.workload);
     if examined.len() > 1 {
-        let (faulty, all) = (faulty.len(), examined.len());
-        observed += &format!("; {faulty} of {all} backends lack the socket");
+        observed += &format!(
+            "; {} of {} backends lack the socket",
+            faulty.len(),
+            examined.len()
+        );
     }
 
     let node = &backend.workload.host.name;
-    Some(step(&observed).on(node).failed(remedy))
+    Some(step.seen(&observed).on(node).failed(remedy))
 }
 
 /// Whether a backend has a socket that accepts the connections.
@@ -101,73 +103,86 @@ fn fitting(evidence: &Evidence, backend: &Backend) -> impl Iterator<Item = Socke
 
 /// What is wrong with the sockets of a faulty backend, and the remedy.
 fn explain(evidence: &Evidence, backend: &Backend) -> (String, Remedy) {
-    let path = &evidence.path;
-    let port = path.target_port;
-
     let bound = at_port(evidence, backend);
     if !bound.is_empty() {
-        let everywhere = if path.addr.is_ipv4() {
-            "0.0.0.0"
-        } else {
-            "[::]"
-        };
-        let advice = format!("Let its program listen at {everywhere}:{port}");
-        if !bound.iter().all(|socket| socket.ip().is_loopback()) {
-            let problem = format!("listens only at {}", list(bound));
-            return (problem, Remedy::advice(advice));
-        }
+        return explain_address(evidence, &bound);
+    }
 
-        let service = path.service.as_ref().filter(|_| path.addr.is_ipv4());
-        let remedy = match service.and_then(|it| it.listen_everywhere.as_ref()) {
-            Some(command) => Remedy::command(advice, command),
-            None => Remedy::advice(advice),
-        };
+    let all = sockets(evidence, backend);
+    let reachable = all.iter().filter(|(_, addr)| !addr.ip().is_loopback());
+    let open: BTreeSet<(Protocol, u16)> = reachable.map(|it| (it.0, it.1.port())).collect();
+    if let Some(remedy) = use_other_port(evidence, &open) {
+        let ports = open
+            .iter()
+            .map(|(protocol, port)| format!("{port}/{protocol}"));
         return (
-            format!("listens only on loopback, at {}", list(bound)),
+            format!("does not listen there, but on {}", list(ports)),
             remedy,
         );
     }
 
-    let all = sockets(evidence, backend);
-    let open = all.iter().filter(|(_, addr)| !addr.ip().is_loopback());
-    let open: BTreeSet<(Protocol, u16)> = open.map(|it| (it.0, it.1.port())).collect();
-    let Some(remedy) = use_other_port(evidence, &open) else {
-        let advice = format!("Let its program listen on port {port}, at all addresses");
-        let remedy = match &path.service {
-            Some(service) => Remedy::command(
-                format!("{advice}. Its output may tell why it does not"),
-                format!("docker service logs --tail 20 {}", service.name),
-            ),
-            None => Remedy::advice(advice),
-        };
-        let problem = match list(
-            all.iter()
-                .map(|(protocol, addr)| format!("{addr}/{protocol}")),
-        ) {
-            others if others.is_empty() => "listens on no port".to_owned(),
-            others => format!("does not listen there, but at {others}"),
-        };
-        return (problem, remedy);
+    let problem = if all.is_empty() {
+        "listens on no port".to_owned()
+    } else {
+        let others = all
+            .iter()
+            .map(|(protocol, addr)| format!("{addr}/{protocol}"));
+        format!("does not listen there, but at {}", list(others))
     };
 
-    let open = open
-        .iter()
-        .map(|(protocol, port)| format!("{port}/{protocol}"));
-    let problem = format!("does not listen there, but on {}", list(open));
+    let path = &evidence.path;
+    let advice = format!(
+        "Let its program listen on port {}, at all addresses",
+        path.target_port
+    );
+    let remedy = match &path.service {
+        Some(service) => Remedy::command(
+            format!("{advice}. Its output may tell why it does not"),
+            format!("docker service logs --tail 20 {}", service.name),
+        ),
+        None => Remedy::advice(advice),
+    };
     (problem, remedy)
+}
+
+/// For a backend whose sockets have the right port, but these wrong addresses.
+fn explain_address(evidence: &Evidence, bound: &[SocketAddr]) -> (String, Remedy) {
+    let path = &evidence.path;
+    let everywhere = if path.addr.is_ipv4() {
+        "0.0.0.0"
+    } else {
+        "[::]"
+    };
+    let advice = format!(
+        "Let its program listen at {everywhere}:{}",
+        path.target_port
+    );
+
+    if !bound.iter().all(|socket| socket.ip().is_loopback()) {
+        let problem = format!("listens only at {}", list(bound));
+        return (problem, Remedy::advice(advice));
+    }
+
+    let problem = format!("listens only on loopback, at {}", list(bound));
+    if path.addr.is_ipv4()
+        && let Some(service) = &path.service
+        && let Some(command) = &service.listen_everywhere
+    {
+        return (problem, Remedy::command(advice, command));
+    }
+    (problem, Remedy::advice(advice))
 }
 
 /// Lets the client or the published port use one of the ports that are open.
 fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Option<Remedy> {
     let path = &evidence.path;
-    let (port, protocol) = (path.destination.port, path.destination.protocol);
+    let Destination { port, protocol, .. } = path.destination;
 
     let service = path.service.as_ref();
-    let mut ports = service.into_iter().flat_map(|service| &service.ports);
-    let published = ports.find(|it| it.published_port == port && it.protocol() == protocol);
+    let published = service.and_then(|it| path.destination.find_published(&it.ports));
     let first_open = open.iter().find(|it| it.0 == protocol).map(|it| it.1);
 
-    if matches!(path.route, Route::Mesh { .. } | Route::HostPort) {
+    if path.is_published() {
         return Some(republish(&service?.name, published?, first_open?));
     }
 
@@ -193,13 +208,15 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
 }
 
 fn republish(service: &str, published: &PortConfig, target: u16) -> Remedy {
-    let (protocol, mode) = (published.protocol(), published.mode());
-    let port = |target| {
-        let published = published.published_port;
-        format!("published={published},target={target},protocol={protocol},mode={mode}")
-    };
+    let unchanged = format!(
+        "published={},protocol={},mode={}",
+        published.published_port,
+        published.protocol(),
+        published.mode()
+    );
+    let old = format!("{unchanged},target={}", published.target_port);
+    let new = format!("{unchanged},target={target}");
 
-    let (old, new) = (port(published.target_port), port(target));
     Remedy::command(
         "Publish the port on which it listens",
         format!("docker service update --publish-rm {old} --publish-add {new} {service}"),

@@ -142,6 +142,16 @@ fn a_backend_that_is_ready_only_on_its_own_node_points_to_the_gossip() {
     assert!(remedy.contains("7946"), "{remedy}");
 }
 
+#[test]
+fn a_backend_that_is_not_ready_points_to_its_node_if_that_does_not_answer() {
+    let mut evidence = healthy();
+    inspection(&mut evidence, 'a').ready.clear();
+    evidence.inspections.remove(&node('b'));
+
+    let remedy = failure(&evidence, StepKind::Backend).remedy.unwrap();
+    assert!(remedy.starts_with("Check that b and"), "{remedy}");
+}
+
 fn healthy() -> Evidence {
     let backends = [(1, 'a'), (2, 'b')].map(|(slot, host)| Backend {
         workload: workload("db", slot, host),
@@ -267,6 +277,7 @@ fn host(name: char) -> Host {
     Host {
         id: node(name),
         name: name.to_string(),
+        addr: Some([192, 0, 2, name as u8].into()),
         vtep: Some([192, 0, 2, name as u8].into()),
     }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Evidence;
+use super::{Evidence, host_firewall};
 use crate::diagnosis::{
     Link, LinkState,
-    trace::{Remedy, Step, StepKind, path::Backend, probe::Reply, text::list, workload::Host},
+    trace::{
+        Remedy, Step, StepKind, path::Backend, probe::Reply, remedies, text::list, workload::Host,
+    },
 };
 
 pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
@@ -19,7 +21,11 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let remote = remote_backends(evidence);
     if remote.is_empty() {
         let configured = format!("no backend is on another node than {}", entry.name);
-        return Some(Step::new(StepKind::Tunnel, &configured, "no tunnel is used").skipped());
+        return Some(
+            Step::new(StepKind::Tunnel, &configured)
+                .seen("no tunnel is used")
+                .skipped(),
+        );
     }
     if let Some(step) = remote.iter().find_map(|it| find_fault(evidence, it)) {
         return Some(step);
@@ -29,15 +35,16 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let peers: BTreeMap<&str, &Host> = hosts.map(|it| (it.name.as_str(), it)).collect();
     let configured = describe(evidence, &list(peers.keys()));
 
-    let returned = peers.values().filter(|it| echo(evidence, it) == Some(true));
-    let returned: Vec<&str> = returned.map(|it| it.name.as_str()).collect();
-    let step = |observed: &str| Step::new(StepKind::Tunnel, &configured, observed).on(&entry.name);
+    let mut returned = peers;
+    returned.retain(|_, peer| echo(evidence, peer) == Some(true));
+
+    let step = Step::new(StepKind::Tunnel, &configured).on(&entry.name);
     Some(if !returned.is_empty() {
-        step(&format!("an echo returns from {}", list(returned)))
+        step.seen(&format!("an echo returns from {}", list(returned.keys())))
     } else if remote.iter().all(|it| evidence.is_reached(it)) {
-        step("the connections have passed")
+        step.seen("the connections have passed")
     } else {
-        step("no echo could be sent").skipped()
+        step.seen("no echo could be sent").skipped()
     })
 }
 
@@ -53,20 +60,25 @@ pub(super) fn judge_mtu(evidence: &Evidence) -> Option<Step> {
     let worst = pings.min_by_key(|(_, ping)| ping.is_answered);
     let peer = &worst.map_or(*first, |(backend, _)| backend).workload.host;
 
-    let path_mtu = link(evidence, entry, peer).and_then(|link| link.mtu);
-    let measured = path_mtu.map(|mtu| format!("; the path to {} carries {mtu} bytes", peer.name));
-    let measured = measured.unwrap_or_default();
+    let measured = match link(evidence, entry, peer).and_then(|link| link.mtu) {
+        Some(mtu) => format!("; the path to {} carries {mtu} bytes", peer.name),
+        None => String::new(),
+    };
 
     let Some((backend, ping)) = worst else {
         let configured = "packets of full size must fit into the tunnel";
         let observed = format!("no ping has reached a backend{measured}");
-        return Some(Step::new(StepKind::Mtu, configured, &observed).skipped());
+        return Some(
+            Step::new(StepKind::Mtu, configured)
+                .seen(&observed)
+                .skipped(),
+        );
     };
 
     let configured = format!("{} has the MTU {}", evidence.path.source.name(), ping.bytes);
-    let step = |observed: &str| Step::new(StepKind::Mtu, &configured, observed).on(&entry.name);
+    let step = Step::new(StepKind::Mtu, &configured).on(&entry.name);
     if ping.is_answered {
-        return Some(step(&format!("pings of that size return{measured}")));
+        return Some(step.seen(&format!("pings of that size return{measured}")));
     }
 
     let observed = format!(
@@ -80,7 +92,10 @@ pub(super) fn judge_mtu(evidence: &Evidence) -> Option<Step> {
          nodes' interfaces. See what the nodes have measured",
         entry.name, peer.name
     );
-    Some(step(&observed).failed(Remedy::command(advice, "swarm-bin doctor")))
+    Some(
+        step.seen(&observed)
+            .failed(Remedy::command(advice, "swarm-bin doctor")),
+    )
 }
 
 /// The failed step, if the tunnel keeps the connections from this backend.
@@ -96,15 +111,14 @@ fn find_fault(evidence: &Evidence, backend: &Backend) -> Option<Step> {
     }
 
     let configured = describe(evidence, &peer.name);
-    let step = |observed: &str| Step::new(StepKind::Tunnel, &configured, observed);
+    let step = Step::new(StepKind::Tunnel, &configured);
     if attempt.is_some() && !evidence.inspections.contains_key(&peer.id) {
         let observed = format!(
             "{} is not reached, and its node does not answer the managers",
             backend.workload
         );
-        let advice = format!("Check that {} and its daemon run", peer.name);
-        let remedy = Remedy::command(advice, "docker node ls");
-        return Some(step(&observed).on(&peer.name).failed(remedy));
+        let remedy = remedies::check_node(&peer.name);
+        return Some(step.seen(&observed).on(&peer.name).failed(remedy));
     }
 
     // The echo is newer than the states of the links.
@@ -117,12 +131,17 @@ fn find_fault(evidence: &Evidence, backend: &Backend) -> Option<Step> {
 
     let mut attempts = evidence.attempts.iter();
     let has_arrived = attempts.any(|it| evidence.arrival(backend, it).is_some());
+
+    // A rule of one of the two hosts tells the direction, too.
+    let forward_drop = host_firewall::tunnel_drop(evidence, entry, peer);
+    let backward_drop = host_firewall::tunnel_drop(evidence, peer, entry);
     let is_backward = has_arrived
+        || (backward_drop.is_some() && forward_drop.is_none())
         || (backward == Some(LinkState::ReceiveOnly) && forward != Some(LinkState::ReceiveOnly));
-    let (from, to) = if is_backward {
-        (peer, entry)
+    let (from, to, dropped) = if is_backward {
+        (peer, entry, backward_drop)
     } else {
-        (entry, peer)
+        (entry, peer, forward_drop)
     };
 
     let port = evidence.path.vxlan_port;
@@ -138,9 +157,23 @@ fn find_fault(evidence: &Evidence, backend: &Backend) -> Option<Step> {
     if !is_backward && forward == Some(LinkState::Silent) && backward == forward {
         observed += ", and those in the other direction too";
     }
-    Some(step(&observed).on(&to.name).failed(allow(from, to, port)))
+
+    let Some(dropped) = dropped else {
+        return Some(
+            step.seen(&observed)
+                .on(&to.name)
+                .failed(allow(from, to, port)),
+        );
+    };
+    let observed = format!("{observed}; {dropped}");
+    Some(
+        step.seen(&observed)
+            .on(&dropped.host.name)
+            .failed(dropped.remedy()),
+    )
 }
 
+/// For packets that no rule of the two hosts certainly drops.
 fn allow(from: &Host, to: &Host, port: u16) -> Remedy {
     let (Some(source), Some(destination)) = (from.vtep, to.vtep) else {
         return Remedy::advice(format!(
@@ -156,11 +189,14 @@ fn allow(from: &Host, to: &Host, port: u16) -> Remedy {
     };
     Remedy::command(
         format!(
-            "Allow {port}/udp from {source} to {destination} in every firewall on the way, such as \
-             a cloud's security group. If it is that of {}, run there",
-            to.name
+            "No rule of {} or {} was found that drops them. Allow {port}/udp from {source} to \
+             {destination} in the firewalls between them, such as a cloud's security groups. If \
+             that is a router with Linux, run there",
+            from.name, to.name
         ),
-        format!("{program} -I INPUT -s {source} -p udp --dport {port} -j ACCEPT"),
+        format!(
+            "{program} -I FORWARD -s {source} -d {destination} -p udp --dport {port} -j ACCEPT"
+        ),
     )
 }
 
@@ -171,7 +207,8 @@ fn remote_backends(evidence: &Evidence) -> Vec<&Backend> {
 }
 
 fn describe(evidence: &Evidence, peers: &str) -> String {
-    let (entry, port) = (&evidence.path.entry.name, evidence.path.vxlan_port);
+    let entry = &evidence.path.entry.name;
+    let port = evidence.path.vxlan_port;
     format!("VXLAN on {port}/udp between {entry} and {peers}")
 }
 
