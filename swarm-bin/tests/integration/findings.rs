@@ -37,6 +37,8 @@ fn nodes_report_a_lost_leader_and_a_rejected_certificate() {
         cluster.docker(node, "swarm leave --force").expect_success();
     }
     expect_finding(&cluster, worker, "reaches no manager");
+    let own_port = format!("{}:2377", cluster.nodes[worker].addr);
+    assert!(!warnings(&cluster, worker).contains(&own_port));
     cluster
         .docker(manager, "swarm init --advertise-addr eth1")
         .expect_success();

@@ -6,7 +6,8 @@ use serde_json::Value;
 use test_harness::wait_until;
 
 use super::{
-    TIMEOUT, expect_finding, expect_healthy, findings, healthy_swarm, run_remedy, warnings,
+    TIMEOUT, expect_finding, expect_healthy, findings, healthy_swarm, run_remedy,
+    trace::expect_failure, warnings,
 };
 use crate::common::{Cluster, CommandOutput, User, is_running, terminate_process};
 
@@ -89,6 +90,8 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
     drop_in_switch(&cluster, &rules);
     for command in [
         "service create -d --name nowhere --constraint node.labels.gpu==yes hello",
+        "service create -d --name app --network front --constraint node.hostname==master hello",
+        "service create -d --name late --network front --constraint node.hostname==node03 hello",
         "network create -d overlay --subnet 10.77.0.0/29 tiny",
         "service create -d --name crowd --network tiny --replicas 6 hello",
     ] {
@@ -121,6 +124,14 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
         let is_about_link = finding.node.is_some() && finding.problem.contains("node02");
         assert!(!is_about_link, "{finding:?}");
     }
+
+    expect_failure(
+        &cluster,
+        0,
+        "app late:8080",
+        "dns",
+        "the gossip has not told master",
+    );
 
     // Without a leader, a node reports about itself.
     let doctor = cluster.swarm_bin(failed, "doctor --json");
@@ -172,6 +183,11 @@ fn everyday_operations_log_no_warning() {
     wait_until("the daemon ends", TIMEOUT, || {
         !is_running(cluster.nodes[0].daemon_pid)
     });
+    let doctor = cluster.swarm_bin(0, "doctor");
+    assert!(
+        !doctor.succeeded && doctor.stdout.contains("cannot reach a daemon"),
+        "{doctor:?}"
+    );
     let restarted = cluster.start_daemon(0);
     expect_healthy(&cluster);
 
@@ -180,6 +196,13 @@ fn everyday_operations_log_no_warning() {
     cluster.docker(3, "swarm leave").expect_success();
     expect_finding(&cluster, None, &["node node03 is down after leaving"]);
     cluster.swarm_bin(1, "doctor").expect_success();
+
+    // Two nodes have its name now. The remedies remove the old one, and replace the authority.
+    cluster.join(0, 3, "worker");
+    for text in ["node node03 is down", "former managers"] {
+        run_remedy(&cluster, 1, &expect_finding(&cluster, None, &[text]).remedy);
+    }
+    expect_healthy(&cluster);
 
     let mut logs: Vec<String> = (0..4).map(|node| log(&cluster, node)).collect();
     terminate_process(restarted.program_pid());

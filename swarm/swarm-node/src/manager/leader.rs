@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use overlay_raft::Role;
 use swarm_state::{
-    Operation, Reply, RequestError, TaskId,
+    Operation, Reply, RequestError, RequestErrorKind, TaskId,
     leader::{Input, Output},
 };
 use tokio::time::{sleep, sleep_until};
@@ -23,6 +23,19 @@ struct FailedCommand {
     error: RequestError,
 }
 
+impl FailedCommand {
+    fn log(&self) {
+        let Self { command, error } = self;
+
+        // Each change of the leader can interrupt a command. A lasting cause has a finding.
+        if error.kind == RequestErrorKind::Unavailable {
+            tracing::info!(%command, error = %error.message, "a command of the leader was interrupted");
+        } else {
+            tracing::warn!(%command, error = %error.message, "a command of the leader failed");
+        }
+    }
+}
+
 /// Pause before this manager tries again to lead.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -38,8 +51,8 @@ pub(super) async fn run(manager: Arc<Manager>) {
         // The first decision requires everything that earlier leaders have committed.
         if is_leader && manager.raft.read_barrier().await.is_ok() {
             tracing::info!(node = %manager.node, "this manager leads the swarm");
-            if let Err(FailedCommand { command, error }) = lead(&manager).await {
-                tracing::warn!(%command, error = %error.message, "a command of the leader failed");
+            if let Err(failure) = lead(&manager).await {
+                failure.log();
             }
         }
 

@@ -171,7 +171,7 @@ async fn send_to_peer(
             tokio::select! {
                 message = send_all(&mut connection, first, &mut queue) => lost = message,
                 () = manager.distrusts(&certificates, None) => {
-                    tracing::warn!(
+                    tracing::info!(
                         node = %member.node,
                         "closed a connection: the manager has no certificate of the new authority"
                     );

@@ -57,7 +57,7 @@ async fn serve_while_trusted(manager: Arc<Manager>, Accepted { connection, hello
     tokio::select! {
         () = serve(Arc::clone(&manager), connection, hello) => {}
         () = is_distrusted => {
-            tracing::warn!(%remote, "closed a connection: its certificate authority was replaced");
+            tracing::info!(%remote, "closed a connection: its certificate authority was replaced");
         }
     }
 }

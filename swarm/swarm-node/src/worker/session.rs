@@ -182,10 +182,13 @@ impl Session<'_> {
     }
 
     fn record_failure(&self, manager: SocketAddr, failure: SessionFailure) {
-        self.worker
-            .managers
-            .contact
-            .session_failed(manager, failure);
+        // Other nodes are tried in case they have been promoted. Their silence is no news.
+        let managers = &self.worker.managers;
+        let is_guess = matches!(failure, SessionFailure::Unreachable(_))
+            && !managers.addresses().contains(&manager);
+        if !is_guess || managers.contact.has_session() {
+            managers.contact.session_failed(manager, failure);
+        }
     }
 
     async fn dial(
