@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::connection::{Connection, set_tcp_options};
+use super::frames::FrameError;
 use super::greeting::Opening;
 use super::messages::Hello;
 use crate::clock;
@@ -194,6 +195,12 @@ impl Listener {
     }
 
     fn log_rejected(&mut self, RejectedPeer { remote, error }: &RejectedPeer) {
+        // A node drops its connections at any point when it stops or changes its role.
+        if error.is_closed_by_peer() {
+            tracing::debug!(%remote, %error, "a peer closed its connection during the handshake");
+            return;
+        }
+
         let now = clock::instant();
         let is_too_soon = self
             .last_warning
@@ -284,7 +291,7 @@ enum AcceptError {
     #[error("no complete handshake within {:?}", Listener::HANDSHAKE_TIMEOUT)]
     Timeout,
     #[error("the first frame is not a hello message")]
-    Hello,
+    Hello(#[source] FrameError),
     #[error(transparent)]
     Role(#[from] RoleError),
     #[error(
@@ -292,6 +299,17 @@ enum AcceptError {
         Listener::MAX_UNAUTHENTICATED_PEERS
     )]
     OverLimit,
+}
+
+impl AcceptError {
+    fn is_closed_by_peer(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+
+        if let Self::Handshake(error) | Self::Hello(FrameError::Io(error)) = self {
+            return matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof);
+        }
+        matches!(self, Self::Hello(FrameError::Closed))
+    }
 }
 
 async fn handshake(
@@ -314,10 +332,7 @@ async fn handshake(
         Connection::from_stream(stream.into(), remote).ok_or(AcceptError::Protocol)?;
     connection.set_accepted_with(config);
 
-    let Opening { hello, greeting } = connection
-        .recv(None)
-        .await
-        .map_err(|_| AcceptError::Hello)?;
+    let Opening { hello, greeting } = connection.recv(None).await.map_err(AcceptError::Hello)?;
     hello.authorise(connection.peer())?;
     connection.greeting = greeting;
 
@@ -358,7 +373,7 @@ impl Counters {
                 &self.bad_handshake
             }
             AcceptError::Timeout => &self.timed_out,
-            AcceptError::Hello => &self.bad_hello,
+            AcceptError::Hello(_) => &self.bad_hello,
             AcceptError::Role(_) => &self.unauthorised,
             AcceptError::OverLimit => &self.over_limit,
         })
