@@ -53,7 +53,9 @@ pub(super) fn examine(packets: &[HostPacket]) -> Verdict {
             verdict.forwarding = of_rules.or_else(|| examine_forwarding(&device));
         }
 
-        if let Some(blocker) = find_drop(&firewall, packet, uplink, is_forwarded) {
+        let described = describe(packet, uplink, &netlink);
+        let mut hooks = hooks(packet.passage, is_forwarded).iter();
+        if let Some(blocker) = hooks.find_map(|hook| firewall.find_drop(hook, &described)) {
             verdict.drops.push(HostDrop {
                 packet: *packet,
                 rule: blocker.to_string(),
@@ -72,12 +74,19 @@ fn peer(packet: &HostPacket) -> IpAddr {
     }
 }
 
-fn find_drop(
-    firewall: &Firewall,
-    asked: &HostPacket,
-    uplink: Device,
-    is_forwarded: bool,
-) -> Option<Blocker> {
+/// After `prerouting`, a forwarded packet may have another destination.
+const fn hooks(passage: Passage, is_forwarded: bool) -> &'static [Hook] {
+    if matches!(passage, Passage::Sent) {
+        &[Hook::Output]
+    } else if is_forwarded {
+        &[Hook::Prerouting]
+    } else {
+        &[Hook::Prerouting, Hook::Input]
+    }
+}
+
+/// The packet as the rules see it.
+fn describe(asked: &HostPacket, uplink: Device, netlink: &Netlink) -> Packet {
     let transport = if asked.protocol == Protocol::Udp {
         Transport::Udp
     } else {
@@ -92,18 +101,20 @@ fn find_drop(
 
     if asked.passage == Passage::Sent {
         packet.output = Some(uplink);
-        return firewall.find_drop(&Hook::Output, &packet);
+    } else if asked.from.is_some() {
+        packet.input = Some(uplink);
+    } else {
+        packet.input = Some(Device::named(GATEWAY_BRIDGE));
+        packet.source = gateway_addr(netlink, packet.version);
     }
+    packet
+}
 
-    packet.input = Some(match asked.from {
-        Some(_) => uplink,
-        None => Device::named(GATEWAY_BRIDGE),
-    });
-    let early = firewall.find_drop(&Hook::Prerouting, &packet);
-    if early.is_some() || is_forwarded {
-        return early;
-    }
-    firewall.find_drop(&Hook::Input, &packet)
+/// It stands for the addresses of the workloads, which are in its subnet.
+fn gateway_addr(netlink: &Netlink, version: IpVersion) -> Option<IpAddr> {
+    let bridge = netlink.interface(GATEWAY_BRIDGE).ok()??;
+    let mut addresses = bridge.addresses.iter().map(ipnet::IpNet::addr);
+    addresses.find(|addr| IpVersion::of(*addr) == version)
 }
 
 /// Accepts only this peer at this port: the rule may be meant for others.
