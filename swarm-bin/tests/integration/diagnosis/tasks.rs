@@ -94,13 +94,18 @@ fn a_published_port_that_another_program_holds_is_named() {
 
 #[test(programs("docker", "nsenter", "curl"))]
 fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
-    let cluster = healthy_swarm(User::current(), 1, 1);
+    let cluster = healthy_swarm(User::Ordinary, 1, 1);
+    let repaired = cluster.session().home.join("repaired");
+    let crash = format!(
+        "test -e {} && exec sleep 600; sleep 3; exit 3",
+        repaired.display()
+    );
     let create = "docker service create -d --restart-delay 1s";
     shell(
         &cluster,
         0,
         &format!(
-            "{create} --name crash host:///bin/sh -c 'sleep 3; exit 3'
+            "{create} --name crash host:///bin/sh -c '{crash}'
             {create} --name quits host:///bin/true
             {create} --name nowhere --mode global --constraint node.labels.a==b hello
             docker service update -d --image host:///bin/false web"
@@ -116,6 +121,8 @@ fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
         expect_finding(&cluster, None, &[text]);
     }
 
+    fs::write(repaired, "").unwrap();
+
     // `doctor` prints the commands for its own program. One of them rolls `web` back.
     let report = cluster.swarm_bin(0, "doctor").stdout;
     for part in report.split('"') {
@@ -124,7 +131,7 @@ fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
         }
     }
     cluster
-        .docker(0, "service rm crash quits nowhere")
+        .docker(0, "service rm quits nowhere")
         .expect_success();
     expect_healthy(&cluster);
 }
