@@ -17,17 +17,17 @@ use crate::wire::packet::Envelope;
 /// use std::time::Instant;
 /// use overlay_gossip::{Config, Input, Membership, NameProbe, NodeName, Output, Profile};
 ///
-/// let config = |name| NodeName::new(name).map(|name| Config::new(name, Profile::Fast));
-/// let (now, from) = (Instant::now(), "10.0.0.2:40000".parse()?);
-/// let probe = NameProbe::new(&config("a")?, 1);
+/// let from = "10.0.0.2:40000".parse()?;
+/// let probe = NameProbe::new(&Config::new(NodeName::new("a")?, Profile::Fast), 1);
 ///
 /// for (name, replies) in [("a", true), ("b", false)] {
-///     let mut member = Membership::new(config(name)?, now, 2);
+///     let now = Instant::now();
+///     let mut member = Membership::new(Config::new(NodeName::new(name)?, Profile::Fast), now, 2);
 ///     member.handle_input(now, Input::Datagram { from, payload: probe.datagram() })?;
 ///
 ///     let mut outputs = std::iter::from_fn(|| member.poll_output());
-///     let is_reply = |output| matches!(output, Output::Transmit(it) if probe.is_reply(&it.payload));
-///     assert_eq!(outputs.any(is_reply), replies);
+///     let has_replied = outputs.any(|it| matches!(it, Output::Transmit(it) if probe.is_reply(&it.payload)));
+///     assert_eq!(has_replied, replies);
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

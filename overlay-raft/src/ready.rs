@@ -201,8 +201,10 @@ impl Consensus {
         };
 
         // A change of the members waits: a restart must not find an older quorum than was used.
-        let is_change = |entry: &eraftpb::Entry| entry.get_entry_type() != EntryType::EntryNormal;
-        if let Some(change) = entries.iter().position(is_change) {
+        let first_change = entries
+            .iter()
+            .position(|it| it.get_entry_type() != EntryType::EntryNormal);
+        if let Some(change) = first_change {
             entries.truncate(change);
         }
         self.apply(&entries);

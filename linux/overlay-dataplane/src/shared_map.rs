@@ -158,9 +158,12 @@ mod tests {
     #[test]
     fn it_behaves_like_a_map_and_finds_the_differences_between_versions() {
         let mut rng = StdRng::seed_from_u64(1);
-        let (mut map, mut model) = (SharedMap::<u16, u8>::default(), BTreeMap::new());
+        let mut map = SharedMap::<u16, u8>::default();
+        let mut model = BTreeMap::new();
+
         for round in 0..400 {
-            let (old_map, old_model) = (map.clone(), model.clone());
+            let old_map = map.clone();
+            let old_model = model.clone();
             for _ in 0..rng.random_range(0..60) {
                 let key = rng.random_range(0..1000);
                 let value = (round < 200 && rng.random_bool(0.8)).then(|| rng.random_range(0..3));
@@ -169,6 +172,7 @@ mod tests {
                 model.extend(value.map(|value| (key, value)));
                 assert!(map.iter_from(&(key + 1)).eq(model.range(key + 1..)));
             }
+
             assert!(map.iter().eq(&model));
             let changed = (0..1000).filter(|key| model.get(key) != old_model.get(key));
             assert!(

@@ -191,8 +191,10 @@ impl Consensus {
     /// earlier leaders have their results, and this member needs no snapshot.
     fn leader_for_forwards(&self) -> Option<MemberId> {
         let engine = &self.engine.raft;
-        let is_current = self.term_of(self.applied) == Some(engine.term);
-        MemberId::from_engine(engine.leader_id).filter(|_| is_current)
+        if self.term_of(self.applied) != Some(engine.term) {
+            return None;
+        }
+        MemberId::from_engine(engine.leader_id)
     }
 
     fn send_forward(&mut self, leader: MemberId, number: u64) {

@@ -10,7 +10,8 @@ use overlay_core::seal::{Algorithm, KeyError, KeyId, SealKey};
 /// ```
 /// use overlay_dataplane::{Algorithm, Keyring};
 ///
-/// let (old, new) = ([1; 16], [2; 16]); // use random bytes
+/// let old = [1; 16]; // use random bytes
+/// let new = [2; 16];
 /// let first = Keyring::new(Algorithm::Aes128Gcm, 1, &old)?.accept(2, &new)?;
 /// let second = Keyring::new(Algorithm::Aes128Gcm, 2, &new)?.accept(1, &old)?;
 /// let third = Keyring::new(Algorithm::Aes128Gcm, 2, &new)?;

@@ -33,11 +33,14 @@ pub(super) enum Outcome {
 impl QueryCounters {
     /// The number of queries by the name of their outcome.
     pub(crate) fn read(&self) -> BTreeMap<&'static str, u64> {
-        let count = |outcome: Outcome| {
-            let counter = self.0.get(outcome as usize);
-            counter.map_or(0, |it| it.load(Ordering::Relaxed))
-        };
-        Outcome::NAMES.map(|(it, name)| (name, count(it))).into()
+        Outcome::NAMES
+            .map(|(outcome, name)| (name, self.total(outcome)))
+            .into()
+    }
+
+    fn total(&self, outcome: Outcome) -> u64 {
+        let counter = self.0.get(outcome as usize);
+        counter.map_or(0, |it| it.load(Ordering::Relaxed))
     }
 
     pub(super) fn count(&self, outcome: Outcome) {

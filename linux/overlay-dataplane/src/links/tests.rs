@@ -56,13 +56,6 @@ fn the_user_can_limit_the_mtu_of_a_network() {
 #[test]
 fn small_devices_have_no_ipv6_settings() {
     let mut topology = example(DataPlaneKind::Kernel(Layout::Bridge));
-    let has_settings = |topology: &Topology, device: &str| {
-        let prefix = format!("net/ipv6/conf/{device}/");
-        desired(topology)
-            .sysctls
-            .keys()
-            .any(|key| key.starts_with(&prefix))
-    };
 
     topology.underlay.mtu = 1330;
     assert!(has_settings(&topology, "ov001001"));
@@ -160,4 +153,12 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         kept_ports: Default::default(),
         seal_session: None,
     }
+}
+
+fn has_settings(topology: &Topology, device: &str) -> bool {
+    let prefix = format!("net/ipv6/conf/{device}/");
+    desired(topology)
+        .sysctls
+        .keys()
+        .any(|key| key.starts_with(&prefix))
 }

@@ -70,8 +70,8 @@ impl State {
     ) -> Result<Arc<NetNs>, UpdateError> {
         // The router of an earlier guest has its connections, so only the same guest adopts it.
         if let Some(router) = self.pins.as_ref().and_then(|pins| pins.router(device)) {
-            let present = interfaces_of(&router)?;
-            let mut present = present.iter().flat_map(|it| &it.addresses);
+            let interfaces = interfaces_of(&router)?;
+            let mut present = interfaces.iter().flat_map(|it| &it.addresses);
             let own: Vec<&IpAddr> = self.overlay_addresses(workload).flatten().collect();
             if present.any(|it| own.contains(&&it.addr())) {
                 return Ok(Arc::new(router));

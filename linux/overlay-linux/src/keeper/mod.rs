@@ -203,11 +203,12 @@ impl SocketKeeper {
     /// Removes released copies, and replaces a keeper process that was killed.
     fn maintain(&self, mut process: KeeperProcess, file: PathBuf, hold_time: Duration) {
         loop {
-            let is_idle = |it: &mut Option<Sockets>| it.as_ref().is_some_and(|it| !it.has_unwanted);
             let (mut guard, _) = self
                 .0
                 .changed
-                .wait_timeout_while(self.sockets(), CHECK_INTERVAL, is_idle)
+                .wait_timeout_while(self.sockets(), CHECK_INTERVAL, |sockets| {
+                    sockets.as_ref().is_some_and(|it| !it.has_unwanted)
+                })
                 .unwrap_or_else(PoisonError::into_inner);
             let Some(sockets) = guard.as_mut() else {
                 break;

@@ -117,8 +117,11 @@ impl<'n> OtherNamespaces<'n> {
             desired_links.extend(nsid.map(|nsid| (nsid, &link.name)));
         }
 
-        let read = self.namespaces.values();
-        let read: BTreeMap<_, _> = read.filter_map(|it| Some((it.nsid?, it))).collect();
+        let read: BTreeMap<_, _> = self
+            .namespaces
+            .values()
+            .filter_map(|it| Some((it.nsid?, it)))
+            .collect();
 
         let mut orphans = BTreeSet::new();
         for nsid in self.netlink.nsids()? {

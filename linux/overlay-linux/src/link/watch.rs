@@ -73,8 +73,11 @@ impl Netlink {
 
     /// The watch of this namespace, with all notifications up to now.
     fn current_watch(&self) -> Option<MutexGuard<'_, Watch>> {
-        let watch = self.watch.as_ref()?.lock();
-        let mut watch = watch.unwrap_or_else(PoisonError::into_inner);
+        let mut watch = self
+            .watch
+            .as_ref()?
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if watch.changes.drain() {
             watch.forget();
         }

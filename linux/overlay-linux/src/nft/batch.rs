@@ -30,9 +30,8 @@ impl Batch {
     /// transaction that changes the flags of a table and also adds, changes or deletes one of its
     /// base chains.
     pub(super) fn transactions(&self) -> impl Iterator<Item = &[Op]> {
-        let is_activation = |op: &Op| matches!(op.action, Action::ActivateTable { .. });
         self.ops
-            .chunk_by(move |one, next| is_activation(one) == is_activation(next))
+            .chunk_by(|one, next| is_activation(one) == is_activation(next))
     }
 }
 
@@ -136,4 +135,8 @@ impl fmt::Display for Op {
             }
         }
     }
+}
+
+const fn is_activation(op: &Op) -> bool {
+    matches!(op.action, Action::ActivateTable { .. })
 }

@@ -254,8 +254,13 @@ mod tests {
             ..UserPlaneConfig::default()
         })
         .unwrap();
-        let kept = || plane.keeper.keep("port", io::stdin().as_fd());
-        let ports = [0, 1, 2].map(|port| (PortId::new(port), kept())).into();
+
+        let ports = [0, 1, 2]
+            .map(|port| {
+                let kept = plane.keeper.keep("port", io::stdin().as_fd());
+                (PortId::new(port), kept)
+            })
+            .into();
         (
             plane,
             UserPlaneNetworks {

@@ -94,8 +94,6 @@ mod tests {
     /// The addresses that manager 0 tries for manager 1, until it finds it. The log has the address
     /// `i` for manager `i`, which is at `present[i]` now.
     fn attempts(present: [u8; 3], gossip: Option<u8>) -> Vec<u8> {
-        let addr = |host: u8| SocketAddr::from(([10, 0, 0, host], 2377));
-        let node = |number: usize| NodeId::from_random([u8::try_from(number).unwrap(); 16]);
         let hints = AddressHints {
             recorded: addr(1),
             gossip: gossip.map(|host| addr(host).ip()),
@@ -114,6 +112,14 @@ mod tests {
             tried.push((0..10).find(|host| addr(*host) == next).unwrap());
         }
         tried
+    }
+
+    fn addr(host: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, host], 2377))
+    }
+
+    fn node(number: usize) -> NodeId {
+        NodeId::from_random([u8::try_from(number).unwrap(); 16])
     }
 
     #[test]

@@ -62,10 +62,12 @@ impl Leader {
         let session = self.sessions.get(&claim.node);
         let last_message = session.map(|session| session.last_message);
         let is_connected = session.is_some_and(|session| session.is_connected);
-        let holder = self.holders.get_mut(&claim.node).filter(|_| is_connected);
+        let holder = self.holders.get_mut(&claim.node);
 
         let admission = match (holder, last_message, state.node(claim.node)) {
-            (Some(holder), Some(last_message), _) => holder.contest(now, claim, last_message),
+            (Some(holder), Some(last_message), _) if is_connected => {
+                holder.contest(now, claim, last_message)
+            }
             (_, _, Some(node)) if node.may_be_running() && !claim.continues(node) => {
                 // The holder may be about to connect again.
                 let returns_until = match last_message {
@@ -104,8 +106,10 @@ impl Claim {
 
     /// Whether it comes from the host that has this address, or has just lost it.
     fn is_host_of(&self, addr: IpAddr) -> bool {
-        let has_just_left = |moved: Move| moved.while_running && moved.from == addr;
-        self.addr == addr || self.moved.is_some_and(has_just_left)
+        let has_just_left = self
+            .moved
+            .is_some_and(|it| it.while_running && it.from == addr);
+        self.addr == addr || has_just_left
     }
 
     fn has_moved_from(&self, addr: IpAddr) -> bool {

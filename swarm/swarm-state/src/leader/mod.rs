@@ -357,13 +357,14 @@ impl Leader {
         // can be demoted or removed.
         let listed = state.nodes().values().filter(|node| node.manager.is_some());
         let members = self.raft_members.iter().copied();
-        let is_wanted = |id: NodeId| {
-            let node = state.node(id);
-            node.is_some_and(|node| node.spec.role == NodeRole::Manager)
-        };
         let demoted = members
             .chain(listed.map(|node| node.id))
-            .filter(|id| *id != self.node && !is_wanted(*id));
+            .filter(|id| *id != self.node)
+            .filter(|id| {
+                state
+                    .node(*id)
+                    .is_none_or(|node| node.spec.role != NodeRole::Manager)
+            });
 
         // Try them in turn, because one of them may have to stay until another one is removed.
         let last = self.last_removal.map(|(last, _)| last);

@@ -46,10 +46,11 @@ impl Listeners {
         let expected = &assigned.task.expected_ports;
         let published = published_ports(assigned);
 
-        let end_of = |timeout: Duration| since + timeout.max(rollout.monitor.min(MAX_TIMEOUT));
-        let unused_end = end_of(UNUSED_PORT_TIMEOUT);
-        let unpublished_end = end_of(UNPUBLISHED_PORT_TIMEOUT);
-        let published_end = end_of(PUBLISHED_PORT_TIMEOUT);
+        // The monitoring period of an update extends the timeouts.
+        let monitor = rollout.monitor.min(MAX_TIMEOUT);
+        let unused_end = since + UNUSED_PORT_TIMEOUT.max(monitor);
+        let unpublished_end = since + UNPUBLISHED_PORT_TIMEOUT.max(monitor);
+        let published_end = since + PUBLISHED_PORT_TIMEOUT.max(monitor);
         let alone_end = since + UNUSED_PORT_TIMEOUT;
 
         let mut verdict = Verdict::default();
@@ -86,11 +87,11 @@ impl Listeners {
         let published = published_ports(assigned);
 
         // The sockets of UDP clients look like those of servers.
-        let is_client = |port: &TaskPort| {
-            port.protocol == Protocol::Udp && is_ephemeral(*port) && !published.contains(port)
-        };
-        let ports = self.ports.iter().copied();
-        ports.filter(|port| !is_client(port)).collect()
+        let mut ports = self.ports.clone();
+        ports.retain(|port| {
+            port.protocol != Protocol::Udp || !is_ephemeral(*port) || published.contains(port)
+        });
+        ports
     }
 
     /// The published ports on which nothing listens.
@@ -100,9 +101,12 @@ impl Listeners {
 
     /// A port that the kernel may have selected has another number in each task.
     fn has_port_like(&self, expected: TaskPort) -> bool {
-        let is_alike = |port: &TaskPort| port.protocol == expected.protocol && is_ephemeral(*port);
-        self.ports.contains(&expected)
-            || (is_ephemeral(expected) && self.ports.iter().any(is_alike))
+        if !is_ephemeral(expected) {
+            return self.ports.contains(&expected);
+        }
+
+        let mut ports = self.ports.iter();
+        ports.any(|port| port.protocol == expected.protocol && is_ephemeral(*port))
     }
 }
 

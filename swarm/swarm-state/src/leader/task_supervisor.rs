@@ -299,13 +299,11 @@ impl TaskSupervisor {
             return None;
         }
 
-        let port_wait = self
-            .port_wait
-            .filter(|_| self.stage == Stage::AwaitingPorts);
-        let deadlines = [
-            self.endpoints.poll_timeout(),
-            port_wait.and_then(|wait| wait.deadline),
-        ];
+        let port_deadline = match self.port_wait {
+            Some(wait) if self.stage == Stage::AwaitingPorts => wait.deadline,
+            Some(_) | None => None,
+        };
+        let deadlines = [self.endpoints.poll_timeout(), port_deadline];
         deadlines.into_iter().flatten().min()
     }
 

@@ -88,10 +88,10 @@ fn normalized(spec: &TaskSpec) -> Value {
 
 /// The name without the default registry and tag, which clients add and remove.
 fn short_image_name(image: &str) -> String {
-    let image = image.strip_prefix("docker.io/").unwrap_or(image);
-    let image = image.strip_prefix("library/").unwrap_or(image);
-    let image = image.strip_suffix(":latest").unwrap_or(image);
-    image.replace(":latest@", "@")
+    let path = image.strip_prefix("docker.io/").unwrap_or(image);
+    let name = path.strip_prefix("library/").unwrap_or(path);
+    let untagged = name.strip_suffix(":latest").unwrap_or(name);
+    untagged.replace(":latest@", "@")
 }
 
 /// Removes fields that are null, empty, zero or false.

@@ -188,7 +188,6 @@ fn slot_states<'a>(
     now: Timestamp,
 ) -> Vec<SlotState<'a>> {
     let service = service_tasks.service;
-    let config = service.update_config();
     let mut slots = Vec::new();
     for (task_slot, tasks) in &service_tasks.task_slots {
         let updated = tasks.iter().copied().filter(|task| {
@@ -223,29 +222,42 @@ fn slot_states<'a>(
         }
     }
 
-    let monitor = config.monitor().duration();
-    let can_take_over = |task: &Task| is_running(task) && !must_move(state, service, task);
-    let has_lasted = |task: &Task| can_take_over(task) && has_started(task, monitor, now);
+    count_superseded(state, service, &mut slots, now);
+    slots
+}
+
+/// Sets the number of each slot's old tasks that a later task replaces.
+fn count_superseded(state: &State, service: &Service, slots: &mut [SlotState<'_>], now: Timestamp) {
     let mut new_tasks = slots.iter().flat_map(|slot| &slot.new);
-    let is_proven =
-        config.order() == UpdateOrder::StopFirst || new_tasks.any(|task| has_lasted(task));
+    let is_proven = service.update_config().order() == UpdateOrder::StopFirst
+        || new_tasks.any(|task| has_lasted(state, service, task, now));
 
     for slot in slots.iter_mut().filter(|slot| !slot.old.is_empty()) {
-        let has_successor = slot
-            .new
-            .iter()
-            .any(|task| is_predecessor_due(state, task) || (is_proven && can_take_over(task)));
+        let has_successor = slot.new.iter().any(|task| {
+            is_predecessor_due(state, task) || (is_proven && can_take_over(state, service, task))
+        });
 
         // The successor is outdated, too, if another update has followed.
         slot.superseded = if has_successor {
             slot.old.len()
         } else {
-            let last = slot.old.iter().rposition(|task| has_lasted(task));
+            let last = slot
+                .old
+                .iter()
+                .rposition(|task| has_lasted(state, service, task, now));
             last.unwrap_or(0)
         };
     }
+}
 
-    slots
+fn can_take_over(state: &State, service: &Service, task: &Task) -> bool {
+    is_running(task) && !must_move(state, service, task)
+}
+
+/// Whether the task can take over, and has run for the monitoring period.
+fn has_lasted(state: &State, service: &Service, task: &Task, now: Timestamp) -> bool {
+    let monitor = service.update_config().monitor().duration();
+    can_take_over(state, service, task) && has_started(task, monitor, now)
 }
 
 /// Whether the service can have a task in the slot.

@@ -60,8 +60,11 @@ impl HealthCheck {
             _ => return None,
         };
 
-        let prefix = prefix.iter().map(|word| (*word).to_owned());
-        Some(prefix.chain(rest.iter().cloned()).collect())
+        let words = prefix
+            .iter()
+            .copied()
+            .chain(rest.iter().map(String::as_str));
+        Some(words.map(str::to_owned).collect())
     }
 
     /// The interval, with its default.

@@ -199,20 +199,23 @@ impl Placeholders<'_> {
             ".Task.ID" => self.task_id,
             ".Task.Name" => self.task_name,
             ".Task.Slot" => self.task_slot,
-            _ => {
-                if let Some(key) = placeholder.strip_prefix("index .Service.Labels ") {
-                    let key = quoted(key.trim_start())?;
-                    self.service_labels
-                        .and_then(|labels| labels.get(key))
-                        .map_or("", String::as_str)
-                } else if let Some(key) = placeholder.strip_prefix(".Service.Labels.") {
-                    self.service_labels?.get(key)?
-                } else {
-                    quoted(placeholder)?
-                }
-            }
+            _ => self.label_or_literal(placeholder)?,
         };
         Some(value.to_owned())
+    }
+
+    fn label_or_literal<'s>(&'s self, placeholder: &'s str) -> Option<&'s str> {
+        // As in Go, `index` gives an empty text for a missing label.
+        if let Some(key) = placeholder.strip_prefix("index .Service.Labels ") {
+            let key = quoted(key.trim_start())?;
+            let value = self.service_labels.and_then(|labels| labels.get(key));
+            return Some(value.map_or("", String::as_str));
+        }
+
+        match placeholder.strip_prefix(".Service.Labels.") {
+            Some(key) => self.service_labels?.get(key).map(String::as_str),
+            None => quoted(placeholder),
+        }
     }
 }
 

@@ -78,12 +78,20 @@ impl TaskSpec {
             ("Resources.Limits", self.has_limits()),
             ("LogDriver", self.has_other_log_driver()),
         ];
-        let typed = typed.into_iter().filter(|it| it.1).map(|it| it.0);
 
-        let others = ENGINE_FIELDS.into_iter();
-        typed
-            .chain(others.filter(|name| container.has_extra(name)))
-            .collect()
+        let mut options = Vec::new();
+        for (name, is_set) in typed {
+            if is_set {
+                options.push(name);
+            }
+        }
+
+        options.extend(
+            ENGINE_FIELDS
+                .into_iter()
+                .filter(|name| container.has_extra(name)),
+        );
+        options
     }
 
     /// Whether the task reserves generic resources, such as GPUs. No node has any.
