@@ -79,7 +79,7 @@ impl Membership {
             MemberState::Alive | MemberState::Suspect => false,
         };
         if is_free {
-            self.accept_alive(now, new, Some(old));
+            self.move_member(now, old, new);
         } else if new.incarnation >= old.incarnation {
             self.on_name_conflict(now, &old, new);
         }

@@ -5,6 +5,7 @@
 //! again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Membership;
@@ -57,20 +58,25 @@ impl Membership {
             return;
         };
 
-        let old = self.members.member(name.as_str()).cloned();
-        if let Some(left) = old.as_deref()
-            && left.state == MemberState::Left
-            && claimant.incarnation <= left.incarnation
-        {
-            // The claimant itself may have left. If it has not, it refutes this.
+        if let Some(old) = self.members.member(name.as_str()).cloned() {
+            self.move_member(now, old, claimant);
+        }
+    }
+
+    /// Gives the name of a member that is dead or has left to a node at another address.
+    pub(super) fn move_member(&mut self, now: Instant, old: Arc<Member>, claimant: Member) {
+        // The claim may be a late message of the member that has left. A node that really runs
+        // there refutes this.
+        if old.state == MemberState::Left && claimant.incarnation <= old.incarnation {
             let moved = Member {
                 addr: claimant.addr,
-                ..left.clone()
+                ..Member::clone(&old)
             };
             self.update_member(now, moved);
-        } else {
-            self.accept_alive(now, claimant, old);
+            return;
         }
+
+        self.accept_alive(now, claimant, Some(old));
     }
 }
 

@@ -120,6 +120,26 @@ fn a_node_that_has_left_can_rejoin_at_another_address() {
 }
 
 #[test]
+fn a_late_message_from_an_earlier_address_does_not_revive_a_node_that_has_left() {
+    let mut world = joined(1, 3, Profile::Fast);
+    world.has_forged_messages = true;
+    world.with(2, |m, now| m.leave(now));
+    world.run_for(ms(2000));
+
+    let alive = b"\x04\x85\xa4Addr\xa4\x0a\x09\x09\x09\xabIncarnation\x00\xa4Node\xa2n2\
+        \xa4Port\xcd\x1f\x0a\xa3Vsn\xa6\x01\x05\x02\x00\x00\x00";
+    let input = Input::Datagram {
+        from: world.addr(1),
+        payload: alive,
+    };
+    world.with(0, |m, now| m.handle_input(now, input)).unwrap();
+
+    let member = world.membership(0).member(&name(2)).unwrap();
+    assert_eq!(member.addr.to_string(), "10.9.9.9:7946");
+    assert_eq!(member.state, MemberState::Left);
+}
+
+#[test]
 fn a_node_refutes_a_suspicion_with_the_largest_incarnation() {
     let mut world = joined(1, 3, Profile::Fast);
     world.has_forged_messages = true;
