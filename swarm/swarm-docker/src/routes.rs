@@ -5,6 +5,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{any, get, post};
+use swarm_state::spec::NodeRole;
 
 use crate::app::AppState;
 use crate::error::ApiError;
@@ -45,6 +46,8 @@ async fn read_barrier(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
+    app.node.wait_for_role(NodeRole::Manager).await;
+
     // Workers have no state to wait for.
     if app.node.read(|_| ()).is_ok() {
         app.node.read_barrier().await?;

@@ -41,7 +41,9 @@ use std::{
     time::Duration,
 };
 
-use swarm_state::{Change, NodeId, Operation, Reply, RequestError, State, leader::RoleChange};
+use swarm_state::{
+    Change, NodeId, Operation, Reply, RequestError, State, leader::RoleChange, spec::NodeRole,
+};
 use tokio::{
     sync::{self, broadcast},
     task::{AbortHandle, spawn_blocking},
@@ -472,6 +474,10 @@ impl Node {
     /// # Errors
     /// The node is in no swarm, or it is a manager and `force` is not set. The texts are Docker's.
     pub async fn leave(&self, force: bool) -> Result<(), RequestError> {
+        if !force {
+            self.wait_for_role(NodeRole::Worker).await;
+        }
+
         let node = self.clone();
         run_to_completion(async move { node.leave_now(force).await }).await
     }
@@ -542,6 +548,7 @@ impl Node {
     /// # Errors
     /// There is no leader, or this node is not a manager. The texts are Docker's.
     pub async fn read_barrier(&self) -> Result<(), RequestError> {
+        self.wait_for_role(NodeRole::Manager).await;
         self.manager()?.read_barrier().await
     }
 
@@ -552,6 +559,7 @@ impl Node {
     /// # Errors
     /// The state rejects the operation, there is no leader, or this node is not a manager.
     pub async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
+        self.wait_for_role(NodeRole::Manager).await;
         let manager = self.manager()?;
         self.wait_for_temporary_states(&manager, &operation).await?;
 

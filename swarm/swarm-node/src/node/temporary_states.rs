@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole};
 use tokio::time::{sleep, timeout};
 
-use super::{ManagerHealth, Node};
+use super::{ManagerHealth, Membership, Node};
 use crate::manager::{Manager, MemberContext};
 
 /// Time for a node to join or leave the Raft group. Afterwards, the state refuses the request.
@@ -18,6 +18,25 @@ const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
+    /// If this node is changing to `role`, waits until it runs in that role, for at most 20 s.
+    /// Otherwise it returns at once. [`propose`](Self::propose),
+    /// [`read_barrier`](Self::read_barrier) and [`leave`](Self::leave) do this themselves.
+    pub async fn wait_for_role(&self, role: NodeRole) {
+        wait_until(ROLE_CHANGE_TIMEOUT, || !self.is_changing_to(role)).await;
+    }
+
+    fn is_changing_to(&self, role: NodeRole) -> bool {
+        let Membership::Active(node) = self.membership() else {
+            return false;
+        };
+        let Some(assignment) = node.worker.cluster.assignment() else {
+            return false;
+        };
+
+        let has_role = node.manager.is_some() == (role == NodeRole::Manager);
+        assignment.desired_role == role && !has_role
+    }
+
     /// Returns when the operation can be proposed.
     pub(super) async fn wait_for_temporary_states(
         &self,

@@ -312,6 +312,42 @@ fn a_node_finds_managers_that_replaced_all_known_ones() {
 }
 
 #[test(namespaces)]
+fn requests_wait_for_a_promotion_and_a_demotion() {
+    let cluster = Cluster::with_workers(1);
+    let node = cluster.nodes[1].handle.clone();
+    let state = cluster.nodes[0].handle.clone();
+    let id = node.local_status().node_id.unwrap();
+
+    set_role(&cluster, 1, NodeRole::Manager);
+    let promoted = node.clone();
+    let read = cluster.run(1, async move {
+        wait_for_desired_role(&promoted, NodeRole::Manager).await;
+        promoted.read_barrier().await
+    });
+    assert_eq!(read, Ok(()));
+
+    wait_until("the managers list the node", TIMEOUT, || {
+        state.managers().contains_key(&id)
+    });
+    set_role(&cluster, 1, NodeRole::Worker);
+    let left = cluster.run(1, async move {
+        wait_for_desired_role(&node, NodeRole::Worker).await;
+        node.leave(false).await
+    });
+    assert_eq!(left, Ok(()));
+}
+
+/// Returns as soon as the node has learnt of the role, which is before it runs in it.
+async fn wait_for_desired_role(node: &swarm_node::Node, role: NodeRole) {
+    let is_informed = async {
+        while node.assignment().is_none_or(|new| new.desired_role != role) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, is_informed).await.unwrap();
+}
+
+#[test(namespaces)]
 fn worker_is_promoted_and_leader_is_demoted() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
