@@ -10,6 +10,7 @@ use std::{
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
+    loss::Losses,
     message::{Kind, Message},
     search::{MIN_SIZE, Outcome, Search},
     tunnel::{History, Tunnel, TunnelState},
@@ -60,11 +61,12 @@ pub(super) enum Output {
 struct Peer {
     /// The MTU of the path to it.
     measured: Option<u16>,
-    /// The limit in its last ack.
+    /// The limit in the first ack of the last search.
     limit: Option<u16>,
     /// The MTU of its interface, from its last ack.
     interface_mtu: Option<u16>,
     history: History,
+    losses: Losses,
     search: Option<Search>,
     /// Its entry in `rounds` if it has a search, and otherwise in `checks`.
     deadline: Instant,
@@ -112,6 +114,7 @@ impl Discovery {
                 limit: None,
                 interface_mtu: None,
                 history: History::default(),
+                losses: Losses::default(),
                 search: None,
                 deadline: now,
                 is_check_due: false,
@@ -201,13 +204,15 @@ impl Discovery {
         peer.history.handle_ack(now);
         peer.interface_mtu = Some(ack.interface_mtu);
 
+        let is_first = !search.has_ack();
         if search.handle_ack(ack.size) {
             self.rounds.remove(&(peer.deadline, from));
             peer.deadline = now + REORDER_WINDOW;
             self.rounds.insert((peer.deadline, from));
         }
 
-        if peer.limit.replace(ack.limit) != Some(ack.limit) {
+        // Later acks of a search may have been overtaken, and contain an older limit.
+        if is_first && peer.limit.replace(ack.limit) != Some(ack.limit) {
             self.update_results(now);
         }
     }
@@ -249,8 +254,10 @@ impl Discovery {
     }
 
     fn end_round(&mut self, now: Instant, vtep: IpAddr) {
-        let peer = self.peers.get_mut(&vtep);
-        let Some(search) = peer.and_then(|peer| peer.search.as_mut()) else {
+        let Some(peer) = self.peers.get_mut(&vtep) else {
+            return;
+        };
+        let Some(search) = &mut peer.search else {
             return;
         };
 
@@ -258,6 +265,8 @@ impl Discovery {
             Outcome::NextRound => return self.start_round(now, vtep),
             Outcome::NoAnswer => self.end_search(now, vtep),
             Outcome::Found(mtu) => {
+                let is_loss = search.has_narrowed() && peer.measured == Some(mtu);
+                peer.losses.record(is_loss);
                 self.end_search(now, vtep);
                 self.set_measured(now, vtep, mtu);
             }
@@ -266,13 +275,17 @@ impl Discovery {
     }
 
     fn end_search(&mut self, now: Instant, vtep: IpAddr) {
-        let interval = self.check_interval();
+        let mut interval = self.check_interval();
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
         };
 
         if let Some(search) = peer.search.take() {
             peer.history.end_check(now, search.nonce);
+        }
+
+        if peer.losses.has_any() && peer.history.is_answering() {
+            interval /= SPEEDUP_AFTER_LOSS;
         }
 
         peer.deadline = now;
@@ -298,6 +311,7 @@ impl Discovery {
             round_trip: peer.history.round_trip(),
             mtu: peer.measured,
             interface_mtu: peer.interface_mtu.map(|mtu| mtu.min(self.interface_mtu)),
+            is_lossy: peer.losses.is_lossy(),
             last_heard: peer.history.last_heard(),
         };
         self.outputs
@@ -379,4 +393,6 @@ const ROUND_SPACING: Duration = Duration::from_millis(5);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A round ends this long after its first ack. Later acks still count for its search.
 const REORDER_WINDOW: Duration = Duration::from_millis(30);
+/// After a loss, checks are this many times as frequent, to tell an accident from a lossy tunnel.
+const SPEEDUP_AFTER_LOSS: u32 = 10;
 const FORMER_RESULT_LIFETIME: Duration = Duration::from_secs(10);

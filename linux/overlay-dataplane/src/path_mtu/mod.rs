@@ -17,6 +17,7 @@
 //! | `message` | probes and acks on the wire |
 //! | `search` | which sizes are sent to one host, and what their loss proves |
 //! | `tunnel` | in which directions packets pass, and how long they take |
+//! | `loss` | whether some packets are lost |
 //! | `discovery` | when each host is probed, and the result for the cluster; no I/O |
 //! | `driver` | socket, clock and the file that keeps the result over a restart |
 //!
@@ -24,6 +25,7 @@
 
 mod discovery;
 mod driver;
+mod loss;
 mod message;
 mod search;
 #[cfg(test)]

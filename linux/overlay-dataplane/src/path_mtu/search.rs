@@ -25,6 +25,8 @@ pub(super) struct Search {
     /// The probes of this round, the smallest last.
     sizes: Vec<u16>,
     is_answered: bool,
+    /// Whether the first round has not confirmed the former result.
+    has_narrowed: bool,
     /// The answered rounds since `passed` has grown.
     confirmations: u8,
     silent_rounds: u8,
@@ -57,6 +59,7 @@ impl Search {
             lost: max,
             sizes,
             is_answered: false,
+            has_narrowed: false,
             confirmations: 0,
             silent_rounds: 0,
         }
@@ -66,6 +69,14 @@ impl Search {
     /// the small one, too.
     pub(super) fn sizes(&self) -> &[u16] {
         &self.sizes
+    }
+
+    pub(super) const fn has_ack(&self) -> bool {
+        self.passed > 0
+    }
+
+    pub(super) const fn has_narrowed(&self) -> bool {
+        self.has_narrowed
     }
 
     /// Takes the ack of a probe of any round. Returns whether it is the first answer of this one.
@@ -106,6 +117,7 @@ impl Search {
             return Outcome::NoAnswer;
         }
 
+        self.has_narrowed = true;
         self.plan_round();
         Outcome::NextRound
     }

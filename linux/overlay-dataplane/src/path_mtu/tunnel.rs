@@ -16,6 +16,9 @@ pub struct Tunnel {
     /// The smaller MTU of the two hosts' interfaces. If [`mtu`](Self::mtu) is less than this, the
     /// network between them drops large packets.
     pub interface_mtu: Option<u16>,
+    /// Whether some packets are lost, in either direction: in 3 of the last 32 checks, one probe was
+    /// answered and another was not. It ends after 32 checks without such a loss.
+    pub is_lossy: bool,
     /// When the last probe or ack of the other host has arrived. Its data plane was running then.
     pub last_heard: Option<Instant>,
 }
@@ -96,6 +99,10 @@ impl History {
     /// Whether checks were lost, but too few for a verdict.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.outage.is_some_and(|it| it.checks < LOST_CHECKS)
+    }
+
+    pub(super) const fn is_answering(&self) -> bool {
+        self.outage.is_none()
     }
 
     /// `interval` is the longest time between two checks of the peer.

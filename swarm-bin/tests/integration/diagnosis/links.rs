@@ -74,6 +74,20 @@ fn blocked_ports_and_a_small_mtu_are_named_with_their_nodes() {
 }
 
 #[test(programs("docker", "nsenter", "nft", "ip", "curl"))]
+fn a_tunnel_that_loses_packets_is_named() {
+    let cluster = healthy_swarm(User::current(), 1, 1);
+
+    // Every second large packet, so that the test does not depend on luck.
+    let some = "udp dport 4789 ip length > 1000 numgen inc mod 2 0";
+    drop_in_switch(&cluster, &[(0, 1, some)]);
+    let text = "4789/udp between master and node01 loses packets";
+    expect_finding(&cluster, 0, &[text]);
+
+    drop_in_switch(&cluster, &[]);
+    expect_healthy(&cluster);
+}
+
+#[test(programs("docker", "nsenter", "nft", "ip", "curl"))]
 fn a_node_without_gossip_is_told_from_one_that_is_down() {
     let cluster = healthy_swarm(User::current(), 3, 1);
     let (failed, without_gossip) = (2, 3);

@@ -60,6 +60,8 @@ pub enum Cause {
     BlockedManagerPort,
     /// The network between two nodes drops packets that their interfaces allow.
     SmallPathMtu,
+    /// Some packets of the tunnel to another node are lost.
+    LossyTunnel,
     /// The kernel lacks a part of the networks, or another program is in their way.
     DataPlaneFailure,
     /// The node advertises an address that its host does not have.

@@ -218,6 +218,13 @@ impl Prober<'_> {
             }
         }
 
+        let blocked: BTreeSet<(NodeId, Port)> = self.monitor.blocked().collect();
+        for (peer, endpoint) in &endpoints {
+            if tunnel_to(tunnels, *peer).is_lossy && !blocked.contains(&(*peer, Port::Tunnel)) {
+                faults.push((Fault::Lossy(assignment.data_path_port), *endpoint));
+            }
+        }
+
         // After a change of an interface, the measurement lags for a moment.
         let former_small_paths = std::mem::take(&mut self.small_paths);
         for (peer, endpoint) in &endpoints {

@@ -18,6 +18,8 @@ pub(crate) enum Fault {
     Unanswered(Port, u16),
     /// The peer's daemon answers at no port, and may have failed.
     Silent { tunnel_port: u16, gossip_port: u16 },
+    /// Some of the packets at this port of the tunnel are lost, in either direction.
+    Lossy(u16),
     /// Packets of this node do not arrive if they are larger than `mtu`.
     SmallMtu { mtu: u16, interface_mtu: u16 },
 }
@@ -50,6 +52,7 @@ pub(crate) fn explain(
             tunnel_port,
             gossip_port,
         } => silent(peers, tunnel_port, gossip_port),
+        Fault::Lossy(number) => lossy(number, own, peers, interface),
         Fault::SmallMtu { mtu, interface_mtu } => {
             small_mtu(own, peers, mtu, interface_mtu, interface)
         }
@@ -105,6 +108,18 @@ fn silent(peers: &[Endpoint<'_>], tunnel_port: u16, gossip_port: u16) -> Finding
          To replace the tasks of failed nodes sooner, run \"docker swarm update --dispatcher-heartbeat 5s\""
     );
     Finding::new(Cause::SilentNode, problem, remedy).about(names)
+}
+
+fn lossy(number: u16, own: &[Endpoint<'_>], peers: &[Endpoint<'_>], interface: &str) -> Finding {
+    let own = host_names(own);
+    let link = format!("{number}/udp between {own} and {}", host_names(peers));
+    let problem =
+        format!("{link} loses packets, so connections between their tasks are slow or time out");
+    let remedy = format!(
+        "Look for an overloaded or faulty link, or a rate limit, between these hosts. \
+         On {own}, \"ip -s link show dev {interface}\" and \"tc -s qdisc show dev {interface}\" count errors and drops"
+    );
+    Finding::new(Cause::LossyTunnel, problem, remedy).about(link)
 }
 
 fn small_mtu(
