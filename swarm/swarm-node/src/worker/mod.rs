@@ -160,6 +160,7 @@ impl Worker {
     /// Stops the worker. Tasks, their namespaces and the kernel's networking state stay for the
     /// next start. The caller stops the data plane afterwards.
     pub(crate) async fn stop(&self) {
+        self.reports.wait_for_starts().await;
         self.reports.restart.send().await;
         self.abort_background_tasks();
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use swarm_state::{
     TaskId,
-    object::{HostNetworks, TaskStatus},
+    object::{HostNetworks, TaskState, TaskStatus},
 };
 use tokio::{
     sync::{Notify, watch},
@@ -33,6 +33,8 @@ pub(super) struct RestartNotice {
 
 /// Time for the notice, in case there is no session.
 const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Time for which a worker that stops waits for programs that are starting.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Reports {
     pub(super) fn set_task_status(&self, task: TaskId, status: TaskStatus) {
@@ -40,6 +42,18 @@ impl Reports {
             tasks.insert(task, status);
         });
     }
+
+    /// Waits until no program is about to start. The next daemon could not tell whether such a
+    /// task has run, and would let it fail.
+    pub(super) async fn wait_for_starts(&self) {
+        let mut tasks = self.tasks.subscribe();
+        let have_started = tasks.wait_for(|tasks| !tasks.values().any(is_about_to_start));
+        let _ = timeout(START_TIMEOUT, have_started).await;
+    }
+}
+
+fn is_about_to_start(status: &TaskStatus) -> bool {
+    status.state == TaskState::Starting && status.container.is_none()
 }
 
 impl RestartNotice {

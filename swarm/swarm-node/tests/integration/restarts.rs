@@ -1,17 +1,18 @@
 //! A node that restarts in an embedding program, seen by the tasks of an encrypted network.
 
-use std::{net::UdpSocket, thread};
+use std::{net::UdpSocket, thread, time::Duration};
 
 use hickory_proto::op::ResponseCode;
 use overlay_linux::netns::NetNs;
 use serde_json::json;
 use swarm_node::{Cause, InitRequest, LocalState, security::UnlockKey};
+use swarm_state::{Assignment, object::TaskState};
 use test_harness::wait_until;
 
 use crate::{
     client::{get, resolve, wait_for_answer},
     cluster::{Cluster, TIMEOUT},
-    specs::internal_service,
+    specs::{internal_service, published_service},
 };
 
 #[test(namespaces)]
@@ -26,6 +27,32 @@ fn a_node_reports_that_its_sockets_are_not_kept() {
         findings.iter().any(|it| it.cause == Cause::SocketsNotKept)
     };
     assert_eq!([0, 1].map(reports), [false, true]);
+}
+
+#[test(namespaces)]
+fn a_task_that_is_starting_survives_a_restart() {
+    let mut cluster = Cluster::with_workers(1);
+    let service = cluster.create_service(published_service(16));
+
+    let node = cluster.nodes[1].handle.clone();
+    cluster.run(1, async move {
+        let has_begun = async {
+            while !node.assignment().is_some_and(|it| has_starting_task(&it)) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, has_begun).await.unwrap();
+    });
+    cluster.stop_daemon(1);
+    cluster.restart_daemon(1);
+
+    cluster.wait_for_tasks(0, service, 16);
+    assert_eq!(cluster.read(0, |state| state.tasks_of(service).count()), 16);
+}
+
+fn has_starting_task(assignment: &Assignment) -> bool {
+    let mut tasks = assignment.tasks.iter();
+    tasks.any(|it| it.task.status.state >= TaskState::Starting)
 }
 
 /// No gossip runs while the node is locked, so the answers come from what it has saved.
