@@ -22,6 +22,7 @@ macro_rules! with_each_engine {
     )*};
 }
 
+mod diagnosis;
 mod failures;
 mod images;
 mod tasks;
