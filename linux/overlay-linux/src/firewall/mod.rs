@@ -88,7 +88,24 @@ impl Firewall {
     pub fn read() -> io::Result<Self> {
         let mut nft = Nft::open().map_err(io::Error::other)?;
         let mut tables = nft.firewall_tables().map_err(io::Error::other)?;
+        for table in &mut tables {
+            table.chains = nft.firewall_rules(&table.key).map_err(io::Error::other)?;
+        }
+        Self::with_legacy_tables(tables)
+    }
 
+    /// Reads enough for [`chains_at`](Self::chains_at): no rules and no sets of nf_tables. Use it
+    /// in the namespace of an untrusted program, which could make those arbitrarily large.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub fn read_chains() -> io::Result<Self> {
+        let mut nft = Nft::open().map_err(io::Error::other)?;
+        let tables = nft.firewall_tables().map_err(io::Error::other)?;
+        Self::with_legacy_tables(tables)
+    }
+
+    fn with_legacy_tables(mut tables: Vec<Table>) -> io::Result<Self> {
         for version in [IpVersion::V4, IpVersion::V6] {
             tables.extend(legacy::read_tables(version)?);
         }

@@ -41,7 +41,7 @@ struct Element {
 }
 
 impl Nft {
-    /// The tables of other owners that filter IP packets.
+    /// The tables of other owners that filter IP packets, without their rules.
     pub(crate) fn firewall_tables(&mut self) -> Result<Vec<Table>, NftError> {
         let mut keys = Vec::new();
         let foreign = self.table_names()?.foreign;
@@ -57,17 +57,17 @@ impl Nft {
             let chains = self.list_in(&key, "list chains", NFT_MSG_GETCHAIN)?;
             let base_chains: Vec<_> = chains.iter().filter_map(|it| filter_chain(it)).collect();
             if !base_chains.is_empty() {
-                tables.push(self.read_filter(&key, base_chains)?);
+                tables.push(empty_table(key, base_chains));
             }
         }
         Ok(tables)
     }
 
-    fn read_filter(
+    /// The rules of a table, by chain.
+    pub(crate) fn firewall_rules(
         &mut self,
         key: &TableKey,
-        base_chains: Vec<BaseChain>,
-    ) -> Result<Table, NftError> {
+    ) -> Result<BTreeMap<String, Vec<Rule>>, NftError> {
         let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
         let mut positions: BTreeMap<String, usize> = BTreeMap::new();
         for rule in self.list_in(key, "list rules", NFT_MSG_GETRULE)? {
@@ -88,29 +88,7 @@ impl Nft {
                 .or_default()
                 .extend(decoder.decode(&rule));
         }
-
-        let version = match key.family {
-            Family::Ip => Some(IpVersion::V4),
-            Family::Ip6 => Some(IpVersion::V6),
-            Family::Inet | Family::Netdev | Family::Bridge => None,
-        };
-
-        // iptables may refuse to work with its tables after `nft` has changed them.
-        let has_iptables_names = ["filter", "mangle", "raw"].contains(&key.name.as_str())
-            && base_chains
-                .iter()
-                .all(|it| it.name == it.name.to_uppercase());
-        let tool = match version {
-            Some(version) if has_iptables_names => Tool::IptablesNft(version),
-            Some(_) | None => Tool::Nft,
-        };
-
-        Ok(Table {
-            tool,
-            key: key.clone(),
-            base_chains,
-            chains,
-        })
+        Ok(chains)
     }
 
     /// The attributes of a table's chains or rules.
@@ -336,6 +314,31 @@ impl Loaded {
             ranges,
             is_negated,
         }
+    }
+}
+
+fn empty_table(key: TableKey, base_chains: Vec<BaseChain>) -> Table {
+    let version = match key.family {
+        Family::Ip => Some(IpVersion::V4),
+        Family::Ip6 => Some(IpVersion::V6),
+        Family::Inet | Family::Netdev | Family::Bridge => None,
+    };
+
+    // iptables may refuse to work with its tables after `nft` has changed them.
+    let has_iptables_names = ["filter", "mangle", "raw"].contains(&key.name.as_str())
+        && base_chains
+            .iter()
+            .all(|it| it.name == it.name.to_uppercase());
+    let tool = match version {
+        Some(version) if has_iptables_names => Tool::IptablesNft(version),
+        Some(_) | None => Tool::Nft,
+    };
+
+    Table {
+        tool,
+        key,
+        base_chains,
+        chains: BTreeMap::new(),
     }
 }
 

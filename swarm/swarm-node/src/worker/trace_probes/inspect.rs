@@ -108,7 +108,7 @@ fn arrivals(request: &InspectRequest) -> BTreeMap<u16, bool> {
 }
 
 fn filters() -> Vec<Filter> {
-    let Ok(firewall) = Firewall::read() else {
+    let Ok(firewall) = Firewall::read_chains() else {
         return Vec::new();
     };
 
