@@ -276,6 +276,7 @@ impl Discovery {
 
     fn end_search(&mut self, now: Instant, vtep: IpAddr) {
         let mut interval = self.check_interval();
+        let interval_after_loss = self.interval_after_loss();
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
         };
@@ -285,7 +286,7 @@ impl Discovery {
         }
 
         if peer.losses.has_any() && peer.history.is_answering() {
-            interval /= SPEEDUP_AFTER_LOSS;
+            interval = interval_after_loss;
         }
 
         peer.deadline = now;
@@ -299,6 +300,13 @@ impl Discovery {
     fn check_interval(&self) -> Duration {
         let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         CHECK_INTERVAL.max(CHECK_SPACING * count)
+    }
+
+    /// The additional checks have the same limit of their rate as the usual ones.
+    fn interval_after_loss(&self) -> Duration {
+        let with_losses = self.peers.values().filter(|peer| peer.losses.has_any());
+        let count = u32::try_from(with_losses.count()).unwrap_or(u32::MAX);
+        INTERVAL_AFTER_LOSS.max(CHECK_SPACING * count)
     }
 
     fn report_tunnel(&mut self, now: Instant, vtep: IpAddr) {
@@ -393,6 +401,6 @@ const ROUND_SPACING: Duration = Duration::from_millis(5);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A round ends this long after its first ack. Later acks still count for its search.
 const REORDER_WINDOW: Duration = Duration::from_millis(30);
-/// After a loss, checks are this many times as frequent, to tell an accident from a lossy tunnel.
-const SPEEDUP_AFTER_LOSS: u32 = 10;
+/// After a loss, frequent checks tell an accident from a lossy tunnel.
+const INTERVAL_AFTER_LOSS: Duration = Duration::from_millis(500);
 const FORMER_RESULT_LIFETIME: Duration = Duration::from_secs(10);
