@@ -2,7 +2,11 @@
 
 use std::fs;
 
-use super::{expect_finding, expect_healthy, healthy_swarm, run_remedy, shell, wait_or_explain};
+use test_harness::wait_until;
+
+use super::{
+    TIMEOUT, expect_finding, expect_healthy, healthy_swarm, run_remedy, shell, wait_or_explain,
+};
 use crate::common::{Cluster, User};
 
 #[test(programs("docker", "nsenter", "curl", "busybox"))]
@@ -107,6 +111,7 @@ fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
         &format!(
             "{create} --name crash host:///bin/sh -c '{crash}'
             {create} --name quits host:///bin/true
+            {create} --name batch host:///bin/sleep 7
             {create} --name nowhere --mode global --constraint node.labels.a==b hello
             docker service update -d --image host:///bin/false web"
         ),
@@ -133,6 +138,12 @@ fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
     cluster
         .docker(0, "service rm quits nowhere")
         .expect_success();
+
+    // A program that works for a while before it ends is no problem.
+    wait_until("batch has ended twice", TIMEOUT, || {
+        let states = cluster.docker(0, "service ps batch --format {{.CurrentState}}");
+        states.stdout.matches("Complete").count() >= 2
+    });
     expect_healthy(&cluster);
 }
 

@@ -78,6 +78,7 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
             expect_connection(cluster, 0, arguments);
         }
         expect_failure(cluster, 0, "web unplaced:80", "dns", "no suitable node");
+        expect_failure(cluster, 0, "web 7.shop_api:80", "dns", "has no replica 7");
         expect_failure(cluster, 0, "web localhost:81", "network", "itself");
     });
     outside.kill();

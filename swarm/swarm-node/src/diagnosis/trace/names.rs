@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use swarm_state::{
     State,
-    object::{Network, Service, TaskState},
+    object::{Network, Service, Task, TaskState},
 };
 
 use super::{
@@ -85,7 +85,7 @@ pub(crate) fn judge(
         }
         Some(_) if matches!(resolution, Resolution::NoAnswer(_)) => check_resolver(source),
         Some(name) => {
-            let (reason, remedy) = name.explain_absence(state, source);
+            let (reason, remedy) = name.explain_absence(state, source, host);
             let observed = format!("{observed}, because nothing is ready: {reason}");
             return step.seen(&observed).failed(remedy);
         }
@@ -138,7 +138,7 @@ impl Name<'_> {
         }
     }
 
-    fn explain_absence(&self, state: &State, source: &Source) -> (String, Remedy) {
+    fn explain_absence(&self, state: &State, source: &Source, asked: &str) -> (String, Remedy) {
         let Some(service) = self.service else {
             let reason = "its owner has not declared it ready, or its node is down".to_owned();
             return (
@@ -147,9 +147,23 @@ impl Name<'_> {
             );
         };
 
-        // A task counts as running only after its node has announced it as ready.
-        let mut tasks = state.tasks_of(service.id);
-        let running = tasks.find(|it| it.should_run() && it.status.state == TaskState::Running);
+        let slot = asked_slot(asked);
+        let mut tasks: Vec<&Task> = state.tasks_of(service.id).collect();
+        tasks.retain(|task| task.should_run() && slot.is_none_or(|slot| task.slot == slot));
+        if let Some(slot) = slot
+            && tasks.is_empty()
+        {
+            let name = &service.spec.name;
+            let remedy = Remedy::command("List its replicas", format!("docker service ps {name}"));
+            return (format!("{name} has no replica {slot}"), remedy);
+        }
+
+        // A task counts as running only after its node has announced it as ready. During an update,
+        // it may not be in the network yet.
+        let running = tasks.into_iter().find(|task| {
+            let attachment = self.network.and_then(|it| task.attachment(it.id));
+            task.status.state == TaskState::Running && attachment.is_some()
+        });
         match running.and_then(|task| Workload::of_task(state, task)) {
             Some(workload) => (
                 format!("the managers know that {workload} runs, but DNS does not"),
@@ -196,6 +210,11 @@ fn all_names(state: &State) -> Vec<Name<'_>> {
 
 fn without_stack(name: &str) -> &str {
     name.split_once('_').map_or(name, |(_, rest)| rest)
+}
+
+/// The number in a name such as `3.web`.
+fn asked_slot(name: &str) -> Option<u64> {
+    name.split_once('.')?.0.parse().ok()
 }
 
 /// Removes `tasks.`, `all-tasks.` or the number of a replica.

@@ -16,6 +16,8 @@ const MAX_WAIT: Duration = Duration::from_secs(10);
 const FAILURE_WINDOW: Duration = Duration::from_secs(120);
 /// With a longer restart delay, a program that ends without an error is a periodic job.
 const MAX_SERVER_DELAY: Duration = Duration::from_secs(5);
+/// A program that puts itself into the background ends within this time.
+const MAX_START_TIME: Duration = Duration::from_secs(5);
 
 pub(super) fn examine(state: &State, now: Timestamp) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -121,9 +123,16 @@ fn has_failed(task: &Task) -> bool {
     matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
 }
 
-/// Whether a program that should keep running has ended without an error.
+/// Whether a program that should keep running has ended at once without an error. One that has
+/// worked for a while may end on purpose.
 fn has_exited_as_server(task: &Task) -> bool {
+    let run_time = match (task.running_since, task.ended_at) {
+        (Some(start), Some(end)) => end.since(start),
+        _ => Duration::ZERO,
+    };
+
     task.status.state == TaskState::Complete
+        && run_time <= MAX_START_TIME
         && task.spec.restart_policy().delay().duration() <= MAX_SERVER_DELAY
 }
 
