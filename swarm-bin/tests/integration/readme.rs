@@ -32,7 +32,7 @@ cargo() {
 "#;
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-#[test(programs("docker"))]
+#[test(programs("docker", "curl"))]
 fn the_first_steps_and_the_docker_commands_work_as_printed() {
     let session = UserSession::start(User::current());
     let output = run_script(&session, &code_blocks("sh", "## Try it").concat());
@@ -44,6 +44,12 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
             .unwrap(),
     );
     assert!(output.contains("http://localhost:"), "{output}");
+
+    let mut words = output.split_whitespace();
+    let page = words.rfind(|word| word.starts_with("http://")).unwrap();
+    let html = run_script(&session, &format!("curl -fsSL --noproxy '*' '{page}'"));
+    assert!(html.contains("assets/app.js"), "{html}");
+
     let master = output
         .lines()
         .find_map(|line| line.trim().strip_prefix("export DOCKER_HOST="))

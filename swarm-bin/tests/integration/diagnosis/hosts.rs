@@ -15,6 +15,8 @@ use super::{
 };
 use crate::common::{BackgroundCommand, Cluster, User, is_running, kill_process};
 
+const HANDBOOK: &str = include_str!("../../../../docs/handbook/host-findings.md");
+
 /// The node, the command that causes the fault, and parts of the finding.
 const FIREWALL_FAULTS: [(usize, &str, &[&str]); 6] = [
     (
@@ -102,6 +104,17 @@ fn firewalls_and_sysctls_are_named_and_their_remedies_work() {
     // A task of the first node reaches another host.
     let task = task_process(&cluster, "master");
     cluster.curl(task, "192.168.99.101:8080").expect_success();
+
+    // The handbook's commands are a remedy, too.
+    let (_, section) = HANDBOOK.split_once("## Firewalls").unwrap();
+    let (_, block) = section.split_once("```sh\n").unwrap();
+    let (commands, _) = block.split_once("```").unwrap();
+    let drop = "iptables-legacy -P FORWARD DROP; ip6tables-legacy -P FORWARD DROP";
+    shell(&cluster, 3, drop);
+    expect_finding(&cluster, 3, &["policy DROP of the chain FORWARD"]);
+    shell(&cluster, 3, commands);
+    expect_healthy(&cluster);
+    expect_answers(&cluster, &urls);
 }
 
 #[test(programs("docker", "nsenter", "curl", "prlimit", "faketime"))]

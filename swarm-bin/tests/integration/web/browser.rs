@@ -105,6 +105,13 @@ impl Browser {
         self.use_element(selector, "value", &json!({"text": keys}));
     }
 
+    /// Makes the page as wide as the screen of a phone.
+    pub fn imitate_phone(&self) {
+        let screen = json!({"width": 390, "height": 844, "deviceScaleFactor": 1, "mobile": false});
+        let body = json!({"cmd": "Emulation.setDeviceMetricsOverride", "params": screen});
+        self.command("goog/cdp/execute", &body).unwrap();
+    }
+
     /// Runs the body of a JavaScript function.
     pub fn run(&self, script: &str, args: &[&str]) -> Value {
         let body = json!({"script": script, "args": args});
@@ -160,6 +167,7 @@ fn post(url: &str, body: &Value) -> Result<Value, Value> {
 }
 
 pub const ENTER: &str = "\u{e007}";
+pub const BACKSPACE: &str = "\u{e003}";
 pub const ESCAPE: &str = "\u{e00c}";
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,6 +1,6 @@
 //! A visitor uses the page of `demo --keep`.
 
-use super::browser::{Browser, ENTER, ESCAPE};
+use super::browser::{BACKSPACE, Browser, ENTER, ESCAPE};
 use crate::common::{Cluster, User, UserSession};
 
 #[test(programs("chromium", "chromedriver", "curl", "docker"))]
@@ -11,11 +11,13 @@ fn a_visitor_causes_faults_and_sees_their_diagnosis() {
     let browser = Browser::open(cluster.description["web_url"].as_str().unwrap());
 
     the_swarm_appears(&browser);
+    the_search_selects_nodes(&browser);
     text_of_a_task_stays_text(&cluster, &browser);
     a_trace_is_drawn(&browser);
     a_blocked_link_has_a_finding(&browser);
     a_power_cut_moves_tasks(&browser);
     the_loss_of_the_manager_is_explained(&browser);
+    each_view_fits_a_phone(&browser);
 
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
@@ -27,6 +29,16 @@ fn the_swarm_appears(browser: &Browser) {
     browser.click("nav a[href*=networks]");
     browser.wait_for_text(".network[data-name=ingress]", "helloworld");
     browser.wait_for_text(".network[data-name=helloNew]", "3 of 256 addresses");
+}
+
+fn the_search_selects_nodes(browser: &Browser) {
+    let name = "node02";
+    browser.click("nav a[href*=nodes]");
+    browser.press_keys("#search", name);
+    browser.wait_for(".node h2", |names| names == [name]);
+
+    browser.press_keys("#search", &BACKSPACE.repeat(name.len()));
+    browser.wait_for_count(".node", 3);
 }
 
 fn text_of_a_task_stays_text(cluster: &Cluster, browser: &Browser) {
@@ -104,4 +116,19 @@ fn the_loss_of_the_manager_is_explained(browser: &Browser) {
     browser.click(".notice button");
     browser.wait_for_text(".connection", "live from master");
     browser.wait_for_count(".node .workload.running", 2);
+}
+
+fn each_view_fits_a_phone(browser: &Browser) {
+    browser.imitate_phone();
+
+    for view in [
+        "networks", "services", "links", "findings", "trace", "nodes",
+    ] {
+        let link = format!("nav a[href*={view}]");
+        browser.click(&link);
+        browser.wait_for_count(&format!("{link}[aria-current=page]"), 1);
+
+        let width = browser.run("return document.documentElement.scrollWidth", &[]);
+        assert!(width.as_u64().unwrap() <= 390, "{view}: {width}");
+    }
 }

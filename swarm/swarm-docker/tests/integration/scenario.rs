@@ -276,7 +276,12 @@ fn services(master: &Node) {
     );
     let has_log = (0..50).any(|_| {
         let logs = master.run("service logs --timestamps helloworld");
-        assert_eq!(logs.code, 0, "{logs:#?}");
+
+        // The command inspects the task of each line, which the rollback may just have deleted.
+        if logs.code != 0 {
+            assert!(logs.stderr.ends_with("not found"), "{logs:#?}");
+            return false;
+        }
         logs.stderr.lines().any(|line| {
             line.contains("Z helloworld.")
                 && line.contains("@master ")
