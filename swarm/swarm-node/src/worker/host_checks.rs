@@ -1,6 +1,6 @@
 //! Runs the checks of [`findings::host`](crate::findings::host) in rounds.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use overlay_dataplane::host::{GATEWAY_BRIDGE, INGRESS_DEVICE};
 use overlay_linux::{
@@ -10,7 +10,7 @@ use overlay_linux::{
 use swarm_state::{AssignedNode, Assignment, spec::NodeRole};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{namespaces::visit_each, shared::Worker, socket_checks};
+use super::{namespaces::visit_each, shared::Worker, socket_checks, turns::Turns};
 use crate::{
     Finding, clock,
     findings::host::{
@@ -58,6 +58,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
 
 async fn examine_host(worker: &Arc<Worker>) {
     let mut debounce = Debounce::default();
+    let mut turns = Turns::default();
     let mut checks = HostChecks {
         tables: KernelTables::new(),
         uplinks: None,
@@ -67,7 +68,7 @@ async fn examine_host(worker: &Arc<Worker>) {
     loop {
         sleep(INTERVAL).await;
 
-        let counts = conntrack_counts(worker).await;
+        let counts = conntrack_counts(worker, &mut turns).await;
         let shared = Arc::clone(worker);
         let round = spawn_blocking(move || (checks.round(&shared, &counts), checks));
         let Ok((findings, returned)) = round.await else {
@@ -102,17 +103,34 @@ async fn compare_clocks(worker: &Worker) {
     }
 }
 
-/// The names of the local workloads, and the sizes of their conntrack tables.
-async fn conntrack_counts(worker: &Worker) -> Vec<(String, u64)> {
+/// The names of the local workloads whose turn it is, and the sizes of their conntrack tables.
+async fn conntrack_counts(worker: &Worker, turns: &mut Turns) -> Vec<(String, u64)> {
+    let mut workloads = BTreeMap::new();
+    for id in worker.network.workloads() {
+        if let Some(netns) = worker.network.netns(id) {
+            workloads.insert(id, (netns, id));
+        }
+    }
+    turns.select(&mut workloads);
+
+    let selected = workloads.into_values().collect();
+    let counts = visit_each(selected, |_| kernel_tables::conntrack_count()).await;
+    let max = kernel_tables::conntrack_max().unwrap_or(u64::MAX);
+
     let assignment = worker.cluster.assignment();
-    let workloads = worker.network.workloads().into_iter().filter_map(|id| {
+    let mut named = Vec::new();
+    for (id, count) in counts {
+        if count >= max / 2 {
+            turns.repeat(id);
+        }
+
         let name = match assignment.as_ref().and_then(|it| it.task(id)) {
             Some(assigned) => format!("task {}", assigned.task.name),
             None => format!("attachment {id}"),
         };
-        Some((worker.network.netns(id)?, name))
-    });
-    visit_each(workloads.collect(), |_| kernel_tables::conntrack_count()).await
+        named.push((name, count));
+    }
+    named
 }
 
 impl HostChecks {

@@ -44,6 +44,7 @@ mod task_files;
 mod task_start;
 mod task_supervisor;
 mod trace_probes;
+mod turns;
 mod workload_network;
 
 use std::{

@@ -17,6 +17,7 @@ use tokio::time::sleep;
 
 use super::{
     health::HealthStatus, listening::program_sockets, namespaces::visit_each, shared::Worker,
+    turns::Turns,
 };
 use crate::{
     Finding, clock,
@@ -39,6 +40,7 @@ struct Candidate {
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut first_seen: BTreeMap<TaskId, Instant> = BTreeMap::new();
     let mut pause = INTERVAL;
+    let mut turns = Turns::default();
     loop {
         sleep(pause).await;
         pause = INTERVAL;
@@ -47,14 +49,15 @@ pub(super) async fn run(worker: Arc<Worker>) {
         };
 
         let now = clock::instant();
-        let examined = visit_each(candidates(&worker, &assignment), |it| {
-            examine(&it.published)
-        });
-        let problems = examined.await;
+        let mut tasks = candidates(&worker, &assignment);
+        turns.select(&mut tasks);
+        let problems = visit_each(tasks.into_values().collect(), |it| examine(&it.published)).await;
         first_seen.retain(|id, _| problems.iter().any(|(task, _)| task.id == *id));
 
         let mut unreachable = BTreeMap::new();
         for (task, problem) in problems {
+            turns.repeat(task.id);
+
             let due = *first_seen.entry(task.id).or_insert(now) + problem.grace();
             if now < due {
                 pause = pause.min(due - now).max(MIN_INTERVAL);
@@ -101,8 +104,11 @@ pub(super) fn findings(worker: &Worker) -> Vec<Finding> {
 }
 
 /// The namespaces to look at, each with its task.
-fn candidates(worker: &Worker, assignment: &Assignment) -> Vec<(Arc<NetNs>, Candidate)> {
-    let mut candidates = Vec::new();
+fn candidates(
+    worker: &Worker,
+    assignment: &Assignment,
+) -> BTreeMap<TaskId, (Arc<NetNs>, Candidate)> {
+    let mut candidates = BTreeMap::new();
     for assigned in assignment.tasks.iter().filter(|it| expects_clients(it)) {
         let id = assigned.task.id;
         let ports = &assigned.task.endpoint_spec.ports;
@@ -123,7 +129,7 @@ fn candidates(worker: &Worker, assignment: &Assignment) -> Vec<(Arc<NetNs>, Cand
                 published: ports.clone(),
                 awaited: is_starting.then(|| assigned.task.expected_ports.clone()),
             };
-            candidates.push((netns, candidate));
+            candidates.insert(id, (netns, candidate));
         }
     }
     candidates

@@ -26,6 +26,11 @@ pub(crate) fn conntrack_count() -> Option<u64> {
     read_number("/proc/sys/net/netfilter/nf_conntrack_count")
 }
 
+/// The limit of each namespace's conntrack table.
+pub(crate) fn conntrack_max() -> Option<u64> {
+    read_number("/proc/sys/net/netfilter/nf_conntrack_max")
+}
+
 impl KernelTables {
     pub(crate) const fn new() -> Self {
         Self {
@@ -41,7 +46,7 @@ impl KernelTables {
     /// names and the numbers of entries of the local tasks and attachments.
     pub(crate) fn examine(&mut self, workloads: &[(String, u64)]) -> Vec<Finding> {
         let mut findings = Vec::new();
-        if let Some(max) = read_number("/proc/sys/net/netfilter/nf_conntrack_max") {
+        if let Some(max) = conntrack_max() {
             let evicted = self.evicted_connections.increase();
             let count = conntrack_count().unwrap_or(0);
             findings.extend(full_host_table(count, max, evicted));
