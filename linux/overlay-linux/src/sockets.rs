@@ -158,7 +158,14 @@ mod tests {
         let server = SocketAddr::from((Ipv4Addr::LOCALHOST, server.unwrap().port()));
         let client = SocketAddr::from((Ipv4Addr::LOCALHOST, client.unwrap().port()));
 
-        for listed in [selection.list().unwrap(), selection.read_proc().unwrap()] {
+        let mut sources = vec![selection.read_proc().unwrap()];
+        match selection.ask_sock_diag() {
+            Ok(listed) => sources.push(listed),
+            // The kernel has no module for this protocol.
+            Err(error) => assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}"),
+        }
+
+        for listed in sources {
             assert!(listed.contains(&server), "{server} in {listed:?}");
             assert!(!listed.contains(&client), "{client} in {listed:?}");
         }

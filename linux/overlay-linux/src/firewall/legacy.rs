@@ -55,8 +55,9 @@ struct Extension<'t> {
     data: &'t [u8],
 }
 
-/// The tables that can drop packets. Asking the kernel for another one would create it.
-pub(super) fn read_tables(version: IpVersion) -> io::Result<Vec<Table>> {
+/// The tables that can drop packets. Asking the kernel for another one would create it. A table
+/// of more than `max_len` bytes is an error.
+pub(super) fn read_tables(version: IpVersion, max_len: u32) -> io::Result<Vec<Table>> {
     let layout = Layout::of(version);
     let names = fs::read_to_string(layout.table_list).unwrap_or_default();
 
@@ -72,6 +73,9 @@ pub(super) fn read_tables(version: IpVersion) -> io::Result<Vec<Table>> {
         // `struct ipt_getinfo` ends with the size of the entries.
         let info = get_option(&socket, layout.level, GET_INFO, name, &[0; 52])?;
         let size = u32_at(&info, 48).ok_or(io::ErrorKind::InvalidData)?;
+        if size > max_len {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
 
         // `struct ipt_get_entries` has that size, padding and the entries.
         let mut request = size.to_ne_bytes().to_vec();

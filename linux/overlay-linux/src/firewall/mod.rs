@@ -80,6 +80,9 @@ pub enum Tool {
     Nft,
 }
 
+/// In bytes. It is enough for thousands of rules.
+const MAX_UNTRUSTED_TABLE_LEN: u32 = 1 << 20;
+
 impl Firewall {
     /// Reads the rules of the calling thread's namespace. It loads no table of iptables-legacy.
     ///
@@ -91,23 +94,23 @@ impl Firewall {
         for table in &mut tables {
             table.chains = nft.firewall_rules(&table.key).map_err(io::Error::other)?;
         }
-        Self::with_legacy_tables(tables)
+        Self::with_legacy_tables(tables, u32::MAX)
     }
 
     /// Reads enough for [`chains_at`](Self::chains_at): no rules and no sets of nf_tables. Use it
     /// in the namespace of an untrusted program, which could make those arbitrarily large.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// As [`read`](Self::read), or a table of iptables-legacy has more than 1 MiB.
     pub fn read_chains() -> io::Result<Self> {
         let mut nft = Nft::open().map_err(io::Error::other)?;
         let tables = nft.firewall_tables().map_err(io::Error::other)?;
-        Self::with_legacy_tables(tables)
+        Self::with_legacy_tables(tables, MAX_UNTRUSTED_TABLE_LEN)
     }
 
-    fn with_legacy_tables(mut tables: Vec<Table>) -> io::Result<Self> {
+    fn with_legacy_tables(mut tables: Vec<Table>, max_len: u32) -> io::Result<Self> {
         for version in [IpVersion::V4, IpVersion::V6] {
-            tables.extend(legacy::read_tables(version)?);
+            tables.extend(legacy::read_tables(version, max_len)?);
         }
         Ok(Self { tables })
     }
