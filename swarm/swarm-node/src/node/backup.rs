@@ -50,8 +50,8 @@ impl Node {
     /// # Errors
     /// This node is not a manager, or the managers have no quorum.
     pub async fn backup(&self) -> Result<Vec<u8>, RequestError> {
+        self.read_barrier().await?;
         let manager = self.manager()?;
-        manager.read_barrier().await?;
 
         let snapshot = manager.raft.snapshot().await.map_err(internal)?.to_bytes();
         let header = Header {

@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Node {
     /// If this node is changing to `role`, waits until it runs in that role, for at most 20 s.
-    /// Otherwise it returns at once. [`propose`](Self::propose),
+    /// Otherwise it returns at once. [`propose`](Self::propose), [`trace`](Self::trace),
     /// [`read_barrier`](Self::read_barrier) and [`leave`](Self::leave) do this themselves.
     pub async fn wait_for_role(&self, role: NodeRole) {
         wait_until(ROLE_CHANGE_TIMEOUT, || !self.is_changing_to(role)).await;

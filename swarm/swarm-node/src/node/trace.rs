@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use swarm_state::spec::NodeRole;
 use swarm_state::{RequestError, RequestErrorKind};
 
 use super::{
@@ -18,6 +19,7 @@ impl Node {
     /// The request is invalid, or its source does not exist. This node is not a manager, or there
     /// is no leader. A connection that fails is no error.
     pub async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
+        self.wait_for_role(NodeRole::Manager).await;
         if self.active().is_some_and(|node| node.manager.is_none()) {
             return Err(unavailable(TRACE_ON_WORKER));
         }
