@@ -180,7 +180,9 @@ fn expect_host_rules_named(cluster: &Cluster) {
             "rule 1 of the chain early (nft, table inet own)",
         ),
         (
-            "busybox httpd -p 7000; iptables -A INPUT -p tcp --dport 7000 -j REJECT",
+            // That a service has the same target port must not hide the rule.
+            "docker service create -d --name similar --replicas 0 -p 7001:7000 hello
+            busybox httpd -p 7000; iptables -A INPUT -p tcp --dport 7000 -j REJECT",
             "app node02:7000",
             "firewall",
             "so it is for a program of node02",

@@ -334,6 +334,8 @@ impl Path {
 
     /// For a port of a node that no service publishes. A program of the host may have it.
     fn restrict_to_published_ports(&mut self, state: &State) {
+        self.route = Route::HostProgram;
+
         let Destination { port, protocol, .. } = self.destination;
         let mut ports = state.services().values().flat_map(|service| {
             let ports = service.endpoint.ports.iter();
@@ -360,14 +362,11 @@ impl Path {
                 );
                 Remedy::command("Use the published port", self.source.trace_command(&meant))
             }
-            None => {
-                self.route = Route::HostProgram;
-                Remedy::advice(format!(
-                    "Publish the port with \"docker service update --publish-add \
+            None => Remedy::advice(format!(
+                "Publish the port with \"docker service update --publish-add \
                      {port}:TARGET/{protocol} SERVICE\", or check the program on {} that should have it",
-                    self.entry.name
-                ))
-            }
+                self.entry.name
+            )),
         };
         self.restrict(StepKind::Port, &configured, remedy);
     }

@@ -138,8 +138,8 @@ impl Source {
         if let Some(client) = self.client {
             let configured = format!("{client} is a client outside of the swarm");
             let observed = format!(
-                "{host} connects in its place. That does not show the client's routes, or a \
-                 firewall in front of the nodes"
+                "{host} connects in its place. That does not show the client's routes, a firewall \
+                 in front of the nodes, or rules for its address in forward chains"
             );
             return Step::new(StepKind::Source, &configured)
                 .seen(&observed)

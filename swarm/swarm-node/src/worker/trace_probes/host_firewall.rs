@@ -121,13 +121,19 @@ fn gateway_addr(netlink: &Netlink, version: IpVersion) -> Option<IpAddr> {
 fn accept_command(blocker: &Blocker, packet: &HostPacket) -> String {
     let protocol = packet.protocol;
     let port = packet.to.port();
-    if blocker.table.ends_with("firewalld") {
-        return format!("firewall-cmd --add-port={port}/{protocol}");
+    let peer = peer(packet);
+    let is_inbound = Some(peer) == packet.from;
+
+    // The zones of firewalld decide only about packets that arrive.
+    if blocker.table.ends_with("firewalld") && is_inbound {
+        let family = if peer.is_ipv4() { "ipv4" } else { "ipv6" };
+        return format!(
+            "firewall-cmd --add-rich-rule='rule family={family} source address={peer} port port={port} protocol={protocol} accept'"
+        );
     }
 
     let insert = insert_command(blocker);
-    let peer = peer(packet);
-    let end = if Some(peer) == packet.from { 's' } else { 'd' };
+    let end = if is_inbound { 's' } else { 'd' };
     let is_of_workload = packet.from.is_none();
 
     if blocker.tool == Tool::Nft {
