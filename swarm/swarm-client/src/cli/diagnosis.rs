@@ -143,6 +143,12 @@ impl SwarmCheck {
             links.len()
         )?;
 
+        let unknown = links.iter().filter(|it| text(it, "/state") == "unknown");
+        let not_probed = unknown.count();
+        if not_probed > 0 {
+            write!(f, ", {not_probed} not probed yet")?;
+        }
+
         let mtus = up.iter().filter_map(|link| link.get("mtu")?.as_u64());
         let round_trips = up.iter().map(|link| number(link, "/round_trip_us"));
         if let Some((mtu, slowest)) = mtus.min().zip(round_trips.max()) {

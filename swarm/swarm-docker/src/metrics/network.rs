@@ -47,7 +47,7 @@ pub(super) fn write_links(
         let labels = [("peer", *name), ("peer_id", link.peer.as_str())];
         let is_up = link.state == LinkState::Up;
         up.push((labels, u32::from(is_up)));
-        sent.extend(link.bytes_sent.map(|bytes| (labels, bytes)));
+        sent.extend(link.sent_bytes.map(|bytes| (labels, bytes)));
 
         if is_up {
             let round_trip = link.round_trip_us.map(Duration::from_micros);

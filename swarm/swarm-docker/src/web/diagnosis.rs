@@ -119,7 +119,7 @@ impl DiagnosisView {
 fn link_row(node: &NodeDiagnosis, peers: &[NodeId]) -> Option<Vec<Option<LinkView>>> {
     let mut by_peer = BTreeMap::new();
     for link in &node.report.as_ref()?.links {
-        let view = LinkView(link.state, link.round_trip_us, link.mtu, link.bytes_sent);
+        let view = LinkView(link.state, link.round_trip_us, link.mtu, link.sent_bytes);
         by_peer.insert(link.peer, view);
     }
     Some(peers.iter().map(|peer| by_peer.remove(peer)).collect())

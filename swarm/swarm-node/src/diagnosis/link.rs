@@ -18,7 +18,7 @@ pub struct Link {
     pub mtu: Option<u16>,
     /// Bytes that this node has sent through the tunnel, with its headers and without the probes.
     /// The counter outlives a restart of the daemon. `None` until the kernel has it.
-    pub bytes_sent: Option<u64>,
+    pub sent_bytes: Option<u64>,
 }
 
 /// Whether packets pass through a tunnel.
@@ -37,7 +37,7 @@ pub enum LinkState {
 }
 
 impl Link {
-    pub(crate) fn new(peer: NodeId, tunnel: &Tunnel, bytes_sent: Option<u64>) -> Self {
+    pub(crate) fn new(peer: NodeId, tunnel: &Tunnel, sent_bytes: Option<u64>) -> Self {
         let round_trip = tunnel.round_trip;
         Self {
             peer,
@@ -49,7 +49,7 @@ impl Link {
             },
             round_trip_us: round_trip.and_then(|time| time.as_micros().try_into().ok()),
             mtu: tunnel.mtu,
-            bytes_sent,
+            sent_bytes,
         }
     }
 }
