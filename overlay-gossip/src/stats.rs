@@ -41,6 +41,9 @@ pub struct Stats {
     pub streams_refused: u64,
     /// Local health score: 0 is healthy; it grows when probes fail for reasons on this side.
     pub health_score: u32,
+    /// The factor by which the tables are slowed down because this member of a large cluster has to
+    /// wait for a processor: 1 to 6.
+    pub slowdown: u32,
     /// Members that are alive or suspect, including this node.
     pub members_up: usize,
     /// Membership messages that are waiting to be gossiped.

@@ -76,6 +76,8 @@ pub struct Membership {
     envelope: Envelope,
     members: MemberList,
     health: LocalHealth,
+    /// Grows while timers run late, and slows the tables down.
+    overload: LocalHealth,
     connectivity: Connectivity,
     broadcasts: BroadcastQueue,
     probes: Probes,
@@ -167,6 +169,7 @@ impl Membership {
             next_reconnect: next_time(now, config.reconnect_interval),
             tables: Tables::new(&config, now, StdRng::from_rng(&mut rng)),
             health: LocalHealth::new(config.max_health_factor),
+            overload: LocalHealth::new(MAX_SLOWDOWN),
             connectivity: Connectivity::new(now),
             broadcasts: BroadcastQueue::default(),
             suspicions: Suspicions::default(),
@@ -233,7 +236,8 @@ impl Membership {
         self.run_gossip(now);
         self.run_push_pulls(now);
         self.close_monitors(now, false);
-        self.tables.handle_timeout(now, &self.members);
+        self.tables
+            .handle_timeout(now, &self.members, self.overload.factor());
         self.send_table_messages();
     }
 
@@ -433,6 +437,7 @@ impl Membership {
         let tables = self.tables.stats();
         Stats {
             health_score: self.health.score(),
+            slowdown: self.overload.factor(),
             members_up: self.members.up(),
             queued_broadcasts: self.broadcasts.len(),
             records: tables.records,
@@ -461,3 +466,5 @@ impl Membership {
 
 /// Shortest time until a probe tries TCP, and for the connection.
 const MIN_PROBE_TIMEOUT: Duration = Duration::from_millis(50);
+/// The largest factor by which an overloaded node stretches the intervals of its tables.
+const MAX_SLOWDOWN: u32 = 6;

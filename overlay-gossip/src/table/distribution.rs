@@ -72,12 +72,14 @@ impl DistributionQueue {
 
 impl Tables {
     /// Sends the least sent records, up to [`MAX_LEN_PER_ROUND`], to nodes of their networks.
-    pub(super) fn distribute(&mut self, now: Instant, members: &MemberList) {
+    pub(super) fn distribute(&mut self, now: Instant, members: &MemberList, slowdown: u32) {
         // Every node relays every record, so a large cluster has to put several into each datagram.
         let relaying = members.up().saturating_sub(MAX_DIRECT_RECEIVERS);
         let interval = INTERVAL_PER_MEMBER * u32::try_from(relaying).unwrap_or(u32::MAX);
-        self.distribution
-            .start_round(now, interval.min(self.settings.gossip_interval * 2));
+        self.distribution.start_round(
+            now,
+            interval.min(self.settings.gossip_interval * 2) * slowdown,
+        );
 
         let mut by_network: BTreeMap<NetworkId, Vec<(u32, RecordId)>> = BTreeMap::new();
         let mut total_len = 0;

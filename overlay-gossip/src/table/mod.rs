@@ -183,16 +183,17 @@ impl Tables {
         self.next_sync.min(self.next_cleanup)
     }
 
-    pub(crate) fn handle_timeout(&mut self, now: Instant, members: &MemberList) {
+    /// `slowdown` is the factor by which an overloaded node stretches its intervals.
+    pub(crate) fn handle_timeout(&mut self, now: Instant, members: &MemberList, slowdown: u32) {
         if self.distribution.due().is_some_and(|at| at <= now) {
-            self.distribute(now, members);
+            self.distribute(now, members, slowdown);
         }
         if self.new_peers_due.is_some_and(|at| at <= now) {
             self.sync_with_new_peers(members);
         }
 
         if now >= self.next_sync {
-            self.next_sync = now + self.settings.sync_interval;
+            self.next_sync = now + self.settings.sync_interval * slowdown;
             if !self.breaks(ProtocolRule::SyncTables) {
                 self.sync_with_random_peers(members);
             }

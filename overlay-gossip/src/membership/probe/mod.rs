@@ -129,12 +129,32 @@ impl Membership {
         if now < self.probes.next {
             return;
         }
+        self.notice_overload(now);
+
         // Lifeguard: a node with a bad health score probes less often and waits longer.
         self.probes.next = now + self.config.probe_interval * self.health.factor();
         self.run_monitors(now);
         if let Some(target) = self.next_probe_target(now) {
             self.stats.probes += 1;
             self.ping(now, &target, self.config.probe_timeout, true);
+        }
+    }
+
+    /// Slows a member of a large cluster down if the probe that is due has waited for a processor.
+    fn notice_overload(&mut self, now: Instant) {
+        let is_large = self.members.up() >= MIN_LARGE_CLUSTER;
+        let delay = now.saturating_duration_since(self.probes.next);
+
+        if is_large && delay > MAX_TIMER_DELAY {
+            self.overload.degrade(3);
+        } else {
+            self.overload.improve();
+        }
+
+        // Replies are late too, and waiting for failed probes to show that is expensive: every false
+        // suspicion is gossiped to all members and verified by several.
+        if is_large && delay > self.config.probe_timeout / 4 {
+            self.health.degrade(2);
         }
     }
 
@@ -384,3 +404,6 @@ impl Membership {
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 
 const MAX_PENDING: usize = 4096;
+const MIN_LARGE_CLUSTER: usize = 16;
+/// Timers are this punctual on a host with an idle processor.
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(5);
