@@ -21,7 +21,7 @@ pub enum ServicePolicy {
     /// Each connection may reach another task. A VIP takes the tasks in turn. A published port
     /// hashes the client's address and port.
     ///
-    /// Up to 32 tasks have one slot each. The shares of up to 256 differ by at most 1/16.
+    /// Each task has one slot.
     #[default]
     PerConnection,
     /// All connections from one address reach the same task, on every node. The data plane hashes
@@ -34,6 +34,10 @@ pub enum ServicePolicy {
 }
 
 impl ServicePolicy {
+    /// The lengths that a table of [`ClientAddress`](Self::ClientAddress) can have. There are few, so
+    /// that a data plane can keep one rule for each. The last one has a slot for each address of a /14.
+    pub const CLIENT_ADDRESS_LENS: [usize; 6] = [1024, 2048, 4096, 16_384, 65_536, 262_144];
+
     /// The table for a data plane that selects a slot by hash. It is empty without tasks.
     ///
     /// Each task is its id and what its slots shall contain. With
@@ -45,44 +49,24 @@ impl ServicePolicy {
             return Vec::new();
         }
 
-        let len = self.table_len(tasks.len());
         let positions = match self {
-            Self::PerConnection => (0..len).map(|slot| slot * tasks.len() / len).collect(),
-            Self::ClientAddress => maglev_positions(tasks, len),
+            Self::PerConnection => (0..tasks.len()).collect(),
+            Self::ClientAddress => maglev_positions(tasks, maglev_len(tasks.len())),
         };
-
         positions
             .into_iter()
             .filter_map(|position| tasks.get(position))
             .map(|(_, content)| content.clone())
             .collect()
     }
+}
 
-    /// All lengths that a table with tasks can have. There are few, so that a data plane can keep
-    /// one rule for each and changes only table entries when tasks come and go.
-    pub fn table_lens(self) -> impl Iterator<Item = usize> {
-        let exact = match self {
-            Self::PerConnection => MAX_EXACT_LEN,
-            Self::ClientAddress => 0,
-        };
-        (1..=exact).chain(LARGE_LENS)
-    }
-
-    fn table_len(self, tasks: usize) -> usize {
-        let wanted = match self {
-            Self::PerConnection if tasks <= MAX_EXACT_LEN => return tasks,
-            // 16 slots for each task keep the shares even. But a change rewrites about half of the
-            // table, so it grows beyond 4,096 only when tasks would otherwise lack slots.
-            Self::PerConnection => (tasks * 16).min(4096).max(tasks * 2),
-            Self::ClientAddress => tasks * 2,
-        };
-
-        let [.., longest] = LARGE_LENS;
-        LARGE_LENS
-            .into_iter()
-            .find(|len| *len >= wanted)
-            .unwrap_or(longest)
-    }
+/// The shortest table with two slots for each task.
+fn maglev_len(tasks: usize) -> usize {
+    let lens = ServicePolicy::CLIENT_ADDRESS_LENS;
+    let [.., longest] = lens;
+    let fitting = lens.into_iter().find(|len| *len >= tasks * 2);
+    fitting.unwrap_or(longest)
 }
 
 /// For each slot, the position of its task in `tasks`.
@@ -103,8 +87,3 @@ fn maglev_positions<T>(tasks: &[(&str, T)], len: usize) -> Vec<usize> {
         .map(|(_, position)| *position)
         .collect()
 }
-
-/// Up to this number of tasks, a table of [`ServicePolicy::PerConnection`] has one slot for each.
-const MAX_EXACT_LEN: usize = 32;
-/// Powers of two, as the Maglev builder needs. The last one has a slot for each address of a /14.
-const LARGE_LENS: [usize; 6] = [1024, 2048, 4096, 16_384, 65_536, 262_144];

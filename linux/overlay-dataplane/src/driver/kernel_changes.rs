@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::driver::repair_budget::RepairBudget;
+use crate::driver::budget::Budget;
 
 /// The kernel's notifications. They do not say which program has made a change.
 pub(crate) struct KernelChanges {
@@ -16,7 +16,7 @@ pub(crate) struct KernelChanges {
     notifications: Option<AsyncFd<Notifications>>,
     /// When a pass has to look for foreign changes that were hidden among our own.
     confirmation: Option<Instant>,
-    budget: RepairBudget,
+    budget: Budget,
 }
 
 impl KernelChanges {
@@ -33,7 +33,7 @@ impl KernelChanges {
         Self {
             notifications: notifications.ok(),
             confirmation: None,
-            budget: RepairBudget::default(),
+            budget: Budget::REPAIRS,
         }
     }
 

@@ -6,6 +6,7 @@
 //! | the kernel announces a change by another program | the links, and the rules if they have changed |
 //! | [`check_interval`](crate::Config::check_interval) has passed | the host, the namespaces with announced changes, and some of the others in turn; on a large host without changes [mostly nothing](crate::driver::check_schedule) |
 
+mod budget;
 pub(crate) mod check;
 mod check_schedule;
 mod health_checks;
@@ -14,7 +15,6 @@ mod kernel_changes;
 pub(crate) mod lock;
 mod probes;
 pub(crate) mod reconciler;
-mod repair_budget;
 mod tasks;
 
 use std::{
@@ -36,8 +36,8 @@ use tokio::{
 };
 
 use self::{
-    check_schedule::CheckSchedule, kept_sockets::KeeperFailure, kernel_changes::KernelChanges,
-    lock::NamespaceLock, reconciler::Reconciler, tasks::Tasks,
+    budget::Budget, check_schedule::CheckSchedule, kept_sockets::KeeperFailure,
+    kernel_changes::KernelChanges, lock::NamespaceLock, reconciler::Reconciler, tasks::Tasks,
 };
 use crate::{
     Config, DataPlaneFailure, FailedObject, HostId, Report, State, Tunnel,
@@ -175,6 +175,8 @@ pub(crate) async fn run(
             Stage::Running
         },
         kernel: KernelChanges::subscribe(),
+        updates: Budget::UPDATES,
+        updates_in_a_row: 0,
         next_check: Instant::now() + shared.config.check_interval,
         schedule: CheckSchedule::new(),
         dns_servers: DnsServers::new(&shared.keeper),
@@ -196,6 +198,9 @@ struct Driver<'a> {
     waiting: Vec<oneshot::Sender<Arc<Report>>>,
     stage: Stage,
     kernel: KernelChanges,
+    updates: Budget,
+    /// The passes since the last one that has read the kernel.
+    updates_in_a_row: u32,
     next_check: Instant,
     schedule: CheckSchedule,
     dns_servers: DnsServers,
@@ -291,15 +296,33 @@ impl Driver<'_> {
         let mut clock_checks = interval(CLOCK_CHECK_INTERVAL);
         clock_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         clock_checks.reset();
+        let now = Instant::now();
+        let next_pass = now + self.updates.delay(now.into_std());
 
         loop {
+            let due = async {
+                // Timers have a resolution of a millisecond, which a single change should not wait for.
+                if next_pass > Instant::now() {
+                    sleep_until(next_pass).await;
+                }
+
+                // Updates go first. A pass that reads the kernel would take them for damage, and
+                // then compare every rule and search conntrack.
+                let prefers_updates = self.updates_in_a_row < MAX_UPDATES_IN_A_ROW;
+                tokio::select! {
+                    biased;
+                    () = self.shared.changed.notified(), if prefers_updates => Cause::Update,
+                    () = sleep_until(self.next_check), if may_check => Cause::Timer,
+                    () = self.kernel.changed(), if may_repair => Cause::Notification,
+                    () = self.shared.changed.notified() => Cause::Update,
+                }
+            };
+
             tokio::select! {
-                () = self.shared.changed.notified() => return Some(Cause::Update),
+                cause = due => return Some(cause),
                 request = self.requests.recv() => {
                     return self.handle_request(request?).then_some(Cause::Update);
                 }
-                () = self.kernel.changed(), if may_repair => return Some(Cause::Notification),
-                () = sleep_until(self.next_check), if may_check => return Some(Cause::Timer),
                 () = self.tasks.next_panic() => return Some(Cause::Update),
                 _ = clock_checks.tick() => {
                     self.lock.discard_connections();
@@ -361,7 +384,10 @@ impl Driver<'_> {
         }
 
         // This pass reads the kernel, so it covers all notifications up to now.
-        if cause != Cause::Update {
+        if cause == Cause::Update {
+            self.updates_in_a_row = self.updates_in_a_row.saturating_add(1);
+        } else {
+            self.updates_in_a_row = 0;
             self.kernel.forget();
         }
 
@@ -374,10 +400,12 @@ impl Driver<'_> {
         let elapsed = start.elapsed();
 
         match cause {
-            Cause::Update => {}
+            Cause::Update => self.updates.spend(Instant::now().into_std(), elapsed),
             Cause::Notification => self.kernel.spend(elapsed),
             Cause::Timer => {
-                self.next_check = Instant::now() + self.shared.config.check_interval;
+                // On an overloaded host, the checks must not add to the load.
+                let pause = self.shared.config.check_interval.max(elapsed * 20);
+                self.next_check = Instant::now() + pause;
                 self.schedule.record_read(elapsed);
             }
         }
@@ -574,6 +602,8 @@ fn log_failure(failure: &DataPlaneFailure) {
 
 /// Bounds the work of each pass while the description is broken.
 const MAX_REPORTED_CONTRADICTIONS: usize = 100;
+/// Endless updates must not keep the kernel from being checked.
+const MAX_UPDATES_IN_A_ROW: u32 = 16;
 /// Changes by other programs within this time are repaired by one pass.
 const DEBOUNCE: Duration = Duration::from_millis(3);
 /// Longer passes are logged: workloads wait for them, and clients are sent to workloads that have

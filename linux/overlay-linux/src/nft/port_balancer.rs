@@ -5,6 +5,9 @@
 //!   ports   protocol . port          → goto CHAINS-N     N: number of slots of this port
 //!   slots   protocol . port . slot   → destination       slot: hash of the client, scaled to N
 //! ```
+//!
+//! The modulus of a hash is part of its rule, so each N needs a chain. For a long table, N is the
+//! next power of two, and a connection that hits an empty slot is hashed again with another seed.
 
 use super::expression::Expression;
 use super::field::Field;
@@ -32,7 +35,7 @@ use super::value::{Type, Value};
 /// };
 /// let mut ruleset = Ruleset::default();
 /// let table = ruleset.table(TableKey::ip("balancer"));
-/// balancer.add_chains(table, SlotHash::ClientSocket, 1..=32);
+/// balancer.add_chains(table, []);
 /// let server = SocketAddr::from(([10, 0, 1, 3], 80));
 /// balancer.add_port(table, 6, 8080, SlotHash::ClientSocket, &[server.into()]);
 /// let from_outside = Rule::new().when(Field::IifName, "eth0").then(balancer.translate());
@@ -60,36 +63,37 @@ pub struct PortBalancer<'a> {
 /// would always get the same destinations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum SlotHash {
-    /// The client's address and port.
+    /// The client's address and port. Up to 32 slots get equal shares; the shares of more differ by at
+    /// most 1/16.
     ClientSocket,
     /// The client's address, so that all of its connections use one slot.
     ClientAddress,
 }
 
 impl PortBalancer<'_> {
-    /// Adds the empty maps, and a chain for each number of slots that ports with this hash will
-    /// have.
-    pub fn add_chains(
-        &self,
-        table: &mut Table,
-        hash: SlotHash,
-        slot_counts: impl IntoIterator<Item = usize>,
-    ) {
+    /// Adds the empty maps and the chains. Ports with [`SlotHash::ClientSocket`] can then have up to
+    /// 262,144 slots, and those with [`SlotHash::ClientAddress`] one of the `by_address` numbers.
+    pub fn add_chains(&self, table: &mut Table, by_address: impl IntoIterator<Item = usize>) {
         self.add_maps(table);
 
-        for count in slot_counts {
-            let key = vec![
-                Field::L4Protocol.into(),
-                Field::TransportDestination.into(),
-                self.slot(hash, count),
-            ];
-            let target = NatTarget {
-                to: Expression::Concat(key).lookup(self.slots),
-                types: self.destination.clone(),
-            };
+        let exact = (1..=MAX_EXACT_SLOTS).map(|count| (SlotHash::ClientSocket, count));
+        let by_address = by_address.into_iter();
+        for (hash, count) in exact.chain(by_address.map(|it| (SlotHash::ClientAddress, it))) {
+            let chain = Chain::regular().rule(self.dnat(hash, count, 0));
+            table.chain(self.chain(hash, count), chain);
+        }
 
-            let dnat = Rule::new().then(Statement::DestinationNat(target));
-            table.chain(self.chain(hash, count), Chain::regular().rule(dnat));
+        // More than half of the slots are filled, so all attempts fail for at most one connection in
+        // 16. The last rule sends it to the first half, which has no empty slot.
+        let hash = SlotHash::ClientSocket;
+        for exponent in MAX_EXACT_SLOTS.ilog2() + 1..=MAX_SLOTS.ilog2() {
+            let count = 1 << exponent;
+            let mut chain = Chain::regular();
+            for attempt in 0..ATTEMPTS {
+                chain.rules.push(self.dnat(hash, count, attempt));
+            }
+            chain.rules.push(self.dnat(hash, count / 2, ATTEMPTS));
+            table.chain(self.chain(hash, count), chain);
         }
     }
 
@@ -97,7 +101,7 @@ impl PortBalancer<'_> {
     /// only the changed ports can be passed to [`Nft::update`](super::Nft::update).
     ///
     /// `protocol` is the number in the IP header, such as 6 for TCP. `slots` has the destination of
-    /// each slot. The kernel refuses the port unless [`add_chains`](Self::add_chains) was called for
+    /// each slot. The kernel refuses the port unless [`add_chains`](Self::add_chains) has provided for
     /// this hash and number of slots. Without slots, the port has no DNAT.
     pub fn add_port(
         &self,
@@ -149,8 +153,22 @@ impl PortBalancer<'_> {
         }
     }
 
+    /// DNAT to the destination in one of `count` slots. An empty slot ends the rule without effect.
+    fn dnat(&self, hash: SlotHash, count: usize, attempt: u32) -> Rule {
+        let key = vec![
+            Field::L4Protocol.into(),
+            Field::TransportDestination.into(),
+            self.slot(hash, count, attempt),
+        ];
+        let target = NatTarget {
+            to: Expression::Concat(key).lookup(self.slots),
+            types: self.destination.clone(),
+        };
+        Rule::new().then(Statement::DestinationNat(target))
+    }
+
     /// The slot of a connection, in a table of `count` slots.
-    fn slot(&self, hash: SlotHash, count: usize) -> Expression {
+    fn slot(&self, hash: SlotHash, count: usize, attempt: u32) -> Expression {
         if count == 1 {
             return 0_u32.into();
         }
@@ -162,15 +180,24 @@ impl PortBalancer<'_> {
         Expression::Hash {
             input: Box::new(input),
             modulus: u32::try_from(count).unwrap_or(u32::MAX),
-            seed: self.seed,
+            seed: self.seed.wrapping_add(attempt),
             offset: 0,
         }
     }
 
     fn chain(&self, hash: SlotHash, slot_count: usize) -> String {
         match hash {
+            SlotHash::ClientSocket if slot_count > MAX_EXACT_SLOTS => {
+                format!("{}-{}", self.chains, slot_count.next_power_of_two())
+            }
             SlotHash::ClientSocket => format!("{}-{slot_count}", self.chains),
             SlotHash::ClientAddress => format!("{}-by-address-{slot_count}", self.chains),
         }
     }
 }
+
+/// Each number of slots up to this one has its own chain.
+const MAX_EXACT_SLOTS: usize = 32;
+const MAX_SLOTS: usize = 1 << 18;
+/// How often a connection is hashed into a table with empty slots.
+const ATTEMPTS: u32 = 4;

@@ -102,9 +102,7 @@ impl Destinations {
 /// Adds the maps with the host ports of the local workloads, and the chains that use them.
 pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
     ports(table);
-    for policy in [ServicePolicy::PerConnection, ServicePolicy::ClientAddress] {
-        balancer(ip).add_chains(table, slot_hash(policy), policy.table_lens());
-    }
+    balancer(ip).add_chains(table, ServicePolicy::CLIENT_ADDRESS_LENS);
 
     for workload in topology.workloads.values() {
         let addr = topology.gateway_addr(workload, ip.version);

@@ -22,7 +22,7 @@ use std::{
 use tokio::{
     sync::Notify,
     task::{JoinError, spawn_blocking},
-    time::{interval, sleep},
+    time::{Instant, interval, sleep},
 };
 
 pub(crate) use self::search::delete_all;
@@ -98,6 +98,7 @@ impl StaleFlows {
                 return;
             };
 
+            let start = Instant::now();
             let searched = spawn_blocking(move || {
                 let errors = search.delete_stale(&state, &again);
                 (search, again, errors)
@@ -116,7 +117,8 @@ impl StaleFlows {
             if !search.awaits_replies() {
                 again = fresh;
             }
-            sleep(SEARCH_INTERVAL).await;
+            // A large table or an overloaded host makes searches slow, and then they are rarer.
+            sleep((start.elapsed() * 4).clamp(SEARCH_INTERVAL, MAX_SEARCH_INTERVAL)).await;
         }
     }
 
@@ -141,6 +143,7 @@ impl StaleFlows {
 /// The time between two searches. The reply to a SYN arrives earlier. Without one, the client
 /// repeats the SYN after a second.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between two deletions of expired entries. The kernel may leave them for a minute, and
 /// with 10,000 connections per second that is more than its table has room for.
 const EXPIRED_INTERVAL: Duration = Duration::from_secs(10);

@@ -114,7 +114,8 @@ impl Search {
 
         // Copying an entry out of the kernel costs ten times as much as skipping it there.
         let table = Conntrack::open()?;
-        if suspects.any_port || suspects.ports.len() > MAX_FILTERED_SEARCHES {
+        let has_few = table.count().is_ok_and(|count| count < FEW_ENTRIES);
+        if has_few || suspects.any_port || suspects.ports.len() > MAX_FILTERED_SEARCHES {
             return table.delete_matching(must_delete).map(drop);
         }
         for &(PortKey { protocol, port, .. }, version) in &suspects.ports {
@@ -215,7 +216,8 @@ fn ignore_unsupported(result: Result<(), ConntrackError>) -> Result<(), Conntrac
 
 /// Each filtered search walks the table. Beyond this number, one unfiltered search is cheaper.
 const MAX_FILTERED_SEARCHES: usize = 6;
-/// Below this number of entries, a namespace is far from any limit.
+/// Below this number of entries, a namespace is far from any limit, and copying all of them costs less
+/// than a second walk of the table.
 const FEW_ENTRIES: u32 = 1000;
 /// Counting the entries of more namespaces takes longer than walking the table.
 const MAX_COUNTED_NAMESPACES: usize = 16;

@@ -1,0 +1,85 @@
+//! Limits the share of time that one kind of pass takes.
+//!
+//! Passes are charged by the clock, including their waits for a processor and for the kernel's locks.
+//! So an overloaded host runs fewer passes, each of which applies more.
+
+use std::time::{Duration, Instant};
+
+/// Permits passes at once after single changes, and spaces them out if the changes never end.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    /// Passes take one part in this many of the time.
+    divisor: u32,
+    /// The time that passes may take in advance.
+    burst: Duration,
+    max_delay: Duration,
+    /// When the passes up to now have had exactly their share.
+    balanced: Option<Instant>,
+}
+
+impl Budget {
+    /// For passes that look for changes by other programs: 5 % of the time.
+    pub(crate) const REPAIRS: Self = Self {
+        divisor: 20,
+        burst: Duration::from_secs(1),
+        max_delay: Duration::MAX,
+        balanced: None,
+    };
+
+    /// For updates that no caller waits for: 10 % of the time. The delay is short, because such an
+    /// update may take a failed host out of the load balancers.
+    pub(crate) const UPDATES: Self = Self {
+        divisor: 10,
+        burst: Duration::from_millis(500),
+        max_delay: Duration::from_secs(2),
+        balanced: None,
+    };
+
+    /// Records a pass that has ended.
+    pub(crate) fn spend(&mut self, now: Instant, pass: Duration) {
+        let debt = self.debt(now) + pass * self.divisor;
+        let max_debt = self.max_delay.saturating_add(self.burst * self.divisor);
+        self.balanced = Some(now + debt.min(max_debt));
+    }
+
+    /// The time until the next pass is permitted.
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        self.debt(now).saturating_sub(self.burst * self.divisor)
+    }
+
+    fn debt(&self, now: Instant) -> Duration {
+        let balanced = self.balanced.unwrap_or(now);
+        balanced.saturating_duration_since(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_passes_are_not_delayed_and_endless_ones_get_their_share() {
+        let pass = Duration::from_millis(10);
+        for (mut budget, share) in [(Budget::REPAIRS, 0.05), (Budget::UPDATES, 0.1)] {
+            let start = tokio::time::Instant::now().into_std();
+            let mut now = start;
+            for count in 0..10_000 {
+                let delay = budget.delay(now);
+                assert!(count > 40 || delay.is_zero());
+                now += delay + pass;
+                budget.spend(now, pass);
+            }
+
+            let used = (pass * 10_000).div_duration_f64(now - start);
+            assert!((used - share).abs() < 0.002, "{used}");
+        }
+    }
+
+    #[test]
+    fn a_very_slow_pass_delays_the_next_update_by_two_seconds() {
+        let now = tokio::time::Instant::now().into_std();
+        let mut budget = Budget::UPDATES;
+        budget.spend(now, Duration::from_secs(60));
+        assert_eq!(budget.delay(now), Duration::from_secs(2));
+    }
+}
