@@ -11,11 +11,13 @@
 mod alarm;
 mod blocking;
 pub mod files;
+mod own_thread;
 mod pace;
 mod task_group;
 
 pub use alarm::{Alarm, TaskFailure};
 pub use blocking::blocking;
+pub use own_thread::OwnThread;
 pub use pace::{Pacer, tick};
 pub use task_group::{Spawner, Task, TaskGroup};
 

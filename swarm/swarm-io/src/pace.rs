@@ -38,14 +38,23 @@ pub async fn tick(period: Duration) {
 pub struct Pacer {
     /// When the bucket is full again.
     refilled: Option<Instant>,
+    /// How late the last pause has ended.
+    lateness: Duration,
 }
+
+/// A pause that ends 10 ms late makes the next one 1 s longer.
+const LATENESS_FACTOR: u32 = 100;
+/// So late is any timer.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(2);
 
 impl Pacer {
     /// The number of steps that can follow each other without a pause.
     pub const BURST: u32 = 8;
 
-    /// Waits until the next step is allowed. In the long run, steps are `interval` apart. Cancel-safe.
+    /// Waits until the next step is allowed. In the long run, steps are `interval` apart, or up to
+    /// four times as far while the process has to wait for a processor. Cancel-safe.
     pub async fn wait(&mut self, interval: Duration) {
+        let interval = (interval + self.lateness * LATENESS_FACTOR).min(interval * 4);
         let now = Instant::now();
         let refilled = self.refilled.map_or(now, |at| at.max(now));
 
@@ -53,7 +62,11 @@ impl Pacer {
         let pause = debt.saturating_sub(interval * (Self::BURST - 1));
         if !pause.is_zero() {
             // The debt may be from a longer interval.
-            sleep_until(now + pause.min(interval)).await;
+            let end = now + pause.min(interval);
+            sleep_until(end).await;
+            self.lateness = (self.lateness / 2).max(end.elapsed().saturating_sub(TIMER_RESOLUTION));
+        } else {
+            self.lateness /= 2;
         }
         self.refilled = Some(refilled.min(now + interval * Self::BURST) + interval);
     }

@@ -7,7 +7,7 @@ use swarm_state::spec::NodeDescription;
 use swarm_state::{NodeId, Operation};
 use swarm_state::{
     leader::{AddressHints, Admission, Claim, Input, SessionId, SessionOutput},
-    worker::SESSION_READ_TIMEOUT,
+    worker::session_timeout,
 };
 
 use super::{Manager, ManagerOutput, Purpose, Time};
@@ -128,8 +128,9 @@ impl Manager {
     }
 
     pub(super) fn expire_sessions(&mut self, now: Instant) {
+        let timeout = session_timeout(self.state.nodes().len());
         self.connections.retain(|_, connection| {
-            let is_expired = connection.last_received + SESSION_READ_TIMEOUT <= now;
+            let is_expired = connection.last_received + timeout <= now;
             if is_expired {
                 self.leader
                     .handle_input(now, Input::Closed(connection.session));

@@ -41,6 +41,8 @@ pub(super) enum Wait {
 struct Table {
     entries: BTreeMap<u64, Entry>,
     next_id: u64,
+    /// At least the memory of all entries: what was last counted, and everything added since.
+    memory_bound: usize,
 }
 
 #[derive(Debug, Default)]
@@ -130,7 +132,7 @@ impl Connection {
         if let Some(entry) = table.entries.get_mut(&self.id) {
             entry.request_len = len;
         }
-        table.limit_memory(self.id);
+        table.limit_memory(self.id, len);
     }
 
     /// Sets how many bytes of the response are in memory.
@@ -140,7 +142,7 @@ impl Connection {
             entry.response_len = len;
         }
         if len > 0 {
-            table.limit_memory(self.id);
+            table.limit_memory(self.id, len);
         }
     }
 
@@ -166,14 +168,25 @@ impl Drop for Connection {
 impl Table {
     /// Closes slow connections until the others are below the limit. `active` does not count, so
     /// that one body may be larger than the limit.
-    fn limit_memory(&mut self, active: u64) {
+    fn limit_memory(&mut self, active: u64, added: usize) {
+        // Counting all connections for each request would take a sixth of a manager's time.
+        self.memory_bound = self.memory_bound.saturating_add(added);
+        if self.memory_bound <= MAX_MEMORY {
+            return;
+        }
+
         let own = self.entries.remove(&active);
-        while self.entries.values().map(Entry::memory).sum::<usize>() > MAX_MEMORY {
+        while self.memory() > MAX_MEMORY {
             if !self.close_slowest(|entry| entry.memory() > 0) {
                 break;
             }
         }
         self.entries.extend(own.map(|entry| (active, entry)));
+        self.memory_bound = self.memory();
+    }
+
+    fn memory(&self) -> usize {
+        self.entries.values().map(Entry::memory).sum()
     }
 
     /// Closes the candidate that has waited for the longest time. Returns whether there was one.

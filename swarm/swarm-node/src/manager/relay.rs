@@ -9,7 +9,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use swarm_state::{NodeId, worker::SESSION_READ_TIMEOUT};
+use swarm_state::{NodeId, worker::session_timeout};
 
 use super::{raft_member::ManagerCore, session};
 use crate::rpc::{
@@ -41,8 +41,9 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut worker: Connection, nod
     tracing::info!(%node, "relaying the session of a node that does not reach the leader");
     let (from_worker, to_worker) = worker.split();
     let (from_leader, to_leader) = leader.split();
+    let timeout = manager.read(|state| session_timeout(state.nodes().len()));
     let reason = tokio::select! {
-        Err(error) = copy_frames(from_worker, to_leader, Some(SESSION_READ_TIMEOUT)) => error.to_string(),
+        Err(error) = copy_frames(from_worker, to_leader, Some(timeout)) => error.to_string(),
         Err(error) = copy_frames(from_leader, to_worker, None) => error.to_string(),
         () = leader_changed => "the leader has changed".to_owned(),
     };

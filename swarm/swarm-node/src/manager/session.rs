@@ -16,7 +16,7 @@ use swarm_state::{
     },
     object::HostNetworks,
     spec::NodeState,
-    worker::{HEARTBEAT_INTERVAL, SESSION_READ_TIMEOUT, batch_interval},
+    worker::{HEARTBEAT_INTERVAL, batch_interval, session_timeout},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -85,7 +85,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
 
     let nodes = manager.read(|state| state.nodes().len());
     connection.set_limit(worker_message_limit(nodes));
-    let first = match connection.recv(SESSION_READ_TIMEOUT).await {
+    let first = match connection.recv(session_timeout(nodes)).await {
         Ok(first) => first,
         Err(error) => return SessionEnd::Receive(error).log(node),
     };
@@ -228,7 +228,8 @@ async fn read_loop(
     let mut last_finding_report = last_route_report;
 
     loop {
-        let received = reader.recv(SESSION_READ_TIMEOUT).await;
+        let nodes = manager.read(|state| state.nodes().len());
+        let received = reader.recv(session_timeout(nodes)).await;
         let message = received.map_err(SessionEnd::Receive)?;
 
         report(manager, Input::Message(session));

@@ -1,6 +1,6 @@
 //! Adds addresses to a network that is in use.
 
-use std::slice;
+use std::{ops::RangeInclusive, slice};
 
 use ipnet::IpNet;
 use overlay_core::Vni;
@@ -13,7 +13,7 @@ use super::network::{
 use super::not_found;
 use crate::object::Network;
 use crate::spec::IpamConfig;
-use crate::{Change, NetworkId, ObjectKind, ReplyValue, RequestError, State};
+use crate::{Change, NetworkId, ObjectKind, Operation, ReplyValue, RequestError, State};
 
 impl State {
     /// A subnet that contains one of the network's subnets replaces it: no address changes, only
@@ -90,6 +90,60 @@ impl State {
         Ok(ReplyValue::Warning(warnings.join("; ")))
     }
 
+    /// The operation that doubles a crowded subnet, if the managers have selected it and the
+    /// addresses next to it are free.
+    pub(crate) fn next_growth(&self) -> Option<Operation> {
+        self.networks.values().find_map(|network| {
+            let subnet = self.crowded_subnet(network)?;
+            let doubled = subnet.supernet().filter(|it| self.is_free_around(*it))?;
+            Some(Operation::GrowNetwork {
+                id: network.id,
+                subnet: Box::new(IpamConfig {
+                    subnet: doubled.to_string(),
+                    ..IpamConfig::default()
+                }),
+            })
+        })
+    }
+
+    fn crowded_subnet(&self, network: &Network) -> Option<IpNet> {
+        // Subnets that a user has named or added, and small ones, have their size on purpose.
+        let mut ipv4 = network.subnets.iter().filter(|it| it.net.addr().is_ipv4());
+        let (Some(subnet), None) = (ipv4.next(), ipv4.next()) else {
+            return None;
+        };
+        let is_named = network
+            .spec
+            .subnets()
+            .iter()
+            .any(|it| !it.subnet.is_empty());
+        if is_named || !GROWING_PREFIX_LENS.contains(&subnet.net.prefix_len()) {
+            return None;
+        }
+
+        let usage = self.ipam.usage(&network_key(network.id));
+        let usage = usage.iter().find(|it| it.subnet == subnet.net)?;
+
+        // The ingress network has an address for each node, and cannot get a second subnet. It has to
+        // grow early, before another network takes the addresses next to it.
+        let share = if network.is_ingress() { 4 } else { 1 };
+        let needed = (usage.in_use + 1) * share;
+        (needed + usage.reserved > usage.capacity).then_some(subnet.net)
+    }
+
+    /// Whether a doubled subnet is inside of a pool, and neither a host nor another network uses it.
+    fn is_free_around(&self, doubled: IpNet) -> bool {
+        let overlaps = |net: &IpNet| net.contains(&doubled) || doubled.contains(net);
+        let mut pools = self.ipam.config().pools.iter();
+        let mut routed = self.host_networks.values().flat_map(|it| &it.routed);
+        let mut excluded = self.ipam.exclusions().flat_map(|(_, nets)| nets);
+
+        self.ipam.overlapping_subnets(doubled).count() == 1
+            && pools.any(|pool| pool.base.contains(&doubled))
+            && !routed.any(overlaps)
+            && !excluded.any(overlaps)
+    }
+
     /// Sets the prefix length of all addresses in the network to that of their subnet.
     fn set_prefix_lengths(&mut self, id: NetworkId, subnets: &[Subnet]) {
         for node in self.nodes.values_mut() {
@@ -157,3 +211,6 @@ fn set_prefix_length(address: &mut IpNet, subnets: &[Subnet]) {
         *address = updated;
     }
 }
+
+/// The subnets that double when they are crowded, up to a /16.
+const GROWING_PREFIX_LENS: RangeInclusive<u8> = 17..=24;

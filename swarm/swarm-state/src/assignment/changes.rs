@@ -94,25 +94,23 @@ impl Assignment {
 impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
     /// Replaces a list and returns the difference.
     pub(super) fn replace(list: &mut Vec<T>, next: Vec<T>) -> Self {
-        if *list == next {
-            return Self::default();
-        }
+        Self::between(&std::mem::replace(list, next), list)
+    }
 
-        // Items that are still in the list are taken out of this map. The rest was removed.
-        let mut removed: BTreeMap<I, T> = list.drain(..).map(|item| (item.id(), item)).collect();
-        let mut changed = Vec::new();
-        for item in &next {
-            let previous = removed.remove(&item.id());
-            if previous.as_ref() != Some(item) {
-                changed.push(item.clone());
+    /// The difference between two lists.
+    pub(super) fn between(former: &[T], next: &[T]) -> Self {
+        let mut changes = Self::default();
+        let mut former = former.iter().peekable();
+        for item in next {
+            while let Some(removed) = former.next_if(|it| it.id() < item.id()) {
+                changes.removed.push(removed.id());
+            }
+            if former.next_if(|it| it.id() == item.id()) != Some(item) {
+                changes.changed.push(item.clone());
             }
         }
-
-        *list = next;
-        Self {
-            removed: removed.into_keys().collect(),
-            changed,
-        }
+        changes.removed.extend(former.map(T::id));
+        changes
     }
 
     /// Adds the difference between one item of a list and its next value.

@@ -2,6 +2,7 @@
 
 mod changes;
 mod sent;
+mod shared;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -28,6 +29,7 @@ use crate::{
 };
 pub use changes::{AssignmentChanges, ListChanges};
 pub(crate) use sent::SentAssignment;
+pub(crate) use shared::SharedParts;
 
 /// Everything that a worker needs to know. It is always complete and replaces the previous
 /// assignment.
@@ -378,6 +380,12 @@ pub struct AssignedNode {
 
 /// The assignment of a node; `None` if the node does not exist.
 pub fn assignment(state: &State, node: NodeId) -> Option<Assignment> {
+    let mut assignment = without_nodes(state, node, &mut SharedParts::default())?;
+    assignment.nodes = nodes(state);
+    Some(assignment)
+}
+
+fn without_nodes(state: &State, node: NodeId, shared: &mut SharedParts) -> Option<Assignment> {
     let mut assignment = settings(state, node)?;
     set_releases(&mut assignment, state);
     assignment.tasks = tasks(state, node);
@@ -385,14 +393,14 @@ pub fn assignment(state: &State, node: NodeId) -> Option<Assignment> {
     // A node gets only the networks, keys and secrets that its own tasks and attachments need.
     let networks = network_ids(state, &assignment);
     assignment.networks = assigned_networks(state, &networks);
-    assignment.services = services(state, &networks);
+    assignment.services = services(state, &networks, shared);
     assignment.attachments = attachments(state, &networks);
     assignment.secrets = secrets(state, &assignment.tasks);
     assignment.configs = configs(state, &assignment.tasks);
 
-    assignment.managers = managers(state);
-    assignment.allows_reservations = state.allows_reservations();
-    assignment.nodes = nodes(state);
+    let nodes = shared.nodes(state);
+    assignment.managers.clone_from(&nodes.managers);
+    assignment.allows_reservations = nodes.allows_reservations;
     Some(assignment)
 }
 
@@ -565,7 +573,11 @@ fn assigned_network(network: &Network) -> AssignedNetwork {
     }
 }
 
-fn services(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<AssignedService>> {
+fn services(
+    state: &State,
+    networks: &BTreeSet<NetworkId>,
+    shared: &mut SharedParts,
+) -> Vec<Arc<AssignedService>> {
     let keys = networks
         .iter()
         .map(|network| Key::Network(*network))
@@ -575,7 +587,7 @@ fn services(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<AssignedSe
         .map(|service| service.id)
         .collect();
     ids.into_iter()
-        .filter_map(|id| assigned_service(state, id, networks))
+        .filter_map(|id| shared.service(state, id, networks))
         .collect()
 }
 

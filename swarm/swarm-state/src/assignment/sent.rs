@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use super::changes::{AssignmentChanges, ListChanges};
 use super::{
-    Assignment, assigned_networks, assigned_service, assignment, attachments, configs, network_ids,
-    nodes, secrets,
+    Assignment, SharedParts, assigned_networks, attachments, configs, network_ids, secrets,
+    services, set_releases, settings, tasks, without_nodes,
 };
-use super::{managers, services, set_releases, settings, tasks};
 use crate::table::Affected;
 use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
 
@@ -16,19 +15,20 @@ use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
 /// then.
 #[derive(Debug)]
 pub(crate) struct SentAssignment {
+    /// Without its nodes, which many sessions share.
     assignment: Assignment,
+    nodes: Arc<[AssignedNode]>,
     /// The last entry of the log that it takes into account.
     index: u64,
+    /// The same for the released addresses.
+    releases_index: u64,
     versions: Versions,
-    /// Whether the list of nodes lacks changes that were held back.
-    has_outdated_nodes: bool,
 }
 
 /// The versions of the tables whose changes [`RecentChanges`](crate::recent_changes::RecentChanges)
 /// does not contain.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Versions {
-    nodes: u64,
     networks: u64,
     attachments: u64,
     secrets: u64,
@@ -37,18 +37,21 @@ struct Versions {
 
 impl SentAssignment {
     /// The first assignment of a session; `None` if the node does not exist.
-    pub(crate) fn new(state: &State, node: NodeId) -> Option<Self> {
-        let assignment = assignment(state, node)?;
+    pub(crate) fn new(state: &State, node: NodeId, shared: &mut SharedParts) -> Option<Self> {
         Some(Self {
-            assignment,
+            assignment: without_nodes(state, node, shared)?,
+            nodes: Arc::clone(&shared.nodes(state).all),
             index: state.index,
             versions: Versions::of(state),
-            has_outdated_nodes: false,
+            releases_index: state.index,
         })
     }
 
-    pub(crate) const fn assignment(&self) -> &Assignment {
-        &self.assignment
+    pub(crate) fn to_assignment(&self) -> Assignment {
+        Assignment {
+            nodes: self.nodes.to_vec(),
+            ..self.assignment.clone()
+        }
     }
 
     /// Updates the assignment except for its nodes, and returns the changes; `None` if the node does not exist any more.
@@ -58,8 +61,16 @@ impl SentAssignment {
     pub(crate) fn update(
         &mut self,
         state: &State,
+        shared: &mut SharedParts,
         with_releases: bool,
     ) -> Option<AssignmentChanges> {
+        let with_releases = with_releases && self.releases_index != state.index;
+        if with_releases {
+            self.releases_index = state.index;
+        } else if self.index == state.index {
+            return Some(AssignmentChanges::default());
+        }
+
         let node = self.assignment.node;
         let versions = Versions::of(state);
         let before = std::mem::replace(&mut self.versions, versions);
@@ -69,12 +80,10 @@ impl SentAssignment {
         self.index = state.index;
 
         let mut changes = AssignmentChanges::default();
-        let nodes_changed = before.nodes != versions.nodes;
-        let next_settings = self.next_settings(state, nodes_changed, with_releases)?;
+        let next_settings = self.next_settings(state, shared, with_releases)?;
         changes.settings = self.replace_settings(next_settings);
 
         let current = &mut self.assignment;
-        self.has_outdated_nodes |= nodes_changed;
 
         let networks_before: BTreeSet<NetworkId> =
             current.networks.iter().map(|it| it.id).collect();
@@ -108,10 +117,10 @@ impl SentAssignment {
         // Services are reduced to the node's networks, so all of them can change with those.
         changes.services = match affected {
             Some(affected) if networks == networks_before => {
-                self.update_services(state, &affected, &networks)
+                self.update_services(state, shared, &affected, &networks)
             }
             Some(_) | None => {
-                ListChanges::replace(&mut current.services, services(state, &networks))
+                ListChanges::replace(&mut current.services, services(state, &networks, shared))
             }
         };
 
@@ -119,33 +128,32 @@ impl SentAssignment {
     }
 
     /// Updates the list of nodes, which [`update`](Self::update) leaves alone, and returns its changes.
-    pub(crate) fn update_nodes(&mut self, state: &State) -> ListChanges<NodeId, AssignedNode> {
-        if !std::mem::take(&mut self.has_outdated_nodes) {
+    pub(crate) fn update_nodes(
+        &mut self,
+        state: &State,
+        shared: &mut SharedParts,
+    ) -> ListChanges<NodeId, AssignedNode> {
+        let next = &shared.nodes(state).all;
+        if Arc::ptr_eq(&self.nodes, next) {
             return ListChanges::default();
         }
-        ListChanges::replace(&mut self.assignment.nodes, nodes(state))
+
+        let former = std::mem::replace(&mut self.nodes, Arc::clone(next));
+        ListChanges::between(&former, next)
     }
 
     /// The next value of everything except the lists; `None` if the node does not exist any more.
     fn next_settings(
         &self,
         state: &State,
-        nodes_changed: bool,
+        shared: &mut SharedParts,
         with_releases: bool,
     ) -> Option<Assignment> {
         let current = &self.assignment;
         let mut next = settings(state, current.node)?;
-        next.managers = if nodes_changed {
-            managers(state)
-        } else {
-            current.managers.clone()
-        };
-
-        next.allows_reservations = if nodes_changed {
-            state.allows_reservations()
-        } else {
-            current.allows_reservations
-        };
+        let nodes = shared.nodes(state);
+        next.managers.clone_from(&nodes.managers);
+        next.allows_reservations = nodes.allows_reservations;
 
         if with_releases {
             set_releases(&mut next, state);
@@ -176,6 +184,7 @@ impl SentAssignment {
     fn update_services(
         &mut self,
         state: &State,
+        shared: &mut SharedParts,
         affected: &BTreeSet<Affected>,
         networks: &BTreeSet<NetworkId>,
     ) -> ListChanges<ServiceId, Arc<AssignedService>> {
@@ -186,7 +195,7 @@ impl SentAssignment {
 
         let mut changes = ListChanges::default();
         for id in ids {
-            let next = assigned_service(state, id, networks);
+            let next = shared.service(state, id, networks);
             changes.compare_item(&self.assignment.services, id, next);
         }
 
@@ -198,7 +207,6 @@ impl SentAssignment {
 impl Versions {
     fn of(state: &State) -> Self {
         Self {
-            nodes: state.nodes.version(),
             networks: state.networks.version(),
             attachments: state.attachments.version() + state.reservations.version(),
             secrets: state.secrets.version(),

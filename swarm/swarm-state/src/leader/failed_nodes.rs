@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Leader;
 use crate::spec::{Dispatcher, NodeState};
-use crate::worker::AbsentMembers;
+use crate::worker::{AbsentMembers, queueing_time};
 use crate::{NodeId, NodeStatusUpdate, State};
 
 impl Leader {
@@ -73,9 +73,10 @@ impl Leader {
 
         // After an election or a power cut, all nodes connect at once. While the leader is still
         // admitting them, a missing one may only be waiting for its turn.
+        let queueing = queueing_time(state.nodes().len());
         let may_be_waiting =
-            !self.sessions.contains_key(&node) && now < self.last_arrival + MIN_SILENCE;
-        let has_timed_out = silence > self.timeout(node, period) && !may_be_waiting;
+            !self.sessions.contains_key(&node) && now < self.last_arrival + MIN_SILENCE + queueing;
+        let has_timed_out = silence > self.timeout(node, period, queueing) && !may_be_waiting;
 
         if has_crashed || has_timed_out {
             Some("heartbeat failure")
@@ -85,7 +86,7 @@ impl Leader {
     }
 
     /// The time without a message after which a node is down, although its host answers.
-    fn timeout(&self, node: NodeId, period: Duration) -> Duration {
+    fn timeout(&self, node: NodeId, period: Duration, queueing: Duration) -> Duration {
         // A node that has had no session in this term may have announced its restart to an
         // earlier leader.
         let may_restart = self.sessions.get(&node).is_none_or(|it| it.is_restarting);
@@ -94,7 +95,9 @@ impl Leader {
         } else {
             MIN_SILENCE
         };
-        period.saturating_mul(MISSED_PERIODS).max(shortest)
+        period
+            .saturating_mul(MISSED_PERIODS)
+            .max(shortest + queueing)
     }
 
     /// The time since the last message of a node.

@@ -29,6 +29,7 @@ mod skipped_steps;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use crate::assignment::SharedParts;
 use crate::spec::NodeRole;
 use crate::worker::AbsentMembers;
 use crate::{
@@ -56,6 +57,7 @@ pub struct Leader {
     /// The last session of each node.
     sessions: BTreeMap<NodeId, Session>,
     last_session: u64,
+    shared_parts: SharedParts,
     holders: BTreeMap<NodeId, Holder>,
     /// The highest release sequence that each node has acknowledged.
     release_acks: BTreeMap<NodeId, u64>,
@@ -73,6 +75,7 @@ pub struct Leader {
     last_call: Instant,
     next_check: Instant,
     next_ack: Instant,
+    next_growth: Instant,
     next_plan: Instant,
 }
 
@@ -129,6 +132,7 @@ impl Leader {
             last_arrival: now,
             sessions: BTreeMap::new(),
             last_session: 0,
+            shared_parts: SharedParts::default(),
             holders: BTreeMap::new(),
             release_acks: BTreeMap::new(),
             absent_members: None,
@@ -140,6 +144,7 @@ impl Leader {
             last_call: now,
             next_check: now,
             next_ack: now,
+            next_growth: now,
             next_plan: now,
         }
     }
@@ -281,6 +286,13 @@ impl Leader {
             return Some(Output::Propose(Operation::AckAddresses { acks }));
         }
 
+        if now >= self.next_growth {
+            self.next_growth = now + GROWTH_INTERVAL;
+            if let Some(growth) = state.next_growth() {
+                return Some(Output::Propose(growth));
+            }
+        }
+
         // After the clock was set back, the time of the state stands still until an entry contains
         // the new time. Restarts and updates would wait.
         let clock_step = state.leader_clock.map(|last| last.since(date));
@@ -374,6 +386,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A longer time between two calls means that the process was paused: the driver calls at least
 /// every [`POLL_INTERVAL`], or for the next message of a session.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// Interval in which the leader looks for crowded subnets.
+const GROWTH_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between two log entries with acknowledged releases.
 const MIN_ACK_INTERVAL: Duration = Duration::from_secs(1);
 

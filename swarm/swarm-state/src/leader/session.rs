@@ -109,7 +109,9 @@ impl Leader {
         let Some(node) = state.node(id.node) else {
             return SessionOutput::Removed;
         };
-        let Some(session) = self.session_mut(id).filter(|session| session.is_connected) else {
+        let shared = &mut self.shared_parts;
+        let session = self.sessions.get_mut(&id.node);
+        let Some(session) = session.filter(|it| it.number == id.number && it.is_connected) else {
             return SessionOutput::Close;
         };
 
@@ -126,26 +128,29 @@ impl Leader {
         let assignment = match &mut session.sent {
             // Addresses in quarantine change often and are not urgent: they are sent with the next
             // heartbeat.
-            Some(sent) => sent.update(state, heartbeat).and_then(|mut changes| {
-                // A new node makes every other one change its rules, so joins that follow each other
-                // are sent together. But a workload is of no use without its node.
-                let interval = batch_interval(state.nodes().len()) * NODE_BATCH_FACTOR;
-                let needs_nodes = !changes.services.is_empty() || !changes.attachments.is_empty();
-                if needs_nodes || now + interval >= session.nodes_quiet_at {
-                    changes.nodes = sent.update_nodes(state);
-                }
-                if !needs_nodes && !changes.nodes.is_empty() {
-                    session.nodes_quiet_at = session.nodes_quiet_at.max(now) + interval;
-                }
+            Some(sent) => sent
+                .update(state, shared, heartbeat)
+                .and_then(|mut changes| {
+                    // A new node makes every other one change its rules, so joins that follow each other
+                    // are sent together. But a workload is of no use without its node.
+                    let interval = batch_interval(state.nodes().len()) * NODE_BATCH_FACTOR;
+                    let needs_nodes =
+                        !changes.services.is_empty() || !changes.attachments.is_empty();
+                    if needs_nodes || now + interval >= session.nodes_quiet_at {
+                        changes.nodes = sent.update_nodes(state, shared);
+                    }
+                    if !needs_nodes && !changes.nodes.is_empty() {
+                        session.nodes_quiet_at = session.nodes_quiet_at.max(now) + interval;
+                    }
 
-                (!changes.is_empty()).then(|| AssignmentUpdate::Changes(Box::new(changes)))
-            }),
+                    (!changes.is_empty()).then(|| AssignmentUpdate::Changes(Box::new(changes)))
+                }),
             None => {
-                session.sent = SentAssignment::new(state, id.node);
+                session.sent = SentAssignment::new(state, id.node, shared);
                 session
                     .sent
                     .as_ref()
-                    .map(|sent| AssignmentUpdate::Complete(Box::new(sent.assignment().clone())))
+                    .map(|sent| AssignmentUpdate::Complete(Box::new(sent.to_assignment())))
             }
         };
 

@@ -28,9 +28,10 @@ pub use grants::{GrantChange, Grants, VoidGrants};
 pub use liveness::{AbsentMembers, HostAnswer, HostReport, Liveness, Member};
 pub use local_tasks::{AssignmentSource, EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};
+pub(crate) use session::queueing_time;
 pub use session::{
-    HEARTBEAT_INTERVAL, Report, Reports, SESSION_READ_TIMEOUT, WorkerInput, WorkerSession,
-    batch_interval,
+    HEARTBEAT_INTERVAL, Report, Reports, WorkerInput, WorkerSession, batch_interval,
+    session_timeout,
 };
 pub use socket_readiness::{OtherMembers, SocketReadiness};
 pub use task_supervisor::{TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor};

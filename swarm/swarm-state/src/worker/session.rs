@@ -78,7 +78,7 @@ struct Connection {
 
 #[derive(Debug)]
 struct Established {
-    last_received: Instant,
+    read_deadline: Instant,
     next_heartbeat: Instant,
     is_registered: bool,
     /// What the leader has got in this session.
@@ -202,11 +202,18 @@ impl WorkerSession {
     /// Time for the driver to connect; `None`: its own, longer timeout. It is short at first, so
     /// that a node finds the one manager that it reaches before the leader gives it up.
     pub fn dial_timeout(&self, now: Instant) -> Option<Duration> {
-        (now < self.last_contact + QUICK_DIAL_TIME).then_some(QUICK_DIAL_TIMEOUT)
+        let timeout = QUICK_DIAL_TIMEOUT + queueing_time(self.nodes.len());
+        (now < self.last_contact + QUICK_DIAL_TIME).then_some(timeout)
+    }
+
+    /// The time without a message after which the connection is given up.
+    pub fn read_timeout(&self) -> Duration {
+        session_timeout(self.nodes.len())
     }
 
     /// Handles an event of the present connection.
     pub fn handle_input(&mut self, now: Instant, input: WorkerInput) {
+        let read_deadline = now + self.read_timeout();
         let Some(connection) = &mut self.connection else {
             return;
         };
@@ -215,7 +222,7 @@ impl WorkerSession {
         match input {
             WorkerInput::Connected => {
                 connection.established = Some(Established {
-                    last_received: now,
+                    read_deadline,
                     next_heartbeat: now + HEARTBEAT_INTERVAL,
                     is_registered: false,
                     tasks: BTreeMap::new(),
@@ -229,7 +236,7 @@ impl WorkerSession {
                 self.attempts_since_search = 0;
                 connection.route.named_by = None;
                 if let Some(established) = &mut connection.established {
-                    established.last_received = now;
+                    established.read_deadline = read_deadline;
                 }
             }
             WorkerInput::Redirected(leader) => {
@@ -334,14 +341,14 @@ impl WorkerSession {
 
         // While the driver connects, it has its own timeout.
         let session = connection.established.as_ref()?;
-        Some(session.next_heartbeat.min(session.read_deadline()))
+        Some(session.next_heartbeat.min(session.read_deadline))
     }
 
     /// Gives the connection up if the leader has been silent for too long.
     fn expire(&mut self, now: Instant) {
         if let Some(connection) = &self.connection
             && let Some(session) = &connection.established
-            && session.read_deadline() <= now
+            && session.read_deadline <= now
         {
             self.handle_end(now);
         }
@@ -526,11 +533,7 @@ impl Route {
 impl Established {
     /// An overdue heartbeat shows that this process was paused, which explains the silence.
     fn is_manager_silent(&self, now: Instant) -> bool {
-        self.read_deadline() <= now && now < self.next_heartbeat + HEARTBEAT_INTERVAL
-    }
-
-    fn read_deadline(&self) -> Instant {
-        self.last_received + SESSION_READ_TIMEOUT
+        self.read_deadline <= now && now < self.next_heartbeat + HEARTBEAT_INTERVAL
     }
 }
 
@@ -561,12 +564,26 @@ pub fn batch_interval(nodes: usize) -> Duration {
     (Duration::from_millis(5) * nodes).min(HEARTBEAT_INTERVAL)
 }
 
+/// A session in which nothing arrives for this long is closed, on both sides: 3 s for up to 10 nodes,
+/// and 8 s for 110 and more.
+#[must_use]
+pub fn session_timeout(nodes: usize) -> Duration {
+    MIN_SESSION_TIMEOUT + queueing_time(nodes)
+}
+
+/// What timeouts allow for a leader that serves this many nodes in turn.
+///
+/// A node that gives up on a busy leader comes back with a TLS handshake, a log entry and a complete
+/// assignment, which makes the leader busier. The gossip finds a failed leader without these timeouts.
+pub(crate) fn queueing_time(nodes: usize) -> Duration {
+    batch_interval(nodes) * 10
+}
+
 /// Interval of heartbeats in both directions. 500 ms, a tenth of Docker's.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// Time without a leader after which other nodes are tried, too. Longer than an election.
 const SEARCH_DELAY: Duration = Duration::from_secs(5);
-/// A session in which nothing arrives for this long is closed, on both sides.
-pub const SESSION_READ_TIMEOUT: Duration = Duration::from_secs(3);
+const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after an attempt that found no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Enough for one lost SYN, which TCP repeats after a second.

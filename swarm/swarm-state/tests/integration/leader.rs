@@ -357,7 +357,7 @@ fn no_node_is_given_up_while_a_crowd_is_still_returning() {
         assert_eq!(test.down(), []);
     }
 
-    test.run(5200);
+    test.run(5300);
     assert_eq!(test.down(), [(nodes[11], "heartbeat failure".to_owned())]);
 }
 
@@ -378,6 +378,35 @@ fn a_large_swarm_learns_of_a_series_of_joins_in_batches() {
 
     test.run(100);
     assert_eq!(test.sent(session).0.unwrap().nodes.len(), 140);
+}
+
+#[test]
+fn crowded_subnets_double_unless_a_user_has_named_them() {
+    let mut test = LeaderTest::new(70);
+    test.run(600);
+    let ingress = test.world.state.ingress().unwrap().id;
+    assert_eq!(test.world.subnet(ingress), "10.0.0.0/23");
+
+    let named = r#"{"Name": "named", "IPAM": {"Config": [{"Subnet": "10.9.0.0/24"}]}}"#;
+    let named = test.world.create_network(named);
+    let [roomy, blocked] = ["roomy", "blocked"].map(|name| {
+        let network = test.world.create_network(serde_json::json!({"Name": name}));
+        // The third selected subnet keeps the second one from growing.
+        let neighbour = test
+            .world
+            .create_network(serde_json::json!({"Name": format!("{name}2")}));
+        (network, neighbour)
+    });
+    test.world.ok(Operation::RemoveNetwork { id: roomy.1 });
+    let names = [("a", named), ("b", roomy.0), ("c", blocked.0)];
+    for (name, network) in names {
+        test.world
+            .create_service(web(name, 260, 0, &[network.as_str()]));
+    }
+    test.run(1200);
+
+    let subnets = names.map(|(_, network)| test.world.subnet(network));
+    assert_eq!(subnets, ["10.9.0.0/24", "10.0.2.0/23", "10.0.4.0/24"]);
 }
 
 /// A leader whose proposals are applied at once.

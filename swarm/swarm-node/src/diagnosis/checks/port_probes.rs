@@ -90,6 +90,9 @@ pub(crate) async fn run(
 
         let tunnels = node.data_plane.tunnels();
         outcomes.extend(tunnel_outcomes(&tunnels, contact.has_session()));
+        if !prober.monitor.counts_losses(agent.stats().slowdown) {
+            outcomes.retain(|outcome| outcome.is_answered);
+        }
         prober.record(&outcomes, &tunnels);
 
         // A peer may have been marked as down meanwhile.

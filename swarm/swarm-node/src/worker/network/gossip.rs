@@ -28,7 +28,7 @@ use crate::{
     clock,
     diagnosis::{checks::port_probes, findings::duplicates::Duplicates},
     gossip::keys,
-    worker::{cluster::ClusterView, config::WorkerConfig, saved},
+    worker::{cluster::ClusterView, saved},
 };
 
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub(in crate::worker) async fn run(
     let Ok(Some(first)) = first else { return };
 
     let (agent, events) = loop {
-        match start(config, &first).await {
+        match start(&network, &first).await {
             Ok(started) => break started,
             Err(error) => {
                 let port = config.node.gossip_port;
@@ -89,9 +89,10 @@ pub(in crate::worker) async fn run(
 }
 
 async fn start(
-    config: &WorkerConfig,
+    network: &NodeNetwork,
     assignment: &Assignment,
 ) -> io::Result<(Agent, UnboundedReceiver<Event>)> {
+    let config = &network.config;
     let name = NodeName::new(assignment.node.as_str())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error.to_string()))?;
     let mut gossip = Config::new(name, Profile::Fast);
@@ -104,7 +105,8 @@ async fn start(
     let control = config.addresses.control;
     let listen = SocketAddr::new(control.local, config.node.gossip_port);
     let advertise = SocketAddr::new(control.advertised, config.node.gossip_port);
-    Agent::bind(gossip, listen, advertise).await
+    let agent = Agent::bind(gossip, listen, advertise);
+    network.gossip_thread.run(agent).await
 }
 
 /// Other nodes use the records of the earlier daemon until this one replaces them. Those of

@@ -32,7 +32,7 @@ use overlay_dataplane::{
     StartError, State, UpdateError,
 };
 use overlay_gossip::tokio::Agent;
-use swarm_io::blocking;
+use swarm_io::{OwnThread, blocking};
 use swarm_state::{Assignment, NetworkId, NodeId, TaskId, worker::AbsentMembers};
 use tokio::sync::watch;
 
@@ -57,6 +57,8 @@ pub(crate) struct NodeNetwork {
     pub(super) confirmations: Confirmations,
     pub(crate) traffic: TrafficMeter,
     pub(super) config: WorkerConfig,
+    /// Runs the gossip agent, which has to answer probes however busy the node is.
+    gossip_thread: OwnThread,
     described: Mutex<Described>,
     /// Held while workloads are changed on a blocking thread. If the caller gives up,
     /// its next change still waits for this one.
@@ -110,6 +112,7 @@ impl NodeNetwork {
             workload_change: Arc::default(),
             traffic: TrafficMeter::default(),
             config: config.clone(),
+            gossip_thread: OwnThread::start("gossip")?,
             described: Mutex::default(),
             changes: watch::Sender::default(),
             is_enabled: watch::Sender::new(false),

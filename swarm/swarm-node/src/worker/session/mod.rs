@@ -17,7 +17,7 @@ use swarm_io::{Spawner, blocking, tick};
 use swarm_state::{
     Assignment, RequestError, Timestamp,
     spec::NodeDescription,
-    worker::{self, Report, SESSION_READ_TIMEOUT, WorkerInput, WorkerSession},
+    worker::{self, Report, WorkerInput, WorkerSession},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -263,7 +263,8 @@ impl Session {
         let mut has_assignment = false;
 
         loop {
-            let received = reader.recv_with_progress(Some(SESSION_READ_TIMEOUT), || {
+            let limit = self.machine().read_timeout();
+            let received = reader.recv_with_progress(Some(limit), || {
                 self.machine()
                     .handle_input(clock::instant(), WorkerInput::Received);
             });

@@ -76,6 +76,12 @@ impl LinkMonitor {
         selected
     }
 
+    /// Whether the losses of this round count. An overloaded swarm answers late or drops probes, so a
+    /// node that is slowed down by some factor needs that many times as long to call a port blocked.
+    pub(crate) fn counts_losses(&self, slowdown: u32) -> bool {
+        self.round.is_multiple_of(slowdown.max(1).into())
+    }
+
     /// Takes an answer. A port that the peer does not have any more counts as answered.
     pub(crate) fn answered(&mut self, peer: NodeId, port: Port) {
         if let Some(peer) = self.peers.get_mut(&peer) {

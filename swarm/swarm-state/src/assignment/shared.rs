@@ -1,0 +1,117 @@
+//! The parts that many assignments have in common.
+//!
+//! Built for each session, a change of a large service would cost the leader the product of its tasks
+//! and the nodes. Here it is built once, and sessions compare pointers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{assigned_service, managers, nodes};
+use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
+
+/// A cache. Everything in it follows from the state.
+#[derive(Debug, Default)]
+pub(crate) struct SharedParts {
+    /// The last entry of the log that it takes into account.
+    index: u64,
+    services: BTreeMap<ServiceId, ServiceViews>,
+    nodes: Option<NodeParts>,
+}
+
+/// What assignments say about the nodes of the swarm.
+#[derive(Debug)]
+pub(super) struct NodeParts {
+    /// The version of the table of nodes.
+    version: u64,
+    pub(super) all: Arc<[AssignedNode]>,
+    pub(super) managers: Vec<(NodeId, String)>,
+    pub(super) allows_reservations: bool,
+}
+
+/// A node sees a service only in the networks that both have.
+#[derive(Debug, Default)]
+struct ServiceViews {
+    /// The networks of the service and of its tasks; `None` after a change.
+    networks: Option<BTreeSet<NetworkId>>,
+    present: Views,
+    /// The views before the last change. Most changes, such as the state of a task, leave them equal.
+    former: Views,
+}
+
+type Views = BTreeMap<BTreeSet<NetworkId>, Option<Arc<AssignedService>>>;
+
+impl SharedParts {
+    /// `None` if the service does not concern nodes in these networks.
+    pub(super) fn service(
+        &mut self,
+        state: &State,
+        id: ServiceId,
+        networks: &BTreeSet<NetworkId>,
+    ) -> Option<Arc<AssignedService>> {
+        self.forget_changed(state);
+        state.service(id)?;
+
+        let views = self.services.entry(id).or_default();
+        let all = views.networks.get_or_insert_with(|| networks_of(state, id));
+        let view = views.present.entry(&*all & networks);
+        let view = view.or_insert_with_key(|common| {
+            let next = assigned_service(state, id, common);
+            let unchanged = views.former.remove(common).filter(|it| *it == next);
+            unchanged.unwrap_or(next)
+        });
+        view.clone()
+    }
+
+    pub(super) fn nodes(&mut self, state: &State) -> &NodeParts {
+        self.forget_changed(state);
+        let version = state.nodes.version();
+        let known = self.nodes.take();
+        let parts = match known {
+            Some(known) if known.version == version => known,
+            _ => {
+                let all: Arc<[AssignedNode]> = nodes(state).into();
+                let unchanged = known.map(|it| it.all).filter(|it| *it == all);
+                NodeParts {
+                    version,
+                    all: unchanged.unwrap_or(all),
+                    managers: managers(state),
+                    allows_reservations: state.allows_reservations(),
+                }
+            }
+        };
+        self.nodes.insert(parts)
+    }
+
+    fn forget_changed(&mut self, state: &State) {
+        if self.index == state.index {
+            return;
+        }
+
+        let changed = state.recent_changes.after(self.index);
+        self.index = state.index;
+        let Some(changed) = changed else {
+            self.services.clear();
+            self.nodes = None;
+            return;
+        };
+
+        for id in changed.iter().filter_map(|it| it.service) {
+            if state.service(id).is_none() {
+                self.services.remove(&id);
+            } else if let Some(views) = self.services.get_mut(&id)
+                && views.networks.take().is_some()
+            {
+                views.former = std::mem::take(&mut views.present);
+            }
+        }
+    }
+}
+
+/// During an update, old tasks can be in networks that the service has left.
+fn networks_of(state: &State, id: ServiceId) -> BTreeSet<NetworkId> {
+    let targets = state.service(id).into_iter();
+    let targets = targets.flat_map(|it| it.spec.task_networks());
+    let of_service = targets.filter_map(|it| it.target.parse().ok());
+    let of_tasks = state.tasks_of(id).flat_map(|it| &it.networks);
+    of_service.chain(of_tasks.map(|it| it.network_id)).collect()
+}
