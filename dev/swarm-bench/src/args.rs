@@ -9,6 +9,8 @@ use swarm_client::out;
 use swarm_client::table::Table;
 
 use crate::attach::AttachArgs;
+use crate::churn::ChurnArgs;
+use crate::compare::CompareArgs;
 use crate::containers::ContainersArgs;
 use crate::error::BenchError;
 use crate::faults::FaultsArgs;
@@ -19,9 +21,10 @@ use crate::managers::ManagersArgs;
 use crate::measure::Test;
 use crate::mesh::MeshArgs;
 use crate::nodes::NodesArgs;
-use crate::process::IPERF3;
+use crate::process::{ETHTOOL, IPERF3};
 use crate::restart::RestartArgs;
 use crate::supervisor::DataplaneRun;
+use crate::testbed::Underlay;
 use crate::tuning::Tuning;
 use crate::user_plane::UserPlaneArgs;
 
@@ -47,10 +50,12 @@ enum Command {
     Mesh(MeshArgs),
     Managers(ManagersArgs),
     Nodes(NodesArgs),
+    Churn(ChurnArgs),
     Faults(FaultsArgs),
     Restart(RestartArgs),
     Attach(AttachArgs),
     Containers(ContainersArgs),
+    Compare(CompareArgs),
     #[command(hide = true)]
     BenchHost(UserPlaneArgs),
     #[command(hide = true)]
@@ -70,7 +75,7 @@ Rows:
   pps64        UDP with 64 bytes: thousands of    tcp_rr_p50   median round-trip time of one byte over TCP
                received datagrams per second      tcp_rr_p99   99th percentile of the same
   /vs_docker   divided by Docker's result of the same round and underlay
-  _no_tnl      the underlay's interfaces do not segment packets inside of a tunnel, like most network cards
+  tcp_bulk_per_cpu   Gbit per second of CPU time of the whole computer; it varies less than the rate
 Client, server and both nodes share the CPU cores, so the throughput shows the CPU time per byte.
 
 Examples:
@@ -114,6 +119,10 @@ pub(crate) struct Plan {
     /// whole number
     #[arg(long, value_enum, default_value_t)]
     pub(crate) load: Load,
+    /// How the link between the nodes treats long packets
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) underlay: Underlay,
+
     /// Prints the counters of the user-space data planes at the end
     #[arg(long)]
     pub(crate) stats: bool,
@@ -142,6 +151,7 @@ impl Cli {
         match (self.command, self.dir.as_deref()) {
             (Command::BenchHost(args), _) => args.run()?,
             (Command::BenchLoad(args), _) => args.run()?,
+            (Command::Compare(args), _) => args.run(json)?,
             (Command::Dataplane(args), None) => return args.launch(swarm_bin),
             (_, None) => return launch(swarm_bin),
             (Command::Dataplane(args), Some(dir)) => {
@@ -154,6 +164,7 @@ impl Cli {
             (Command::Mesh(args), Some(dir)) => args.run(dir, json)?,
             (Command::Managers(args), Some(dir)) => args.run(dir, json)?,
             (Command::Nodes(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Churn(args), Some(dir)) => args.run(dir, json)?,
             (Command::Faults(args), Some(dir)) => args.run(dir, json)?,
             (Command::Restart(args), Some(dir)) => args.run(dir, json)?,
             (Command::Attach(args), Some(dir)) => args.run(dir, json)?,
@@ -177,6 +188,9 @@ impl DataplaneArgs {
         }
 
         self.plan.iperf3()?;
+        if self.plan.underlay == Underlay::Segmenting {
+            ETHTOOL.find()?;
+        }
         launch(None)
     }
 }

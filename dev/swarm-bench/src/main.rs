@@ -15,8 +15,8 @@
 //!  report    median, minimum and maximum; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
-//! Seven benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
-//! `nodes` how costs grow with the swarm,
+//! Eight benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
+//! `nodes` how costs grow with the swarm, `churn` whether anything grows with time,
 //! `faults` what faults of managers cost, `restart` what a replaced daemon costs,
 //! `attach` the CNI plugin, and `containers` services with
 //! images. This program contains their daemon (daemon).
@@ -24,6 +24,8 @@
 
 mod args;
 mod attach;
+mod churn;
+mod compare;
 mod containers;
 mod daemon;
 mod error;

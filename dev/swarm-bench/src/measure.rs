@@ -27,8 +27,8 @@ pub(crate) enum Test {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Metric {
     TcpBulk,
-    /// Busy CPU cores of the whole computer during the test.
-    TcpBulkCores,
+    /// Gbit per second of CPU time of the whole computer.
+    TcpBulkPerCpu,
     TcpBulk4,
     Pps64,
     TcpRrP50,
@@ -75,14 +75,14 @@ impl Metric {
         Self::TcpRrP50,
         Self::TcpRrP99,
         Self::TcpRrOneCpu,
-        Self::TcpBulkCores,
+        Self::TcpBulkPerCpu,
     ];
 
     /// Name in the report's rows.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::TcpBulk => "tcp_bulk",
-            Self::TcpBulkCores => "tcp_bulk_cores",
+            Self::TcpBulkPerCpu => "tcp_bulk_per_cpu",
             Self::TcpBulk4 => "tcp_bulk4",
             Self::Pps64 => "pps64",
             Self::TcpRrP50 => "tcp_rr_p50",
@@ -94,7 +94,7 @@ impl Metric {
     pub(crate) const fn unit(self) -> &'static str {
         match self {
             Self::TcpBulk | Self::TcpBulk4 => "Gbit/s",
-            Self::TcpBulkCores => "cores",
+            Self::TcpBulkPerCpu => "Gbit/CPU s",
             Self::Pps64 => "kpps",
             Self::TcpRrP50 | Self::TcpRrP99 | Self::TcpRrOneCpu => "us",
         }
@@ -102,7 +102,7 @@ impl Metric {
 
     /// Whether the report contains ratios of it.
     pub(crate) const fn is_headline(self) -> bool {
-        !matches!(self, Self::TcpBulkCores | Self::TcpRrP99)
+        !matches!(self, Self::TcpRrP99)
     }
 
     /// Returns a value with its unit.
@@ -134,12 +134,12 @@ impl TestRunner {
     pub(crate) fn run(&self, test: Test, testbed: &Testbed) -> Result<Vec<Sample>, BenchError> {
         match test {
             Test::TcpBulk => {
-                let before = CpuTimes::read();
+                let before = busy_seconds();
                 let throughput = self.throughput(testbed, 1)?;
-                let cores = CpuTimes::read().busy_cores_since(before);
+                let per_cpu = throughput * self.seconds / (busy_seconds() - before).max(TICK);
                 Ok(vec![
                     Sample::new(Metric::TcpBulk, throughput),
-                    Sample::new(Metric::TcpBulkCores, cores),
+                    Sample::new(Metric::TcpBulkPerCpu, per_cpu),
                 ])
             }
             Test::TcpBulk4 => Ok(vec![Sample::new(
@@ -253,52 +253,22 @@ impl TestRunner {
     }
 }
 
-/// Total time of all CPU cores, in ticks of 10 ms.
-#[derive(Clone, Copy, Debug, Default)]
-struct CpuTimes {
-    all: f64,
-    idle: f64,
-    cores: f64,
+/// The time for which all CPU cores together have been busy since the computer started.
+pub(crate) fn busy_seconds() -> f64 {
+    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let total = stat.lines().next().unwrap_or_default();
+    let ticks = total.split_ascii_whitespace().skip(1);
+
+    // The fields are user, nice, system, idle, iowait, irq and softirq.
+    let is_busy = [true, true, true, false, false, true, true];
+    let busy = ticks.zip(is_busy).filter(|(_, is_busy)| *is_busy);
+    busy.filter_map(|(ticks, _)| ticks.parse::<f64>().ok())
+        .sum::<f64>()
+        * TICK
 }
 
-impl CpuTimes {
-    fn read() -> Self {
-        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-        Self::parse(&stat)
-    }
-
-    fn parse(stat: &str) -> Self {
-        let core_lines = stat
-            .lines()
-            .filter_map(|line| line.strip_prefix("cpu"))
-            .filter(|rest| !rest.starts_with(' '));
-        let cores = u32::try_from(core_lines.count()).unwrap_or_default();
-        let ticks = stat
-            .lines()
-            .next()
-            .unwrap_or_default()
-            .split_ascii_whitespace()
-            .skip(1);
-        // user, nice, system, idle, iowait, irq, softirq, steal; the fields after them are included
-        // in `user`.
-        let ticks: Vec<f64> = ticks.take(8).filter_map(|text| text.parse().ok()).collect();
-        let idle = ticks.iter().skip(3).take(2).sum();
-        Self {
-            all: ticks.iter().sum(),
-            idle,
-            cores: f64::from(cores),
-        }
-    }
-
-    fn busy_cores_since(self, before: Self) -> f64 {
-        let all = self.all - before.all;
-        if all > 0.0 {
-            self.cores * (1.0 - (self.idle - before.idle) / all)
-        } else {
-            0.0
-        }
-    }
-}
+/// The unit of `/proc/stat`, in seconds.
+const TICK: f64 = 0.01;
 
 /// Returns the `bench-load` command whose first argument is the role.
 fn load_command(testbed: &Testbed, args: &[&str]) -> Command {
@@ -330,22 +300,6 @@ pub(crate) fn format_number(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn busy_cores_are_counted() {
-        let begin =
-            CpuTimes::parse("cpu  100 0 100 1000 50 0 0 0 7 7\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n");
-        let end =
-            CpuTimes::parse("cpu  250 0 100 1050 50 0 0 0 7 7\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n");
-        let busy = end.busy_cores_since(begin);
-        assert!((busy - 1.5).abs() < 1e-9, "{busy}");
-        assert!(
-            CpuTimes::default()
-                .busy_cores_since(CpuTimes::default())
-                .abs()
-                < 1e-9
-        );
-    }
 
     #[test]
     fn numbers_have_three_significant_digits() {

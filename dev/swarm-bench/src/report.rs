@@ -147,7 +147,7 @@ impl Report {
             "TCP RR P50, us",
             "P99, us",
             "ONE CPU",
-            "CORES (TCP)",
+            "TCP, Gbit/CPU s",
         ];
         let [a, b, c, d, e, f, g] = headers;
         let mut table = Table::new(["LAYOUT", a, b, c, d, e, f, g]);

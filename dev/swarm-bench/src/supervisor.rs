@@ -72,7 +72,7 @@ impl DataplaneRun<'_> {
         let mut ready = Vec::new();
         for layout in self.plan.layouts()? {
             let testbed = layout
-                .build(self.dir, self.plan.tuning)
+                .build(self.dir, self.plan.underlay, self.plan.tuning)
                 .and_then(|mut testbed| {
                     runner.wait_until_connected(&testbed)?;
                     testbed.check_processes().map(|()| testbed)

@@ -42,9 +42,18 @@ pub(crate) struct Testbed {
 pub(crate) struct TestbedConfig {
     /// Directory for this testbed's files.
     pub(crate) dir: PathBuf,
-    /// Whether the underlay's interfaces segment packets inside of a tunnel. Few network cards do.
-    pub(crate) tunnel_offload: bool,
+    pub(crate) underlay: Underlay,
     pub(crate) tuning: Tuning,
+}
+
+/// What the link between two nodes does with a packet that is longer than its MTU.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]
+pub(crate) enum Underlay {
+    /// Segments it, and the receiver has to coalesce the segments again, as with network cards
+    #[default]
+    Segmenting,
+    /// Passes it on in one piece, as a veth pair does by default. That flatters all data planes
+    Veth,
 }
 
 /// Entries of a data plane that the tests do not use. They show whether large tables cost time.
@@ -122,10 +131,10 @@ impl TestbedConfig {
     /// The kernel refused.
     pub(crate) fn create_nodes(&self) -> Result<[Node; 2], BenchError> {
         let nodes = Node::create_pair([1, 2].map(|host| Ipv4Addr::new(192, 0, 2, host)))?;
-        if !self.tunnel_offload {
+        if self.underlay == Underlay::Segmenting {
             for node in &nodes {
-                let args =
-                    "-K eth0 tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off gro on";
+                let args = "-K eth0 tso off tx-udp-segmentation off tx-udp_tnl-segmentation off \
+                            tx-udp_tnl-csum-segmentation off gro on";
                 ETHTOOL.run(&node.netns, &args.split(' ').collect::<Vec<_>>())?;
             }
         }

@@ -19,7 +19,7 @@ fn main() -> ExitCode {
     test_harness::main()
 }
 
-#[test(root)]
+#[test(root, programs("ethtool"))]
 fn each_data_plane_gets_its_rows() {
     let report = report("dataplane --rounds 1 --seconds 0.2 --only raw,kernel_plane");
 
@@ -29,7 +29,7 @@ fn each_data_plane_gets_its_rows() {
             "pps64",
             "tcp_rr_p50",
             "tcp_rr_p99",
-            "tcp_bulk_cores",
+            "tcp_bulk_per_cpu",
         ] {
             let row = row(&report, &format!("{layout}/{metric}"));
             assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
@@ -37,6 +37,15 @@ fn each_data_plane_gets_its_rows() {
     }
     assert_eq!(report["absent"], json!([]));
     assert_eq!(report["failed"], json!([]));
+
+    let this = env!("CARGO_BIN_EXE_swarm-bench");
+    let benchmark = "dataplane --rounds 1 --seconds 0.1 --only raw --tests tcp_bulk";
+    let temp = tempfile::tempdir().unwrap();
+    let line = format!("compare --json --turns 2 {this} {benchmark}");
+    let output = swarm_bench(&line, temp.path()).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+    let ratios = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(row(&ratios, "raw/tcp_bulk/vs_other")["unit"], "ratio");
 }
 
 #[test(root)]
@@ -59,13 +68,16 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
 
 #[test(root)]
 fn a_growing_swarm_is_measured() {
-    let report = report("nodes --nodes 14 --idle 1");
+    let report = report("nodes --nodes 14 --idle 1 --flows 0");
 
     for name in ["join/cpu/full", "idle/large/traffic", "tasks/running"] {
         let row = row(&report, name);
         assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
     }
-    assert_eq!(row(&report, "nodes/down")["max"], 0.0, "{report}");
+    assert_eq!(row(&report, "nodes/declared_down")["max"], 0.0, "{report}");
+
+    let churn = self::report("churn --cycles 25");
+    assert!(row(&churn, "worker/memory/end")["min"].as_f64().unwrap() > 0.0);
 }
 
 #[test(root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
@@ -160,7 +172,7 @@ fn containers_are_measured_beside_dockers_swarm_mode() {
     assert_eq!(row(&report, "update/failed")["max"], 0.0, "{report}");
 }
 
-#[test(root)]
+#[test(root, programs("ethtool"))]
 fn an_interrupt_ends_everything() {
     let temp = tempfile::tempdir().unwrap();
     let line = "dataplane --rounds 900 --seconds 0.2 --only kernel_plane,user_plane --tests tcp_rr";

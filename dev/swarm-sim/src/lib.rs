@@ -25,6 +25,7 @@
 //! | `manager`, `worker` | the two parts of a node |
 //! | `check` | [`Violation`] of an invariant; [`Unsettled`]: a difference from the desired state |
 //! | `fault_injector` | [`FaultInjector`]: random faults |
+//! | `large` | [`LargeSwarm`]: the load of the leader and of a worker among thousands of nodes |
 //! | `manager_faults` | [`half_fail_managers`]: faults during which the managers must keep working |
 #![forbid(unsafe_code)]
 
@@ -32,6 +33,7 @@ mod check;
 mod config;
 mod fault_injector;
 mod identity_faults;
+mod large;
 mod manager;
 mod manager_faults;
 mod message;
@@ -46,6 +48,7 @@ mod world;
 pub use check::{Unsettled, Violation};
 pub use config::{Config, Mutation, Processes};
 pub use fault_injector::FaultInjector;
+pub use large::{LargeSwarm, Load};
 pub use manager::DiskSpeed;
 pub use manager_faults::half_fail_managers;
 pub use node_index::NodeIndex;

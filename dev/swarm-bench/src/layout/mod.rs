@@ -9,10 +9,8 @@ mod user;
 use swarm_client::system_error::Context as _;
 
 use crate::error::BenchError;
-use crate::process::{
-    BRIDGE, ETHTOOL, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO,
-};
-use crate::testbed::{Testbed, TestbedConfig};
+use crate::process::{BRIDGE, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO};
+use crate::testbed::{Testbed, TestbedConfig, Underlay};
 use crate::tuning::Tuning;
 
 /// A data plane that connects two containers, and how it is compared with others.
@@ -25,8 +23,6 @@ pub(crate) struct Layout {
     pub(crate) baselines: &'static [Baseline],
     /// Whether it is measured only with `--all` or `--only`.
     pub(crate) is_optional: bool,
-    /// Whether the underlay's interfaces segment packets inside of a tunnel.
-    tunnel_offload: bool,
     required_programs: &'static [Program],
     build: fn(&TestbedConfig) -> Result<Testbed, BenchError>,
 }
@@ -122,35 +118,6 @@ impl Layout {
         )
         .optional(),
         Self::new(
-            "docker_no_tnl",
-            "Docker's, no tunnel offload",
-            docker::build,
-            &[],
-        )
-        .without_tunnel_offload()
-        .requires(&[IP, BRIDGE, ETHTOOL]),
-        Self::new(
-            "kernel_plane_no_tnl",
-            "kernel, no tunnel offload",
-            kernel::plain,
-            VS_DOCKER_NO_TNL,
-        )
-        .without_tunnel_offload(),
-        Self::new(
-            "user_plane_no_tnl",
-            "user space, no tunnel offload",
-            user::packet,
-            VS_DOCKER_NO_TNL,
-        )
-        .without_tunnel_offload(),
-        Self::new(
-            "user_plane_sealed_no_tnl",
-            "the same, AES-128-GCM",
-            user::aes_128_gcm,
-            VS_USER_NO_TNL,
-        )
-        .without_tunnel_offload(),
-        Self::new(
             "nebula",
             "nebula (encrypts, TUN)",
             third_party::nebula,
@@ -191,7 +158,6 @@ impl Layout {
             description,
             baselines,
             is_optional: false,
-            tunnel_offload: true,
             required_programs: &[],
             build,
         }
@@ -211,14 +177,6 @@ impl Layout {
         }
     }
 
-    const fn without_tunnel_offload(self) -> Self {
-        Self {
-            tunnel_offload: false,
-            required_programs: &[ETHTOOL],
-            ..self
-        }
-    }
-
     /// Returns the command that installs missing programs; `None` if all are installed.
     pub(crate) fn install_command(&self) -> Option<String> {
         third_party::install_command(self.required_programs)
@@ -232,6 +190,7 @@ impl Layout {
     pub(crate) fn build(
         &self,
         dir: &std::path::Path,
+        underlay: Underlay,
         tuning: Tuning,
     ) -> Result<Testbed, BenchError> {
         if let Some(remedy) = self.install_command() {
@@ -242,7 +201,7 @@ impl Layout {
         }
         let config = TestbedConfig {
             dir: dir.join(self.name),
-            tunnel_offload: self.tunnel_offload,
+            underlay,
             tuning,
         };
         std::fs::create_dir_all(&config.dir).context("create a directory")?;
@@ -255,7 +214,6 @@ const fn baseline(layout: &'static str, label: &'static str) -> Baseline {
 }
 
 const VS_DOCKER: &[Baseline] = &[baseline("docker", "vs_docker")];
-const VS_DOCKER_NO_TNL: &[Baseline] = &[baseline("docker_no_tnl", "vs_docker")];
 const VS_KERNEL: &[Baseline] = &[
     baseline("docker", "vs_docker"),
     baseline("kernel_plane", "vs_kernel_plane"),
@@ -276,8 +234,4 @@ const VS_ENCRYPTED: &[Baseline] = &[
     baseline("user_plane", "vs_user_plane"),
     baseline("nebula", "vs_nebula"),
     baseline("wireguard_go", "vs_wireguard_go"),
-];
-const VS_USER_NO_TNL: &[Baseline] = &[
-    baseline("docker_no_tnl", "vs_docker"),
-    baseline("user_plane_no_tnl", "vs_user_plane"),
 ];

@@ -67,7 +67,16 @@ pub(super) async fn measure(dir: &Path, plan: &ManagersArgs) -> Result<Vec<Row>,
             let mut line = format!("{objects} objects, round {round} of {}", plan.rounds);
             for clients in &plan.clients {
                 for side in &mut sides {
+                    let (created, used) = (side.created, manager.cpu_seconds());
                     let rate = side.measure(*clients, plan.seconds).await?;
+                    if side.name == "swarm" {
+                        let per_write =
+                            (manager.cpu_seconds() - used) / f64::from(side.created - created);
+                        samples
+                            .entry((*clients, "cpu"))
+                            .or_default()
+                            .push(per_write * 1e6);
+                    }
                     samples.entry((*clients, side.name)).or_default().push(rate);
                     line += &format!("   {}/{clients} {}", side.name, format_number(rate));
                 }
@@ -86,6 +95,8 @@ pub(super) async fn measure(dir: &Path, plan: &ManagersArgs) -> Result<Vec<Row>,
                 .collect();
             rows.extend(Row::new(format!("{name}/vs_etcd"), ratios, RATIO));
             rows.extend(Row::new(name.clone(), ours, "per second"));
+            let cpu = samples.remove(&(*clients, "cpu")).unwrap_or_default();
+            rows.extend(Row::new(format!("{name}/cpu"), cpu, "us per write"));
             rows.extend(Row::new(format!("{name}/etcd"), etcd, "per second"));
         }
     }

@@ -6,6 +6,7 @@ mod common;
 mod daemons;
 mod handovers;
 mod identity;
+mod large;
 mod liveness;
 mod manager_faults;
 mod mutations;

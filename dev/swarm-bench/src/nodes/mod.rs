@@ -1,17 +1,22 @@
 //! `swarm-bench nodes`: how the costs of real daemons grow with the swarm.
 
-use std::path::Path;
-use std::time::Duration;
+mod busy_host;
+pub(crate) mod services;
 
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
 use overlay_lab::Lab;
-use serde_json::json;
-use swarm_client::api::{Client, items, text};
+use swarm_client::api::{items, text};
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
 use tokio::time::sleep;
 
+use self::services::{create_network, run_service, wait_for_tasks};
 use crate::error::BenchError;
-use crate::managers::host::{ManagerHost, START_TIMEOUT, api_error};
+use crate::managers::host::{ManagerHost, START_TIMEOUT};
 use crate::rows::{RATIO, Row};
 use crate::swarms::{SwarmReport, run_with_swarms};
 
@@ -26,10 +31,14 @@ Rows:
   join/cpu/quarter, …/full    CPU time of all daemons per join, when the swarm has a quarter of its size, and all of it
   idle/small/…, idle/large/…  CPU and traffic of each of the first workers, among a tenth of the nodes and among all
   tasks/running               from `service create` until two tasks per node run, with a published port
-  nodes/down                  nodes that are not ready at the end
+  nodes/declared_down         how often the leader has declared a healthy node down
+  restart/all                 from `kill -9` of all daemons until each has a session again (--faults)
+  partition/all               from the end of a partition that cut off the manager, until all is well (--faults)
+  service/cpu/…               CPU time of one daemon for a service that comes and goes, without and with --flows
 
 Examples:
   swarm-bench nodes
+  swarm-bench nodes --at-once --faults --flows 0
   swarm-bench nodes --nodes 40 --swarm-bin ./older-swarm-bin")]
 pub(crate) struct NodesArgs {
     /// Number of nodes
@@ -39,6 +48,18 @@ pub(crate) struct NodesArgs {
     /// Seconds for which an idle swarm is observed, after as many to settle
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     idle: u16,
+
+    /// Lets all workers join at the same time
+    #[arg(long)]
+    at_once: bool,
+
+    /// Also restarts all daemons at once, and cuts the manager off from all workers
+    #[arg(long)]
+    faults: bool,
+
+    /// Thousands of conntrack entries on the busy host; 0 skips that measurement
+    #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u16).range(..=1000))]
+    flows: u16,
 }
 
 impl NodesArgs {
@@ -59,20 +80,50 @@ impl NodesArgs {
 
     async fn measure(self, dir: &Path) -> Result<Vec<Row>, BenchError> {
         let mut lab = Lab::new().map_err(DemoError::from)?;
-        let manager = ManagerHost::start(&mut lab, dir, 1).await?;
+        let mut swarm = self.start_daemons(&mut lab, dir).await?;
+
+        let mut rows = if self.at_once {
+            swarm.join_at_once().await?
+        } else {
+            self.join_in_turn(&mut swarm).await?
+        };
+        rows.push(swarm.start_tasks().await?);
+        if self.faults {
+            rows.push(swarm.restart_all().await?);
+        }
+
+        // From here on, the leader is right to declare nodes down.
+        let down = count_in_log(&swarm.manager, "node is down");
+        rows.push(Row::new("nodes/declared_down", vec![down as f64], "nodes"));
+        if self.faults {
+            rows.push(swarm.cut_off_manager(&mut lab).await?);
+        }
+
+        drop(swarm);
+        if self.flows > 0 {
+            let node = ManagerHost::start(&mut lab, dir, self.nodes + 1).await?;
+            rows.extend(busy_host::measure(&node, self.flows).await?);
+        }
+        Ok(rows.into_iter().flatten().collect())
+    }
+
+    async fn start_daemons(self, lab: &mut Lab, dir: &Path) -> Result<Swarm, BenchError> {
+        let manager = ManagerHost::start(lab, dir, 1).await?;
         manager.init_swarm().await?;
 
         let mut workers = Vec::new();
         for number in 2..=self.nodes {
-            workers.push(ManagerHost::start(&mut lab, dir, number).await?);
+            workers.push(ManagerHost::start(lab, dir, number).await?);
         }
-        let mut swarm = Swarm {
+        Ok(Swarm {
             manager,
             waiting: workers,
             workers: Vec::new(),
             join_time: Duration::ZERO,
-        };
+        })
+    }
 
+    async fn join_in_turn(self, swarm: &mut Swarm) -> Result<Vec<Option<Row>>, BenchError> {
         // Each cost per join is the average of the last tenth before that size.
         let size = usize::from(self.nodes);
         let tenth = (size / 10).max(2);
@@ -87,15 +138,9 @@ impl NodesArgs {
         let late = swarm.grow_to(size).await?;
         let large = swarm.measure_idle(idle_time).await;
 
-        let api = swarm.manager.client();
-        let start = run_tasks(&api, 2 * size).await?;
-        let nodes = api.get("/nodes").await.map_err(api_error("node ls"))?;
-        let states = items(&nodes, "").iter().map(|it| text(it, "/Status/State"));
-        let down = states.filter(|state| *state != "ready").count();
-
         let traffic = large.traffic.iter().zip(&small.traffic);
         let traffic = traffic.map(|(large, small)| large / small).collect();
-        let rows = [
+        Ok(vec![
             Row::new("join/all", vec![swarm.join_time.as_secs_f64()], "s"),
             Row::new("join/cpu/quarter", vec![early * 1e3], "ms"),
             Row::new("join/cpu/full", vec![late * 1e3], "ms"),
@@ -106,10 +151,7 @@ impl NodesArgs {
             Row::new("idle/large/traffic", large.traffic, "kB/s"),
             Row::new("idle/large/leader_cpu", vec![large.leader_cpu], "%"),
             Row::new("idle/traffic/vs_small", traffic, RATIO),
-            Row::new("tasks/running", vec![start.as_secs_f64()], "s"),
-            Row::new("nodes/down", vec![down as f64], "nodes"),
-        ];
-        Ok(rows.into_iter().flatten().collect())
+        ])
     }
 }
 
@@ -157,6 +199,78 @@ impl Swarm {
         Ok(per_join)
     }
 
+    async fn join_at_once(&mut self) -> Result<Vec<Option<Row>>, BenchError> {
+        let start = clock::now();
+        self.workers.append(&mut self.waiting);
+        let workers = self.workers.iter();
+        try_join_all(workers.map(|it| it.join_swarm_as(&self.manager, "Worker"))).await?;
+        self.wait_until_ready().await?;
+        Ok(vec![seconds_since("join/at_once", start)])
+    }
+
+    /// Starts two tasks per node, in a network of their own and with a published port.
+    async fn start_tasks(&self) -> Result<Option<Row>, BenchError> {
+        let api = self.manager.client();
+        create_network(&api, "app").await?;
+
+        let start = clock::now();
+        run_service(&api, "web", "app", self.replicas(), Some(8080)).await?;
+        Ok(seconds_since("tasks/running", start))
+    }
+
+    async fn restart_all(&mut self) -> Result<Option<Row>, BenchError> {
+        let sessions = self.workers.iter().map(count_sessions).collect::<Vec<_>>();
+        let start = clock::now();
+        self.manager.kill();
+        self.workers.iter_mut().for_each(ManagerHost::kill);
+        self.manager.start_daemon()?;
+        self.workers
+            .iter_mut()
+            .try_for_each(ManagerHost::start_daemon)?;
+
+        wait_until("all workers are back", START_TIMEOUT * 5, async || {
+            sleep(Duration::from_millis(500)).await;
+            let mut workers = self.workers.iter().zip(&sessions);
+            match workers.find(|(it, before)| count_sessions(it) == **before) {
+                Some((worker, _)) => Err(format!("{} has no session", worker.name)),
+                None => Ok(()),
+            }
+        })
+        .await?;
+        Ok(seconds_since("restart/all", start))
+    }
+
+    async fn cut_off_manager(&self, lab: &mut Lab) -> Result<Option<Row>, BenchError> {
+        lab.disconnect(&self.manager.name)
+            .map_err(DemoError::from)?;
+        sleep(PARTITION_TIME).await;
+        lab.reconnect(&self.manager.name).map_err(DemoError::from)?;
+
+        let start = clock::now();
+        self.wait_until_ready().await?;
+        wait_for_tasks(&self.manager.client(), "web", self.replicas()).await?;
+        Ok(seconds_since("partition/all", start))
+    }
+
+    async fn wait_until_ready(&self) -> Result<(), BenchError> {
+        let api = self.manager.client();
+        wait_until("all nodes are ready", START_TIMEOUT * 5, async || {
+            sleep(Duration::from_millis(500)).await;
+            let nodes = api.get("/nodes").await.map_err(|it| it.to_string())?;
+            let states = items(&nodes, "").iter().map(|it| text(it, "/Status/State"));
+            match states.filter(|state| *state != "ready").count() {
+                0 => Ok(()),
+                count => Err(format!("{count} are not")),
+            }
+        })
+        .await?;
+        Ok(())
+    }
+
+    fn replicas(&self) -> usize {
+        2 * (self.workers.len() + 1)
+    }
+
     async fn measure_idle(&self, time: Duration) -> IdleLoad {
         sleep(time).await;
 
@@ -181,37 +295,20 @@ impl Swarm {
     }
 }
 
-/// Creates a service in a network of its own. Returns the time until all its tasks run.
-async fn run_tasks(api: &Client, replicas: usize) -> Result<Duration, BenchError> {
-    let network = json!({"Name": "app", "Driver": "overlay"});
-    let created = api.post("/networks/create", &network).await;
-    created.map_err(api_error("network create"))?;
-
-    let service = json!({
-        "Name": "web",
-        "TaskTemplate": {"ContainerSpec": {"Image": "hello"}, "Networks": [{"Target": "app"}]},
-        "Mode": {"Replicated": {"Replicas": replicas}},
-        "EndpointSpec": {"Ports": [{"TargetPort": 8080, "PublishedPort": 8080}]},
-    });
-    let start = clock::now();
-    let created = api.post("/services/create", &service).await;
-    created.map_err(api_error("service create"))?;
-
-    wait_until("the tasks run", START_TIMEOUT * 5, async || {
-        // Asking more often would take a noticeable share of the leader's time.
-        sleep(Duration::from_millis(200)).await;
-
-        let services = api.get("/services?status=true").await;
-        let services = services.map_err(|error| error.to_string())?;
-        let running = services.pointer("/0/ServiceStatus/RunningTasks");
-        match running.and_then(serde_json::Value::as_u64) {
-            Some(running) if usize::try_from(running) == Ok(replicas) => Ok(()),
-            running => Err(format!("{} of {replicas} run", running.unwrap_or(0))),
-        }
-    })
-    .await?;
-    Ok(start.elapsed())
+fn seconds_since(row: &str, start: Instant) -> Option<Row> {
+    Row::new(row, vec![start.elapsed().as_secs_f64()], "s")
 }
 
+fn count_sessions(worker: &ManagerHost) -> usize {
+    count_in_log(worker, "session with the leader started")
+}
+
+fn count_in_log(node: &ManagerHost, message: &str) -> usize {
+    let log = fs::read_to_string(node.dir.join("log")).unwrap_or_default();
+    log.matches(message).count()
+}
+
+/// Long enough for the leader to give up all workers.
+const PARTITION_TIME: Duration = Duration::from_secs(30);
 /// As many as a swarm of ten nodes has.
 const OBSERVED_WORKERS: usize = 9;
