@@ -104,6 +104,7 @@ impl Vtep {
     pub fn set_network(&mut self, vni: Vni, mut network: Network) -> Result<(), NetworkError> {
         let allowed_sources = std::mem::take(&mut network.allowed_sources);
         let routers = std::mem::take(&mut network.routers);
+        let confined = std::mem::take(&mut network.confined);
         let mut tables = Tables::new(network)?;
         let State {
             networks, ports, ..
@@ -125,9 +126,9 @@ impl Vtep {
         for port in tables.ports() {
             let attachment = Attachment {
                 vni,
-                source_guard: allowed_sources
-                    .get(port)
-                    .map(|allowed| SourceGuard::new(allowed, routers.contains(port))),
+                source_guard: allowed_sources.get(port).map(|allowed| {
+                    SourceGuard::new(allowed, routers.contains(port), confined.contains(port))
+                }),
                 error_limit: ErrorLimit::default(),
             };
             ports.insert(*port, attachment);

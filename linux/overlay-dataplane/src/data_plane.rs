@@ -15,8 +15,8 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId, ReplaceError, Report,
-    State, Tunnel, WorkloadId, WorkloadSettings,
+    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId,
+    ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings,
     driver::{
         self, Request, Shared,
         lock::{LockError, NamespaceLock},
@@ -282,6 +282,18 @@ impl DataPlane {
             return BTreeMap::new();
         };
         self.tunnel_traffic.sent_bytes(&topology)
+    }
+
+    /// The connections that this host has seen since the data plane started: those to its workloads,
+    /// those from its workloads to the outside, and those that entered at its published ports. Add up
+    /// the lists of all hosts to get a map of the cluster.
+    ///
+    /// It reads the kernel's counters in every namespace, so it blocks for about 0.1 ms per workload.
+    /// An entry is forgotten 25 hours after its last connection. Up to a minute of connections is
+    /// lost when their server is removed.
+    #[must_use]
+    pub fn connections(&self) -> Vec<Connections> {
+        self.shared.read_connections()
     }
 
     /// The name of the interface that has [`Config::addr`], and whose MTU limits the tunnels.

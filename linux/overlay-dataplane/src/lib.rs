@@ -14,6 +14,7 @@
 //! | [`Service`] | a name, virtual IPs and published ports |
 //! | [`Endpoint`] | a workload of any host in one network, and whether it is ready |
 //! | [`Workload`] | the interfaces that a network namespace or virtual machine of this host gets |
+//! | [`AccessPolicy`] | who may connect to a service or workload, and where it may connect |
 //! | [`Description`] | all of these together, for [`DataPlane::replace`] |
 //!
 //! [`DataPlane`] runs on a thread of its own, and its async methods work with any runtime. It logs
@@ -24,6 +25,7 @@
 #[macro_use]
 extern crate test_harness;
 
+mod connections;
 mod data_plane;
 mod description;
 pub mod dns;
@@ -34,6 +36,7 @@ mod model;
 mod state;
 mod user_plane;
 
+pub use connections::Connections;
 pub use data_plane::{DataPlane, StartError};
 pub use description::*;
 pub use driver::check::{check_kernel, has_privileges};
@@ -48,6 +51,7 @@ pub use health::traffic::Traffic;
 pub use kernel::host;
 pub use kernel::namespace_sync::clear_namespace;
 pub use model::open_files::OpenFileLimit;
+pub use model::peer::Peer;
 pub use model::report::{DataPlaneFailure, FailedObject, Report};
 pub use state::{Refusal, ReplaceError, Resource, State, UpdateError};
 

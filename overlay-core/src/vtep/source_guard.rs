@@ -16,10 +16,12 @@ pub(super) struct SourceGuard {
     v6: Box<[Ipv6Addr]>,
     /// Whether the port may also use the addresses that no endpoint has.
     is_router: bool,
+    /// Whether it may send only to the addresses of endpoints.
+    is_confined: bool,
 }
 
 impl SourceGuard {
-    pub(super) fn new(allowed: &BTreeSet<IpAddr>, is_router: bool) -> Self {
+    pub(super) fn new(allowed: &BTreeSet<IpAddr>, is_router: bool, is_confined: bool) -> Self {
         let mut v4 = BTreeSet::new();
         let mut v6 = BTreeSet::new();
         for addr in allowed {
@@ -34,6 +36,7 @@ impl SourceGuard {
             v4: v4.into_iter().collect(),
             v6: v6.into_iter().collect(),
             is_router,
+            is_confined,
         }
     }
 
@@ -45,6 +48,10 @@ impl SourceGuard {
         frame: &[u8],
         ethernet: &EthernetFrame<'_>,
     ) -> Result<(), DropReason> {
+        if self.is_confined && needs_router(tables, ethernet) {
+            return Err(DropReason::UnknownNeighbour);
+        }
+
         match ethernet.header.ethertype {
             EtherType::IPV4 => self.check_ipv4(tables, ethernet.payload),
             EtherType::IPV6 => self.check_ipv6(tables, frame, ethernet),
@@ -150,6 +157,24 @@ impl SourceGuard {
     fn may_route_for(&self, tables: &Tables, addr: IpAddr) -> bool {
         self.is_router && addr == addr.to_canonical() && tables.neighbour(addr).is_none()
     }
+}
+
+/// Whether a unicast frame is for an IP address that no endpoint has.
+fn needs_router(tables: &Tables, ethernet: &EthernetFrame<'_>) -> bool {
+    let packet = ethernet.payload;
+    let destination = match ethernet.header.ethertype {
+        EtherType::IPV4 => packet
+            .get(16..)
+            .and_then(<[u8]>::first_chunk::<4>)
+            .map(|it| IpAddr::from(*it)),
+        EtherType::IPV6 => packet
+            .get(24..)
+            .and_then(<[u8]>::first_chunk::<16>)
+            .map(|it| IpAddr::from(*it)),
+        _ => None,
+    };
+    ethernet.header.destination.is_unicast()
+        && destination.is_some_and(|addr| tables.neighbour(addr).is_none())
 }
 
 /// Whether an IPv4 packet is valid without a source address: DHCP requests, and IGMP reports (RFC

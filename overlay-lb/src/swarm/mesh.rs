@@ -3,7 +3,8 @@ use core::net::IpAddr;
 
 use super::{Endpoint, Phase, PortKey, ServicePolicy, View};
 
-/// Where the new flows of one published port go. It is the same on every node.
+/// Where the new flows of one published port go. It is the same on every node, unless the service
+/// prefers local tasks.
 ///
 /// The node that a client contacts selects one of the [`slots`](Self::slots) for a new connection.
 /// The data plane keeps established connections where they are.
@@ -30,15 +31,23 @@ pub struct ServingTask {
     pub addresses: Vec<IpAddr>,
     /// The port on which it listens.
     pub port: u16,
+    /// Whether it is a local task of a service that prefers those.
+    pub is_preferred: bool,
 }
 
 impl PortTable {
     /// The port's slot table. `target` returns what the slots of a task contain, such as a DNAT
     /// target, or `None` if the data plane cannot reach the task.
     pub fn slots<T: Clone>(&self, target: impl Fn(&ServingTask) -> Option<T>) -> Vec<T> {
+        let has_preferred = self
+            .serving
+            .iter()
+            .any(|task| task.is_preferred && target(task).is_some());
+
         let reachable: Vec<(&str, T)> = self
             .serving
             .iter()
+            .filter(|task| task.is_preferred || !has_preferred)
             .filter_map(|task| Some((task.id.as_str(), target(task)?)))
             .collect();
         self.policy.slots(&reachable)
@@ -64,7 +73,7 @@ impl View {
         let serving = tasks
             .iter()
             .filter(|task| task.phase == phase)
-            .filter_map(|task| serving_task(task, port))
+            .filter_map(|task| serving_task(task, port, self.is_preferred(task)))
             .collect();
 
         Some(PortTable {
@@ -76,7 +85,7 @@ impl View {
 }
 
 /// If the task has two targets for the port, the lower one counts.
-fn serving_task(task: &Endpoint, key: PortKey) -> Option<ServingTask> {
+fn serving_task(task: &Endpoint, key: PortKey, is_preferred: bool) -> Option<ServingTask> {
     // A view keeps the ports sorted. A scan would be quadratic for a range of ports.
     let first = task.ports.partition_point(|port| port.key() < key);
     let port = task.ports.get(first).filter(|port| port.key() == key)?;
@@ -86,5 +95,6 @@ fn serving_task(task: &Endpoint, key: PortKey) -> Option<ServingTask> {
         node: task.node.clone(),
         addresses: task.addresses.clone(),
         port: port.target,
+        is_preferred,
     })
 }

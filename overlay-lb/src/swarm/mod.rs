@@ -10,7 +10,10 @@
 //! The three readers use the same [`View`], so a draining task leaves the virtual IP, the mesh and
 //! the names in one step. If no task of a published port is ready, the mesh keeps using the
 //! draining ones. Equal views give equal tables on every node.
+//!
+//! An [`AccessPolicy`] says which clients may use a service at all.
 
+mod access;
 pub mod dns;
 mod endpoint;
 mod mesh;
@@ -18,6 +21,7 @@ mod policy;
 mod view;
 mod vip;
 
+pub use access::{AccessPolicy, AccessRule, AllowList, AllowListError, Permission, PortRange};
 pub use endpoint::{Endpoint, NamedPort, Phase, PortKey, PublishedPort};
 pub use mesh::{PortTable, ServingTask};
 pub use policy::ServicePolicy;

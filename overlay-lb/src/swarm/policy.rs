@@ -31,6 +31,10 @@ pub enum ServicePolicy {
     /// for up to 512 tasks. It grows so that each task has slots; a table of another length moves
     /// nearly all clients.
     ClientAddress,
+
+    /// Like [`PerConnection`](Self::PerConnection), but only among the tasks on the node that selects
+    /// one, as long as any of them is ready. See [`View::seen_from`](super::View::seen_from).
+    PreferLocal,
 }
 
 impl ServicePolicy {
@@ -50,7 +54,7 @@ impl ServicePolicy {
         }
 
         let positions = match self {
-            Self::PerConnection => (0..tasks.len()).collect(),
+            Self::PerConnection | Self::PreferLocal => (0..tasks.len()).collect(),
             Self::ClientAddress => maglev_positions(tasks, maglev_len(tasks.len())),
         };
         positions

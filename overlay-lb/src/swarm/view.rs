@@ -7,7 +7,7 @@ use alloc::{
 };
 use core::net::IpAddr;
 
-use super::{Endpoint, Phase, PortKey};
+use super::{Endpoint, Phase, PortKey, ServicePolicy};
 
 /// All tasks of one network at one moment.
 ///
@@ -26,6 +26,7 @@ use super::{Endpoint, Phase, PortKey};
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct View {
     network: Option<String>,
+    local_node: Option<String>,
     endpoints: BTreeMap<Arc<str>, Endpoint>,
     by_name: Index<String>,
     by_container_name: Index<String>,
@@ -123,6 +124,19 @@ impl View {
     pub fn named(mut self, network: impl Into<String>) -> Self {
         self.network = Some(network.into().to_ascii_lowercase());
         self
+    }
+
+    /// The same view on this node, whose own tasks are the local ones of
+    /// [`ServicePolicy::PreferLocal`](super::ServicePolicy::PreferLocal).
+    #[must_use]
+    pub fn seen_from(mut self, node: impl Into<String>) -> Self {
+        self.local_node = Some(node.into());
+        self
+    }
+
+    /// Whether the task's service prefers it to the tasks of other nodes.
+    pub(super) fn is_preferred(&self, task: &Endpoint) -> bool {
+        task.policy == ServicePolicy::PreferLocal && self.local_node.as_ref() == Some(&task.node)
     }
 
     /// The name of the network, in lower case.

@@ -3,7 +3,8 @@ use core::net::IpAddr;
 
 use super::{ServicePolicy, View};
 
-/// Where the new flows of one virtual IP (VIP) go. It is the same on every node.
+/// Where the new flows of one virtual IP (VIP) go. It is the same on every node, unless the service prefers
+/// local tasks.
 ///
 /// ```
 /// use core::net::IpAddr;
@@ -41,10 +42,12 @@ impl View {
         let policy = tasks.first()?.policy;
 
         let mut ready = Vec::new();
+        let mut preferred = Vec::new();
         for task in tasks.iter().filter(|task| task.takes_new_flows()) {
             for &addr in &task.addresses {
                 if addr.is_ipv4() == vip.is_ipv4() {
                     ready.push((task.id.as_str(), addr));
+                    preferred.extend(self.is_preferred(task).then_some(addr));
                 }
             }
         }
@@ -55,7 +58,8 @@ impl View {
 
         let slots = match policy {
             // Round robin is even with one slot for each backend, however many there are.
-            ServicePolicy::PerConnection => backends.clone(),
+            ServicePolicy::PreferLocal if !preferred.is_empty() => preferred,
+            ServicePolicy::PerConnection | ServicePolicy::PreferLocal => backends.clone(),
             ServicePolicy::ClientAddress => policy.slots(&ready),
         };
         Some(VirtualIp {

@@ -8,6 +8,7 @@
     reason = "tests"
 )]
 
+mod access;
 mod balancer;
 mod bug_reports;
 mod dns;

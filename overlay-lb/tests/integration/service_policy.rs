@@ -12,7 +12,7 @@ fn every_task_has_a_slot_in_a_table_of_an_announced_length() {
         for tasks in [1, 2, 32, 33, 256, 257, 512, 513, 5000] {
             let table = slots(policy, 0..tasks);
             match policy {
-                PerConnection => assert_eq!(table.len(), tasks),
+                PerConnection | ServicePolicy::PreferLocal => assert_eq!(table.len(), tasks),
                 ClientAddress => assert!(ServicePolicy::CLIENT_ADDRESS_LENS.contains(&table.len())),
             }
             let with_slot = BTreeSet::from_iter(table);

@@ -23,7 +23,10 @@ pub use overlay_core::{
 };
 pub use overlay_lb::{
     Protocol,
-    swarm::{NamedPort, Phase, PortKey, PublishedPort, ServicePolicy},
+    swarm::{
+        AccessPolicy, AccessRule, AllowList, AllowListError, NamedPort, Permission, Phase, PortKey,
+        PortRange, PublishedPort, ServicePolicy,
+    },
 };
 pub use overlay_linux::{link::LinkName, netns::NetNs};
 pub use service::{PublishOn, Service};

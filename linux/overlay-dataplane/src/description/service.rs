@@ -5,7 +5,7 @@ use std::{
 
 use ipnet::IpNet;
 
-use super::{NamedPort, Protocol, PublishedPort, ServicePolicy};
+use super::{AccessPolicy, NamedPort, Protocol, PublishedPort, ServicePolicy};
 use crate::NetworkId;
 
 /// A group of workloads with one name. Its members are the [`Endpoint`](super::Endpoint)s that name
@@ -51,6 +51,14 @@ pub struct Service {
     /// Ports for DNS SRV records.
     #[cfg_attr(feature = "serde", serde(default))]
     pub named_ports: Vec<NamedPort>,
+
+    /// Who may connect to its members and its `ports`, and where its members may connect. A change
+    /// also ends the connections that it no longer allows, at their next packet.
+    ///
+    /// Clients are recognised by their [`Endpoint`](super::Endpoint)s, and local members by
+    /// [`Workload::service`](super::Workload::service).
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub access: AccessPolicy,
 }
 
 /// Limits published ports to some interfaces or addresses of a host. The default allows none.
@@ -89,6 +97,7 @@ impl Service {
             publish_on: None,
             policy: ServicePolicy::default(),
             named_ports: Vec::new(),
+            access: AccessPolicy::default(),
         }
     }
 

@@ -4,7 +4,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Interface, LinkName, NetNs, PortKey, PublishOn, PublishedPort};
+use super::{AccessPolicy, Interface, LinkName, NetNs, PortKey, PublishOn, PublishedPort};
 use crate::{NetworkId, ServiceId};
 
 /// A program in a network namespace of this host, such as a container, or a
@@ -78,6 +78,13 @@ pub struct Workload {
     pub is_guarded: bool,
     /// What the host's processes reach through it. It must be the default for a virtual machine.
     pub host_access: HostAccess,
+
+    /// Its policy, if it is not [that of its service](super::Service::access). Set it also if the
+    /// workload must stay protected after its service is removed.
+    ///
+    /// Workloads of one namespace share their way out, so the `allow_to` of each limits all. A virtual
+    /// machine with `allow_from` receives no multicast, broadcast or link-local traffic.
+    pub access: Option<AccessPolicy>,
 }
 
 /// What the processes of the host reach through a [`Workload`].
@@ -228,6 +235,7 @@ impl Workload {
             dns_servers: Vec::new(),
             namespace_dns_servers: Vec::new(),
             host_access: HostAccess::default(),
+            access: None,
         }
     }
 }

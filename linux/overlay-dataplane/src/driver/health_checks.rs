@@ -6,11 +6,18 @@ use std::{panic::resume_unwind, sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::Shared;
-use crate::health::{host::HostChecks, tunnels};
+use crate::{
+    connections::ConnectionMap,
+    health::{host::HostChecks, tunnels},
+};
 
 /// Runs until the data plane stops.
 pub(super) async fn run(shared: Arc<Shared>) {
-    tokio::join!(check_host(&shared), check_tunnels(&shared));
+    tokio::join!(
+        check_host(&shared),
+        check_tunnels(&shared),
+        count_connections(&shared)
+    );
 }
 
 async fn check_host(shared: &Shared) {
@@ -39,6 +46,18 @@ async fn check_tunnels(shared: &Shared) {
         shared
             .tunnel_checks
             .send_modify(|checks| checks.round(&tunnels));
+    }
+}
+
+async fn count_connections(shared: &Arc<Shared>) {
+    loop {
+        sleep(ConnectionMap::READ_INTERVAL).await;
+
+        let shared = Arc::clone(shared);
+        let reading = spawn_blocking(move || drop(shared.read_connections())).await;
+        if let Err(Ok(panic)) = reading.map_err(|error| error.try_into_panic()) {
+            resume_unwind(panic);
+        }
     }
 }
 

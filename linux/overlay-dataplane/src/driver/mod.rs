@@ -40,7 +40,8 @@ use self::{
     kernel_changes::KernelChanges, lock::NamespaceLock, reconciler::Reconciler, tasks::Tasks,
 };
 use crate::{
-    Config, DataPlaneFailure, FailedObject, HostId, Report, State, Tunnel,
+    Config, Connections, DataPlaneFailure, FailedObject, HostId, Report, State, Tunnel,
+    connections::ConnectionMap,
     dns::DnsServers,
     health::{
         echo::EchoRequest, host::HostProblems, path_mtu, stats::Counters, tunnels::TunnelChecks,
@@ -76,6 +77,7 @@ pub(crate) struct Shared {
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
     pub(crate) counters: Counters,
+    connections: Mutex<ConnectionMap>,
     stale_flows: Arc<StaleFlows>,
     keeper: SocketKeeper,
     pub(crate) keeper_failure: KeeperFailure,
@@ -107,6 +109,7 @@ impl Shared {
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::new(keeper.clone()),
             counters: Counters::default(),
+            connections: Mutex::default(),
             stale_flows: Arc::default(),
             keeper,
             keeper_failure,
@@ -138,6 +141,26 @@ impl Shared {
             tunnels.insert(host.clone(), tunnel);
         }
         tunnels
+    }
+
+    /// Reads the kernel's counters of connections, and returns the totals. It blocks.
+    pub(crate) fn read_connections(&self) -> Vec<Connections> {
+        let mut map = self
+            .connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let topology = self.topology.borrow().clone();
+
+        if let Some(topology) = topology {
+            let increases = map.read(&topology);
+
+            // Updates, and the DNS queries behind them, wait while the state is locked.
+            map.expire();
+            for batch in increases.chunks(CONNECTIONS_PER_LOCK) {
+                map.record(batch, &self.read_state(), &topology);
+            }
+        }
+        map.totals()
     }
 
     pub(crate) fn notify_described(&self) {
@@ -599,6 +622,8 @@ fn log_failure(failure: &DataPlaneFailure) {
         FailedObject::Workload(workload) => tracing::warn!(%workload, error, "data plane failure"),
     }
 }
+
+const CONNECTIONS_PER_LOCK: usize = 256;
 
 /// Bounds the work of each pass while the description is broken.
 const MAX_REPORTED_CONTRADICTIONS: usize = 100;

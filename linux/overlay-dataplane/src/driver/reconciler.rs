@@ -186,7 +186,7 @@ impl Reconciler {
             }
         }
 
-        if before.vips != desired.tables.vips {
+        if before.vips != desired.tables.vips || before.members != desired.tables.members {
             self.namespaces.sync(desired, &mut report);
         }
 
@@ -215,6 +215,7 @@ impl Reconciler {
             self.namespaces.sync_shrunk(before, desired, &mut report);
         }
 
+        self.namespaces.protect(desired);
         self.sync_links(desired, &mut report)?;
         if !rules_first {
             self.sync_rules(desired, &mut report);

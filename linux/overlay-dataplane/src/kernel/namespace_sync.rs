@@ -159,6 +159,23 @@ impl Namespaces {
         }
     }
 
+    /// Applies the rules of the namespaces that are about to get a protected interface.
+    pub(crate) fn protect(&mut self, desired: &DesiredState) {
+        let topology = &desired.topology;
+        for namespace in topology.namespaces.values() {
+            if namespace.protected_interfaces().next().is_none() {
+                continue;
+            }
+
+            // The pass meets the same error again later, and reports it for the workload.
+            let applied = self.entry(namespace, topology);
+            let rules = applied.rules.get_or_insert_default();
+            if let Err(error) = rules.protect(desired, namespace, &applied.default_sources) {
+                tracing::debug!(%error, "cannot apply the rules ahead of the links");
+            }
+        }
+    }
+
     /// Applies what differs in all namespaces. The report has the failures of their links.
     pub(crate) fn sync(&mut self, desired: &DesiredState, report: &mut Report) {
         let failures = report.failures.iter();
@@ -201,6 +218,17 @@ impl Namespaces {
         (!usable.workloads.is_empty()).then_some(usable)
     }
 
+    fn entry(&mut self, namespace: &LocalNamespace, topology: &Topology) -> &mut AppliedNamespace {
+        let entry = self.applied.entry(namespace.netns.inode());
+        entry.or_insert_with(|| AppliedNamespace {
+            inputs: Inputs::new(namespace, topology),
+            routes: None,
+            checked: None,
+            default_sources: Vec::new(),
+            rules: None,
+        })
+    }
+
     fn sync_one(
         &mut self,
         namespace: &LocalNamespace,
@@ -208,14 +236,7 @@ impl Namespaces {
         report: &mut Report,
     ) {
         let topology = &desired.topology;
-        let entry = self.applied.entry(namespace.netns.inode());
-        let applied = entry.or_insert_with(|| AppliedNamespace {
-            inputs: Inputs::new(namespace, topology),
-            routes: None,
-            checked: None,
-            default_sources: Vec::new(),
-            rules: None,
-        });
+        let applied = self.entry(namespace, topology);
 
         if !applied.inputs.are_those_of(namespace, topology) {
             applied.inputs = Inputs::new(namespace, topology);

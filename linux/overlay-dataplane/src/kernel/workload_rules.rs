@@ -13,10 +13,11 @@ use overlay_linux::{
 
 use crate::{
     dns,
-    kernel::{boundary, host_access, routing_mesh::delivery},
+    kernel::{boundary, host::link_index, host_access, routing_mesh::delivery},
     model::{
         ip_fields::IpFields,
-        tables::VirtualIps,
+        link_names::{gateway_link_name, overlay_link_name},
+        tables::{Members, VirtualIps},
         topology::{DesiredState, LocalNamespace, Topology},
     },
 };
@@ -26,8 +27,26 @@ use crate::{
 pub(crate) struct WorkloadRules {
     /// Opened when it is needed.
     nft: Option<Nft>,
-    /// The VIPs of each network in the kernel; `None` if the kernel has to be read.
-    applied: Option<Vec<VirtualIps>>,
+    /// `None` if the kernel has to be read.
+    applied: Option<Elements>,
+}
+
+/// The part of the rules that follows from endpoints.
+#[derive(Debug)]
+struct Elements {
+    /// The VIPs of each network.
+    vips: Vec<VirtualIps>,
+    /// The possible clients of each protected interface.
+    members: Vec<Members>,
+}
+
+impl Elements {
+    fn new(state: &DesiredState, namespace: &LocalNamespace) -> Self {
+        Self {
+            vips: state.vips_of(namespace).cloned().collect(),
+            members: state.members_of(namespace),
+        }
+    }
 }
 
 impl WorkloadRules {
@@ -56,7 +75,7 @@ impl WorkloadRules {
             .is_some_and(|nft| nft.is_unchanged().unwrap_or(false))
     }
 
-    /// Applies the VIPs of the namespace's networks with one transaction. Returns the number of
+    /// Applies the rules of the namespace with one transaction. Returns the number of
     /// changes.
     pub(crate) fn sync(
         &mut self,
@@ -64,9 +83,9 @@ impl WorkloadRules {
         namespace: &LocalNamespace,
         default_sources: &[IpAddr],
     ) -> Result<usize, NftError> {
-        let desired: Vec<VirtualIps> = state.vips_of(namespace).cloned().collect();
+        let desired = Elements::new(state, namespace);
 
-        let changes = match self.update(&namespace.netns, &desired) {
+        let changes = match self.update(namespace, &desired) {
             Some(changes) => changes,
             None => {
                 let rules = ruleset(&state.topology, namespace, &desired, default_sources);
@@ -78,30 +97,64 @@ impl WorkloadRules {
         Ok(changes)
     }
 
-    /// Changes only the VIPs that differ. Returns the number of changes; `None` if the kernel has
+    /// Applies the rules ahead of a protected interface that is about to be created. The namespace's
+    /// programs may be running already, and would be open to everyone for a moment.
+    pub(crate) fn protect(
+        &mut self,
+        state: &DesiredState,
+        namespace: &LocalNamespace,
+        default_sources: &[IpAddr],
+    ) -> Result<(), NftError> {
+        let is_missing = |link| !matches!(link_index(&link), Ok(Some(_)));
+        let mut interfaces = namespace.protected_interfaces();
+        if !interfaces.any(|it| is_missing(overlay_link_name(&namespace.netns, it.interface))) {
+            return Ok(());
+        }
+
+        let elements = Elements::new(state, namespace);
+        let mut rules = ruleset(&state.topology, namespace, &elements, default_sources);
+        if is_missing(gateway_link_name(&namespace.netns)) {
+            rules.tables.remove(&TableKey::netdev(GATEWAY_TABLE));
+        }
+
+        self.applied = None;
+        self.socket(&namespace.netns)?.reconcile(&rules).map(drop)
+    }
+
+    /// Changes only the elements that differ. Returns the number of changes; `None` if the kernel has
     /// to be read.
-    fn update(&mut self, netns: &NetNs, desired: &[VirtualIps]) -> Option<usize> {
+    fn update(&mut self, namespace: &LocalNamespace, desired: &Elements) -> Option<usize> {
         let applied = self.applied.take()?;
-        if applied.len() != desired.len() {
+        if applied.vips.len() != desired.vips.len() {
             return None;
         }
 
         let mut changed = Vec::new();
-        for (old, new) in applied.iter().zip(desired) {
+        for (old, new) in applied.vips.iter().zip(&desired.vips) {
             changed.extend(old.changed_keys(new));
-        }
-        if changed.is_empty() {
-            return Some(0);
         }
 
         // The first VIP of an IP version creates a table, which an update cannot do.
-        if ip_versions(&applied) != ip_versions(desired) {
+        if !changed.is_empty() && ip_versions(&applied.vips) != ip_versions(&desired.vips) {
             return None;
         }
 
-        let from = entries(&applied, &changed);
-        let to = entries(desired, &changed);
-        let report = self.socket(netns).ok()?.update(&from, &to).ok()?;
+        let mut from = entries(&applied.vips, &changed);
+        let mut to = entries(&desired.vips, &changed);
+        let members = applied.members.iter().zip(&desired.members);
+        for (interface, (old, new)) in namespace.protected_interfaces().zip(members) {
+            boundary::add_client_elements(&mut from, interface, old, new);
+            boundary::add_client_elements(&mut to, interface, new, old);
+        }
+        if from == to {
+            return Some(0);
+        }
+
+        let report = self
+            .socket(&namespace.netns)
+            .ok()?
+            .update(&from, &to)
+            .ok()?;
         Some(report.ops.len())
     }
 
@@ -113,15 +166,15 @@ impl WorkloadRules {
     }
 }
 
-/// All rules of a namespace with these networks.
+/// All rules of a namespace.
 fn ruleset(
     topology: &Topology,
     namespace: &LocalNamespace,
-    networks: &[VirtualIps],
+    elements: &Elements,
     default_sources: &[IpAddr],
 ) -> Ruleset {
     let mut vips = BTreeMap::new();
-    for (vip, backends) in networks.iter().flat_map(VirtualIps::iter) {
+    for (vip, backends) in elements.vips.iter().flat_map(VirtualIps::iter) {
         vips.insert(*vip, servers(backends));
     }
 
@@ -147,7 +200,11 @@ fn ruleset(
             }
         }
     }
-    boundary::add_namespace_table(&mut rules, namespace);
+    boundary::add_namespace_tables(&mut rules, topology, namespace);
+    for (interface, members) in namespace.protected_interfaces().zip(&elements.members) {
+        boundary::add_client_elements(&mut rules, interface, members, &Members::default());
+    }
+
     if let Some(chain) = delivery::accept_frames(namespace) {
         let table = rules.table(TableKey::netdev(GATEWAY_TABLE));
         table.chain("published", chain);
@@ -233,7 +290,9 @@ fn entries(networks: &[VirtualIps], selected: &[&IpAddr]) -> Ruleset {
 
 fn servers(vip: &VirtualIp) -> VipServers {
     match vip.policy {
-        ServicePolicy::PerConnection => VipServers::RoundRobin(vip.slots.clone()),
+        ServicePolicy::PerConnection | ServicePolicy::PreferLocal => {
+            VipServers::RoundRobin(vip.slots.clone())
+        }
         ServicePolicy::ClientAddress => VipServers::ByClientAddress(vip.slots.clone()),
     }
 }

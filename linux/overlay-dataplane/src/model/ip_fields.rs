@@ -14,6 +14,10 @@ pub(crate) struct IpFields {
     pub(crate) version: IpVersion,
     pub(crate) source: Field,
     pub(crate) destination: Field,
+    /// The source of the packet that has opened the connection.
+    pub(crate) client: Field,
+    /// Its destination, before DNAT.
+    pub(crate) server: Field,
     pub(crate) address_type: Type,
 }
 
@@ -22,6 +26,8 @@ impl IpFields {
         version: IpVersion::V4,
         source: Field::IpSource,
         destination: Field::IpDestination,
+        client: Field::CtIpSource,
+        server: Field::CtIpDestination,
         address_type: Type::Ipv4,
     };
 
@@ -29,6 +35,8 @@ impl IpFields {
         version: IpVersion::V6,
         source: Field::Ip6Source,
         destination: Field::Ip6Destination,
+        client: Field::CtIp6Source,
+        server: Field::CtIp6Destination,
         address_type: Type::Ipv6,
     };
 

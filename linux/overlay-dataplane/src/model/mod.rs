@@ -7,6 +7,7 @@ pub(crate) mod gateway;
 pub(crate) mod ip_fields;
 pub(crate) mod link_names;
 pub(crate) mod open_files;
+pub(crate) mod peer;
 pub(crate) mod report;
 pub(crate) mod shared_map;
 pub(crate) mod tables;

@@ -9,7 +9,7 @@ use std::{
 use overlay_lb::swarm::{PortTable, VirtualIp};
 use overlay_linux::link::RemoteEndpoint;
 
-use crate::{MacAddr, NetworkId, PortKey, model::shared_map::SharedMap};
+use crate::{MacAddr, NetworkId, Peer, PortKey, model::shared_map::SharedMap};
 
 /// The ready members and the slots of each VIP of a network.
 pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<VirtualIp>>;
@@ -18,6 +18,17 @@ pub(crate) type RemoteEndpoints = SharedMap<RemoteEndpoint, ()>;
 /// The VTEPs that get a copy of each multicast and broadcast frame of a network: those of the other
 /// hosts with an endpoint in it.
 pub(crate) type FloodList = SharedMap<IpAddr, ()>;
+/// The endpoints of a network on all hosts, by each of their addresses.
+pub(crate) type Members = SharedMap<(IpAddr, MacAddr), Arc<Member>>;
+
+/// Who is behind an address.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) struct Member {
+    pub(crate) peer: Peer,
+    /// The name by which policies allow it.
+    pub(crate) service_name: Option<String>,
+}
+
 /// The backends of each published port.
 pub(crate) type Ports = SharedMap<PortKey, Arc<PortTable>>;
 
@@ -31,6 +42,8 @@ pub(crate) struct Tables {
     pub(crate) remote: BTreeMap<NetworkId, RemoteEndpoints>,
     /// Without the ingress network. They change only together with `remote`.
     pub(crate) flood_lists: BTreeMap<NetworkId, FloodList>,
+    /// Without the ingress network.
+    pub(crate) members: BTreeMap<NetworkId, Members>,
 }
 
 impl Tables {
@@ -57,4 +70,14 @@ pub(crate) fn remote_with_ip(
     };
     let entries = all.iter_from(&lowest).map(|(remote, ())| remote);
     entries.take_while(move |remote| remote.ip == ip)
+}
+
+/// The members with an address. There are several while one replaces another.
+pub(crate) fn members_with_ip(
+    all: &Members,
+    ip: IpAddr,
+) -> impl Iterator<Item = (MacAddr, &Member)> {
+    let entries = all.iter_from(&(ip, MacAddr::ZERO));
+    let with_ip = entries.take_while(move |((other, _), _)| *other == ip);
+    with_ip.map(|((_, mac), member)| (*mac, &**member))
 }

@@ -11,11 +11,11 @@ use overlay_core::seal::{Seal, Session};
 use overlay_linux::link::IpVersion;
 
 use crate::{
-    Host, HostAccess, HostId, Keyring, LinkName, MacAddr, NetNs, NetworkId, PortKey, PublishOn,
-    PublishedPort, Vni, WorkloadId, WorkloadSettings,
+    AccessPolicy, AllowList, Host, HostAccess, HostId, Keyring, LinkName, MacAddr, NetNs,
+    NetworkId, PortKey, PublishOn, PublishedPort, Vni, WorkloadId, WorkloadSettings,
     model::{
         gateway::GatewayBridge,
-        tables::{Tables, VirtualIps},
+        tables::{Members, Tables, VirtualIps},
         underlay::Underlay,
     },
 };
@@ -49,11 +49,25 @@ pub(crate) struct Topology {
     pub(crate) namespaces: BTreeMap<u64, LocalNamespace>,
     /// Published ports that are open at some of the host's addresses only.
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
+    /// Published ports that some clients may not use.
+    pub(crate) port_access: BTreeMap<PortKey, PortAccess>,
     /// Addresses of the host at which another program listens on a published port, and keeps it.
     pub(crate) kept_ports: BTreeSet<(PortKey, IpAddr)>,
     pub(crate) gateway: GatewayBridge,
     /// `None`: nothing can be encrypted yet.
     pub(crate) seal_session: Option<Session>,
+}
+
+/// Who may use a published port.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct PortAccess {
+    /// The outside clients; `None` means all.
+    pub(crate) outside: Option<AllowList<IpNet>>,
+    /// The local workloads, by their addresses on the gateway bridge.
+    pub(crate) workloads: BTreeSet<Ipv4Addr>,
+    /// Whether the other hosts are excepted from `outside`.
+    pub(crate) refuses_hosts: bool,
+    pub(crate) is_audit: bool,
 }
 
 /// The ingress network, as this host sees it.
@@ -127,6 +141,7 @@ pub(crate) struct LocalWorkload {
     /// Whether it may send only from its own addresses.
     pub(crate) is_guarded: bool,
     pub(crate) host_access: HostAccess,
+    pub(crate) access: AccessPolicy,
 }
 
 /// A workload's interface in an overlay network.
@@ -149,6 +164,14 @@ pub(crate) struct LocalInterface {
 pub(crate) struct OverlayInterface<'s> {
     pub(crate) network: &'s OverlayNetwork,
     pub(crate) interface: &'s LocalInterface,
+}
+
+/// An interface of a workload that only some services may connect to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProtectedInterface<'s> {
+    pub(crate) interface: &'s LocalInterface,
+    pub(crate) clients: &'s AllowList<String>,
+    pub(crate) is_audit: bool,
 }
 
 /// The TAP device of a virtual machine.
@@ -185,6 +208,13 @@ impl Jail {
 }
 
 impl DesiredState {
+    /// The members of the network of each of a namespace's protected interfaces.
+    pub(crate) fn members_of(&self, namespace: &LocalNamespace) -> Vec<Members> {
+        let interfaces = namespace.protected_interfaces();
+        let members = interfaces.map(|it| self.tables.members.get(&it.interface.network));
+        members.map(|it| it.cloned().unwrap_or_default()).collect()
+    }
+
     /// The VIPs of a namespace's networks.
     pub(crate) fn vips_of(&self, namespace: &LocalNamespace) -> impl Iterator<Item = &VirtualIps> {
         let interfaces = namespace.interfaces();
@@ -217,6 +247,25 @@ impl Topology {
         let has_known_workloads = namespaces.all(|it| it.is_part_of(earlier));
 
         has_same_devices && has_known_networks && has_known_workloads
+    }
+
+    /// The addresses of all peers, and this host's public one, which is not local behind NAT.
+    pub(crate) fn host_addresses(&self) -> Vec<IpAddr> {
+        let mut addresses = vec![self.vtep];
+        for peer in self.peers.values() {
+            addresses.push(peer.vtep);
+            addresses.extend(peer.control_addr);
+            addresses.extend(&peer.profile.addresses);
+        }
+        addresses
+    }
+
+    /// Whether published ports are open at this address, on any host.
+    pub(crate) fn is_host_address(&self, addr: IpAddr) -> bool {
+        let mut versions = self.gateway.ip_versions().iter();
+        versions.any(|ip| self.gateway.own(ip.version).addr() == addr)
+            || self.underlay.has_address(addr)
+            || self.host_addresses().contains(&addr)
     }
 
     /// The length of packets that fit into the tunnels of the ingress network to all hosts.
@@ -356,6 +405,38 @@ impl LocalNamespace {
         self.workloads.iter().flat_map(|it| &it.interfaces)
     }
 
+    /// The interfaces of those of its workloads that limit their clients.
+    pub(crate) fn protected_interfaces(&self) -> impl Iterator<Item = ProtectedInterface<'_>> {
+        self.workloads.iter().flat_map(|workload| {
+            workload.interfaces.iter().filter_map(|interface| {
+                Some(ProtectedInterface {
+                    interface,
+                    clients: workload.access.allow_from.as_ref()?,
+                    is_audit: workload.access.is_audit,
+                })
+            })
+        })
+    }
+
+    /// Where it may connect through the gateway, and whether that is only audited. The host cannot
+    /// tell its workloads apart, so all their limits apply. `None` if there is none.
+    pub(crate) fn allowed_destinations(&self) -> Option<(AllowList<IpNet>, bool)> {
+        [false, true].into_iter().find_map(|is_audit| {
+            let policies = self.workloads.iter().map(|it| &it.access);
+            let lists = policies
+                .filter(|it| it.is_audit == is_audit)
+                .filter_map(|it| it.allow_to.clone());
+            let common = lists.reduce(|one, other| {
+                if one == other {
+                    one
+                } else {
+                    one.intersection(&other)
+                }
+            })?;
+            Some((common, is_audit))
+        })
+    }
+
     /// Those of its workloads that serve ports of the routing mesh.
     pub(crate) fn mesh_endpoints(&self) -> impl Iterator<Item = IngressEndpoint> {
         self.workloads.iter().filter_map(|it| it.ingress)
@@ -413,6 +494,12 @@ impl LocalInterface {
 }
 
 impl LocalWorkload {
+    /// Whether it may send only to the endpoints of its overlay networks. Otherwise a neighbour that
+    /// routes, such as a VPN gateway, would be a way around its `allow_to`.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.access.allow_to.is_some() && !self.access.is_audit
+    }
+
     pub(crate) fn has_published_ports(&self) -> bool {
         self.ingress.is_some() || !self.host_ports.is_empty()
     }

@@ -166,7 +166,7 @@ impl State {
         subnets.any(|subnet| subnet.contains(&addr))
     }
 
-    fn service_of(&self, workload: &Workload) -> Option<&Service> {
+    pub(super) fn service_of(&self, workload: &Workload) -> Option<&Service> {
         let state = self.services.get(workload.service.as_ref()?)?;
         Some(&state.service)
     }

@@ -8,8 +8,9 @@ use overlay_linux::link::RemoteEndpoint;
 
 use super::{EndpointKey, State, UpdateError, claims};
 use crate::{
-    Endpoint, HostId, Interface, NetworkId, ObjectId, PortKey, Service, WorkloadId,
-    kernel::multicast, model::tables::Tables,
+    Endpoint, HostId, Interface, NetworkId, ObjectId, Peer, PortKey, Service, WorkloadId,
+    kernel::multicast,
+    model::tables::{Member, Tables},
 };
 
 impl State {
@@ -75,7 +76,7 @@ impl State {
         self.networks.values().flat_map(|state| &state.endpoints)
     }
 
-    /// Whether an FDB entry, a DNS name or a VIP of the network contains the address.
+    /// Whether an FDB entry, a DNS name, a VIP or a policy of the network contains the address.
     ///
     /// If this is false and a later [`sync`](crate::DataPlane::sync) succeeds, this host sends
     /// nothing new to the address. When that holds on all hosts, the address can be used again.
@@ -148,6 +149,7 @@ impl State {
             network.changed_vips.extend(backend.vips);
         }
         self.set_remote_entries(&endpoint, false);
+        self.set_member_entries(&key.workload, &endpoint, false);
 
         let owner = ObjectId::Endpoint(key.workload.clone());
         self.claims
@@ -164,6 +166,7 @@ impl State {
 
     fn insert_endpoint(&mut self, workload: WorkloadId, endpoint: Endpoint) {
         self.set_remote_entries(&endpoint, true);
+        self.set_member_entries(&workload, &endpoint, true);
         let Some(network) = self.networks.get_mut(&endpoint.interface.network) else {
             return;
         };
@@ -218,6 +221,41 @@ impl State {
         }
     }
 
+    /// Adds or removes the entries by which policies and counters recognise an endpoint.
+    fn set_member_entries(&mut self, workload: &WorkloadId, endpoint: &Endpoint, is_present: bool) {
+        let Interface {
+            network,
+            addresses,
+            mac,
+        } = &endpoint.interface;
+        let network = self.networks.get_mut(network);
+        let Some(network) = network.filter(|it| !it.network.is_ingress()) else {
+            return;
+        };
+
+        let service = endpoint
+            .service
+            .as_ref()
+            .and_then(|id| self.services.get(id));
+        let member = Arc::new(Member {
+            peer: Peer::of(workload, endpoint.service.as_ref()),
+            service_name: service.map(|it| it.service.name.clone()),
+        });
+        for ip in multicast::with_link_local(addresses.iter().copied(), *mac) {
+            network
+                .members
+                .set((ip, *mac), is_present.then(|| Arc::clone(&member)));
+        }
+
+        for &addr in addresses {
+            if is_present {
+                self.former_peers.remove(&addr);
+            } else {
+                self.remember_peer(addr, member.peer.clone());
+            }
+        }
+    }
+
     /// Ends an update: computes each changed entry of the tables once.
     pub(crate) fn finish_update(&mut self) {
         for network in self.networks.values_mut() {
@@ -266,6 +304,7 @@ impl State {
 
             if !state.network.is_ingress() {
                 tables.vips.insert(id.clone(), state.vips.clone());
+                tables.members.insert(id.clone(), state.members.clone());
                 tables
                     .flood_lists
                     .insert(id.clone(), state.flood_list.clone());

@@ -6,12 +6,14 @@
 //!                                           └───▶ DNS answers
 //! ```
 
+mod access;
 mod claims;
 mod dns;
 mod endpoints;
 mod error;
 mod namespaces;
 mod network_state;
+mod peers;
 mod replace;
 mod taps;
 mod topology;
@@ -19,6 +21,7 @@ mod workloads;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::Arc,
 };
 
@@ -29,8 +32,8 @@ use network_state::NetworkState;
 use workloads::AttachedWorkload;
 
 use crate::{
-    Description, Host, HostId, NetNs, Network, NetworkId, ObjectId, PortKey, Service, ServiceId,
-    WorkloadId,
+    Description, Host, HostId, NetNs, Network, NetworkId, ObjectId, Peer, PortKey, Service,
+    ServiceId, WorkloadId,
     kernel::{routing_mesh, tap::Pins},
     model::{gateway::GatewayAddresses, tables::Ports, underlay::ProbeResults},
 };
@@ -62,6 +65,8 @@ pub struct State {
     /// The namespaces of the workloads, by inode.
     namespaces: BTreeMap<u64, SharedNamespace>,
     claims: Claims,
+    /// The last owners of addresses that nobody has now.
+    former_peers: BTreeMap<IpAddr, Peer>,
     gateway: GatewayAddresses,
     host_netns: Arc<NetNs>,
     /// Where an earlier data plane may have left the routers of virtual machines.
@@ -108,6 +113,7 @@ impl State {
             workloads: BTreeMap::new(),
             namespaces: BTreeMap::new(),
             claims: Claims::default(),
+            former_peers: BTreeMap::new(),
             gateway,
             host_netns: Arc::new(host_netns),
             pins: None,
@@ -220,7 +226,7 @@ impl State {
         match self.networks.get_mut(&id) {
             Some(state) => state.set_network(&id, network),
             None => {
-                let state = NetworkState::new(&id, network);
+                let state = NetworkState::new(&id, network, &self.this_host);
                 self.networks.insert(id, state);
                 self.has_changed_stacks = true;
             }
@@ -307,7 +313,7 @@ impl State {
 
         // The tables contain a copy of the service's names, VIPs and ports for each member.
         let members = self.take_service(&id);
-        self.note_service_change(&service);
+        self.note_service_change(&id, &service);
         self.claims
             .add(&ObjectId::Service(id.clone()), claims::of_service(&service));
 
@@ -337,7 +343,7 @@ impl State {
         let members = self.take_endpoints(state.members.iter().cloned().collect());
 
         if let Some(state) = self.services.remove(id) {
-            self.note_service_change(&state.service);
+            self.note_service_change(id, &state.service);
             self.claims.remove(
                 &ObjectId::Service(id.clone()),
                 claims::of_service(&state.service),
@@ -347,10 +353,14 @@ impl State {
     }
 
     /// Records what a service affects besides its members, when it is added or removed.
-    fn note_service_change(&mut self, service: &Service) {
+    fn note_service_change(&mut self, id: &ServiceId, service: &Service) {
         self.has_changed_stacks |= service.stack.is_some();
 
-        if service.publish_on.is_some() {
+        // The name of a local workload's service decides which published ports it may use.
+        let is_local = self
+            .workloads()
+            .any(|(_, it)| it.service.as_ref() == Some(id));
+        if service.publish_on.is_some() || !service.access.is_open() || is_local {
             self.topology_version += 1;
         }
     }

@@ -12,8 +12,8 @@ use overlay_linux::link::RemoteEndpoint;
 
 use super::error::UpdateError;
 use crate::{
-    Endpoint, Network, NetworkId, WorkloadId,
-    model::tables::{self, FloodList, RemoteEndpoints, VirtualIps},
+    Endpoint, HostId, Network, NetworkId, WorkloadId,
+    model::tables::{self, FloodList, Members, RemoteEndpoints, VirtualIps},
 };
 
 #[derive(Clone, Debug)]
@@ -25,6 +25,8 @@ pub(super) struct NetworkState {
     /// The FDB and neighbour entries for the endpoints of other hosts.
     pub(super) remote: RemoteEndpoints,
     pub(super) flood_list: FloodList,
+    /// Empty in the ingress network.
+    pub(super) members: Members,
     /// The number of entries in `remote` for each VTEP of the flood list.
     entries_per_vtep: BTreeMap<IpAddr, usize>,
     pub(super) vips: VirtualIps,
@@ -33,9 +35,12 @@ pub(super) struct NetworkState {
 }
 
 impl NetworkState {
-    pub(super) fn new(id: &NetworkId, network: Network) -> Self {
+    pub(super) fn new(id: &NetworkId, network: Network, this_host: &HostId) -> Self {
         Self {
-            view: View::default().named(dns_name(id, &network)),
+            view: View::default()
+                .named(dns_name(id, &network))
+                .seen_from(this_host.as_str()),
+            members: Members::default(),
             network,
             endpoints: BTreeMap::new(),
             remote: RemoteEndpoints::default(),
@@ -93,10 +98,11 @@ impl NetworkState {
         }
     }
 
-    /// Whether an FDB entry, a name or a VIP contains the address.
+    /// Whether an FDB entry, a name, a VIP or a policy contains the address.
     pub(super) fn uses_address(&self, ip: IpAddr) -> bool {
         let mut remote = tables::remote_with_ip(&self.remote, ip);
-        remote.next().is_some() || self.view.contains_address(ip)
+        let mut members = tables::members_with_ip(&self.members, ip);
+        remote.next().is_some() || members.next().is_some() || self.view.contains_address(ip)
     }
 }
 

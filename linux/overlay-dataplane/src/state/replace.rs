@@ -65,6 +65,7 @@ impl State {
             workloads: self.workloads.clone(),
             namespaces: self.namespaces.clone(),
             claims: self.claims.clone(),
+            former_peers: self.former_peers.clone(),
             gateway: self.gateway.clone(),
             host_netns: Arc::clone(&self.host_netns),
             pins: self.pins.clone(),

@@ -68,6 +68,7 @@ impl State {
             namespaces: self.local_namespaces(&workloads),
             workloads,
             publish_on: self.limited_ports(),
+            port_access: self.port_access(),
             kept_ports: BTreeSet::new(),
             seal_session: session,
         }
@@ -192,6 +193,7 @@ impl State {
             is_internal: self.is_internal(workload),
             is_guarded: workload.is_guarded,
             host_access: workload.host_access,
+            access: self.access_of(workload),
         }
     }
 

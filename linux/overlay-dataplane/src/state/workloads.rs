@@ -209,6 +209,7 @@ impl State {
         let id = id.into();
         if let Some(removed) = self.workloads.remove(&id) {
             self.leave_namespace(&id, &removed.netns);
+            self.remember_workload(&id, &removed);
             self.claims.remove(
                 &ObjectId::Workload(id),
                 claims::of_workload(&removed.workload),

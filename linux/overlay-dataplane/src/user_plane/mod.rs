@@ -288,6 +288,9 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
                 if !workload.is_guarded {
                     table.routers.insert(port);
                 }
+                if workload.is_confined() {
+                    table.confined.insert(port);
+                }
             }
         }
     }

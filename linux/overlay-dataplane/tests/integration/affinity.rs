@@ -1,4 +1,4 @@
-//! [`ServicePolicy::ClientAddress`], with many client addresses.
+//! How each [`ServicePolicy`] selects a workload.
 
 use std::{
     collections::BTreeSet,
@@ -7,12 +7,12 @@ use std::{
 };
 
 use ipnet::IpNet;
-use overlay_dataplane::{NetNs, Protocol, Service, ServicePolicy};
+use overlay_dataplane::{NetNs, Phase, Protocol, Service, ServicePolicy};
 use socket2::{Domain, Socket, Type};
 
 use crate::{
     cluster::Cluster,
-    programs::{answer_timeout, ask, ask_again, ask_udp, ip, serve},
+    programs::{answer_timeout, ask, ask_again, ask_udp, connect, ip, serve},
 };
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -87,6 +87,52 @@ fn a_vip_follows_the_policy_of_its_service() {
     assert_eq!(reached_by(&clients[0], vip, 80).len(), 3);
 }
 
+#[test(namespaces)]
+fn a_local_workload_is_preferred_while_it_is_ready() {
+    let cluster = Cluster::new(3);
+    cluster.add_network(1, |_| {});
+    set_service(&cluster, ServicePolicy::PreferLocal);
+    for number in [0, 1, 3] {
+        add_member(&cluster, number, &[0, 1]);
+    }
+    let clients = [0, 1, 2].map(|host| cluster.add_workload(host.into(), 50 + host, &[1], None));
+
+    let reached = |host: usize| {
+        let by_vip = reached_by(&clients[host], ip("10.0.1.100"), 80);
+        assert_eq!(
+            by_vip,
+            reached_by(&cluster.client, cluster.addr(host), 8080)
+        );
+        by_vip.into_iter().collect::<String>()
+    };
+    assert_eq!([0, 1, 2].map(reached), ["ad", "b", "abd"]);
+
+    cluster.update_all(|state| {
+        for network in ["ingress", "1"] {
+            let mut endpoint = state.endpoint("w12", network).unwrap().clone();
+            endpoint.phase = Phase::Draining;
+            state.set_endpoint("w12", endpoint).unwrap();
+        }
+    });
+    assert_eq!(reached(1), "ad");
+}
+
+/// Beyond 32 workloads, the table of a port has empty slots.
+#[test(namespaces)]
+fn each_of_many_workloads_gets_connections_and_none_is_lost() {
+    let cluster = Cluster::new(1);
+    set_service(&cluster, ServicePolicy::PerConnection);
+    for number in 11..44 {
+        let netns = cluster.add_workload(0, number, &[0], Some("web"));
+        serve(&netns, number.to_string().leak());
+    }
+
+    let answers =
+        (0..1000).map(|_| ask_again(&connect(&cluster.client, cluster.addr(0), 8080).unwrap()));
+    let reached: BTreeSet<_> = answers.map(|answer| name_in(&answer.unwrap())).collect();
+    assert_eq!(reached.len(), 33);
+}
+
 fn set_service(cluster: &Cluster, policy: ServicePolicy) {
     let mut service = Service::new("web")
         .with_vip("1", ip("10.0.1.100"))
@@ -151,9 +197,9 @@ fn ask_udp_from(client: SocketAddr, host: IpAddr) -> String {
     (0..20).find_map(|_| ask_udp(&socket)).unwrap()
 }
 
-/// The workloads that 20 connections reach.
+/// The workloads that 60 connections reach.
 fn reached_by(client: &NetNs, to: IpAddr, port: u16) -> BTreeSet<String> {
-    let answers = (0..20).filter_map(|_| ask(client, to, port));
+    let answers = (0..60).filter_map(|_| ask(client, to, port));
     answers.map(|answer| name_in(&answer)).collect()
 }
 

@@ -29,6 +29,7 @@ mod nat;
 mod networks;
 mod other_runtimes;
 mod path_mtu;
+mod policies;
 mod presence;
 mod programs;
 mod published_ports;

@@ -16,8 +16,11 @@ use test_harness::scaled;
 /// Serves port 80 of `addr` with TCP and UDP. Each line and datagram is answered with the server's
 /// name and the client's address.
 pub(crate) fn serve_at(netns: &NetNs, addr: &str, name: &'static str) {
-    let addr = SocketAddr::new(addr.parse().unwrap(), 80);
+    serve_port(netns, (ip(addr), 80).into(), name);
+}
 
+/// The same at any port.
+pub(crate) fn serve_port(netns: &NetNs, addr: SocketAddr, name: &'static str) {
     let listener = netns.run(|| TcpListener::bind(addr)).unwrap().unwrap();
     thread::spawn(move || {
         while let Ok((stream, client)) = listener.accept() {

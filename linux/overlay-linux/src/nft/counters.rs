@@ -7,6 +7,7 @@ use super::error::NftError;
 use super::handle::Nft;
 use super::ruleset::TableKey;
 use super::uapi::*;
+use super::value::{Type, Value};
 use crate::netlink::{Attributes, attributes, find, find_u64};
 
 impl Nft {
@@ -20,12 +21,53 @@ impl Nft {
         table: &TableKey,
         set: &str,
     ) -> Result<BTreeMap<IpAddr, u64>, NftError> {
+        self.counters(
+            table,
+            set,
+            NFTA_COUNTER_BYTES,
+            |key| match <[u8; 4]>::try_from(key) {
+                Ok(ipv4) => Some(ipv4.into()),
+                Err(_) => <[u8; 16]>::try_from(key).ok().map(IpAddr::from),
+            },
+        )
+    }
+
+    /// The packets that each element of a [tally](super::Set::tally) has counted. `key` is the type
+    /// of its key, whose components must be numbers or addresses.
+    ///
+    /// # Errors
+    /// [`NftError::Rejected`] if the set does not exist; [`NftError::Busy`] if rules change meanwhile.
+    pub fn packets_by_key(
+        &mut self,
+        table: &TableKey,
+        set: &str,
+        key: &[Type],
+    ) -> Result<BTreeMap<Vec<Value>, u64>, NftError> {
+        self.counters(table, set, NFTA_COUNTER_PACKETS, |bytes| {
+            Value::decode(bytes, key)
+        })
+    }
+
+    /// One of the two numbers of each element's counter.
+    fn counters<K: Ord>(
+        &mut self,
+        table: &TableKey,
+        set: &str,
+        number: u16,
+        decode: impl Fn(&[u8]) -> Option<K>,
+    ) -> Result<BTreeMap<K, u64>, NftError> {
         let mut filter = Attributes::default();
         filter
             .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)
             .put_str(NFTA_SET_ELEM_LIST_SET, set);
 
-        let mut bytes = BTreeMap::new();
+        let read = |element: &[u8]| {
+            let key = find(find(element, NFTA_SET_ELEM_KEY)?, NFTA_DATA_VALUE)?;
+            let counter = find(find(element, NFTA_SET_ELEM_EXPR)?, NFTA_EXPR_DATA)?;
+            decode(key).zip(find_u64(counter, number))
+        };
+
+        let mut counters = BTreeMap::new();
         self.list(
             "read counters",
             NFT_MSG_GETSETELEM,
@@ -33,25 +75,9 @@ impl Nft {
             &filter,
             |_, message| {
                 let elements = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-                for (_, element) in attributes(elements) {
-                    bytes.extend(address(element).zip(counted_bytes(element)));
-                }
+                counters.extend(attributes(elements).filter_map(|(_, it)| read(it)));
             },
         )?;
-        Ok(bytes)
+        Ok(counters)
     }
-}
-
-fn address(element: &[u8]) -> Option<IpAddr> {
-    let key = find(find(element, NFTA_SET_ELEM_KEY)?, NFTA_DATA_VALUE)?;
-
-    match <[u8; 4]>::try_from(key) {
-        Ok(ipv4) => Some(ipv4.into()),
-        Err(_) => <[u8; 16]>::try_from(key).ok().map(IpAddr::from),
-    }
-}
-
-fn counted_bytes(element: &[u8]) -> Option<u64> {
-    let counter = find(find(element, NFTA_SET_ELEM_EXPR)?, NFTA_EXPR_DATA)?;
-    find_u64(counter, NFTA_COUNTER_BYTES)
 }

@@ -15,6 +15,8 @@ pub enum Expression {
     Field(Field),
     /// A value of one component, and a mask: `value & mask`.
     Masked(Box<Self>, u32),
+    /// An address, and a netmask of the same IP version: `value & netmask`.
+    Network(Box<Self>, IpAddr),
     /// An address, combined with a constant of the same IP version: `value ^ constant`.
     Xor(Box<Self>, IpAddr),
     /// Several components.
@@ -53,6 +55,12 @@ impl Expression {
     #[must_use]
     pub fn masked(self, mask: u32) -> Self {
         Self::Masked(Box::new(self), mask)
+    }
+
+    /// The first address of the network with this netmask that contains this address.
+    #[must_use]
+    pub fn network(self, netmask: IpAddr) -> Self {
+        Self::Network(Box::new(self), netmask)
     }
 
     /// This address with the bits inverted that are set in `other`.

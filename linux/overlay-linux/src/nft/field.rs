@@ -80,9 +80,19 @@ pub enum Field {
     CtDirection,
     CtStatus,
     CtMark,
+    /// The transport protocol of the connection. Like the following fields, it is that of the first
+    /// packet before NAT, also in replies. The rule ends for packets without a connection.
+    CtProtocol,
+    CtIpSource,
+    CtIpDestination,
+    CtIp6Source,
+    CtIp6Destination,
+    CtDestinationPort,
 }
 
 impl Field {
+    /// Value of [`Field::PacketType`]: unicast to this host.
+    pub const HOST: u32 = 0;
     /// Value of [`Field::PacketType`].
     pub const BROADCAST: u32 = 1;
     /// Value of [`Field::PacketType`].
@@ -103,6 +113,8 @@ impl Field {
     pub const UNTRACKED: u32 = 64;
     /// Bit of [`Field::CtStatus`]: packets of both directions were seen.
     pub const SEEN_REPLY: u32 = 1 << 1;
+    /// Bit of [`Field::CtStatus`]: the first packet of the connection has passed all hooks.
+    pub const CONFIRMED: u32 = 1 << 3;
     /// Bit of [`Field::CtStatus`]: the connection has SNAT.
     pub const SNAT: u32 = 1 << 4;
     /// Bit of [`Field::CtStatus`]: the connection has DNAT.
@@ -130,7 +142,7 @@ impl Field {
             Self::UdpLength => Type::SegmentSize,
             Self::Icmp6Type => Type::Icmp6Type,
             Self::IifType => Type::HardwareType,
-            Self::L4Protocol => Type::Protocol,
+            Self::L4Protocol | Self::CtProtocol => Type::Protocol,
             Self::EtherType | Self::VxlanEtherType => Type::EtherType,
             Self::Mark | Self::CtMark => Type::Mark,
             Self::NfProtocol => Type::NfProtocol,
@@ -138,14 +150,23 @@ impl Field {
             | Self::EtherDestination
             | Self::ArpSenderMac
             | Self::VxlanEtherDestination => Type::Ether,
-            Self::IpSource | Self::IpDestination | Self::ArpSenderIp => Type::Ipv4,
-            Self::Ip6Source | Self::Ip6Destination | Self::NeighbourTarget => Type::Ipv6,
+            Self::IpSource
+            | Self::IpDestination
+            | Self::ArpSenderIp
+            | Self::CtIpSource
+            | Self::CtIpDestination => Type::Ipv4,
+            Self::Ip6Source
+            | Self::Ip6Destination
+            | Self::NeighbourTarget
+            | Self::CtIp6Source
+            | Self::CtIp6Destination => Type::Ipv6,
             Self::TransportSource
             | Self::TransportDestination
             | Self::TcpSource
             | Self::TcpDestination
             | Self::UdpSource
-            | Self::UdpDestination => Type::Port,
+            | Self::UdpDestination
+            | Self::CtDestinationPort => Type::Port,
             Self::TcpFlags => Type::TcpFlags,
             Self::VxlanFlags => Type::VxlanFlags,
             Self::VxlanVni => Type::Vni,

@@ -16,6 +16,7 @@ impl Fingerprint {
             data,
             size,
             has_counters,
+            timeout,
             elements: _,
         } = set;
         let text = format!("{size:?}");
@@ -24,6 +25,9 @@ impl Fingerprint {
         hasher.types(key, data).field(text.as_bytes());
         if *has_counters {
             hasher.field(b"counter");
+        }
+        if let Some(timeout) = timeout {
+            hasher.field(&timeout.as_millis().to_be_bytes());
         }
         hasher.finish()
     }

@@ -48,6 +48,14 @@ pub(super) fn ct(key: u32, dest: u32) -> Instruction {
     })
 }
 
+/// Reads a part of the tuple with which the connection began.
+pub(super) fn ct_original(key: u32, dest: u32) -> Instruction {
+    plain("ct", |a| {
+        a.put_u32(NFTA_CT_KEY, key).put_u32(NFTA_CT_DREG, dest);
+        a.put_u8(NFTA_CT_DIRECTION, IP_CT_DIR_ORIGINAL);
+    })
+}
+
 pub(super) fn ct_set(key: u32, source: u32) -> Instruction {
     plain("ct", |a| {
         a.put_u32(NFTA_CT_KEY, key).put_u32(NFTA_CT_SREG, source);
@@ -193,6 +201,15 @@ pub(super) fn lookup(set: &str, source: u32, dest: Option<u32>, negate: bool) ->
     plain("lookup", |a| {
         a.put_str(NFTA_LOOKUP_SET, set);
         put_lookup_operands(a, source, dest, negate);
+    })
+}
+
+/// Adds a key to a set of the table, or renews its timeout.
+pub(super) fn update_set(set: &str, key: u32) -> Instruction {
+    plain("dynset", |a| {
+        a.put_str(NFTA_DYNSET_SET_NAME, set);
+        a.put_u32(NFTA_DYNSET_OP, NFT_DYNSET_OP_UPDATE)
+            .put_u32(NFTA_DYNSET_SREG_KEY, key);
     })
 }
 

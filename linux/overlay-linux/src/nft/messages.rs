@@ -186,7 +186,15 @@ impl Op {
     fn set_attributes(&self, name: &str, set: &Set, id: u32) -> Attributes {
         let mut a = self.with_table(NFTA_SET_TABLE);
         a.put_str(NFTA_SET_NAME, name).put_u32(NFTA_SET_ID, id);
-        put_types(&mut a, &set.key, &set.data, 0);
+        let flags = set.timeout.map_or(0, |_| NFT_SET_TIMEOUT | NFT_SET_EVAL);
+        put_types(&mut a, &set.key, &set.data, flags);
+
+        if let Some(timeout) = set.timeout {
+            // By default the kernel would wake up every second to look for expired elements.
+            let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+            a.put_u64(NFTA_SET_TIMEOUT, millis.into())
+                .put_u32(NFTA_SET_GC_INTERVAL, millis / 4);
+        }
         if let Some(size) = set.size {
             a.nest(
                 NFTA_SET_DESC,

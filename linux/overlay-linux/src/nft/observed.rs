@@ -120,16 +120,17 @@ impl Observed {
             name,
             ObservedSet {
                 fingerprint,
+                is_tally: flags & NFT_SET_EVAL != 0,
                 elements: BTreeMap::new(),
             },
         );
     }
 
-    /// The named sets. The elements of each are listed by a request of their own.
+    /// The named sets except for tallies. The elements of each are listed by a request of their own.
     pub(super) fn named_sets(&self) -> Vec<(TableKey, String)> {
         let mut sets = Vec::new();
         for (key, table) in &self.tables {
-            for name in table.sets.keys() {
+            for (name, _) in table.sets.iter().filter(|(_, set)| !set.is_tally) {
                 sets.push((key.clone(), name.clone()));
             }
         }
@@ -201,6 +202,8 @@ pub(super) struct ObservedRule {
 #[derive(Clone, Debug)]
 pub(super) struct ObservedSet {
     pub(super) fingerprint: Option<Fingerprint>,
+    /// Its elements are not read, so they never count as differences.
+    pub(super) is_tally: bool,
     pub(super) elements: BTreeMap<Vec<u8>, EncodedData>,
 }
 

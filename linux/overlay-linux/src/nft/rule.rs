@@ -239,6 +239,14 @@ pub enum Statement {
     Reject(Reject),
     /// Counts packets and bytes.
     Counter,
+    /// Counts the packet in the element of a [tally](super::Set::tally), which is added if it is
+    /// missing. If the set is full, the rule ends.
+    Tally {
+        /// The key of the element.
+        key: Expression,
+        /// The name of the set.
+        set: String,
+    },
     /// Sends the packet to a neighbour of a device (family netdev). The kernel takes both MAC
     /// addresses from its own tables and decrements the packet's TTL.
     Forward {

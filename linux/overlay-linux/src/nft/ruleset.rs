@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use super::rule::{Rule, Verdict};
 use super::value::{Type, Value};
@@ -329,6 +330,8 @@ pub struct Set {
     pub size: Option<u32>,
     /// Whether each element counts the packets that rules find it for.
     pub has_counters: bool,
+    /// If it is set, rules add the elements, and each expires after this time without a packet.
+    pub timeout: Option<Duration>,
     /// The desired elements.
     pub elements: BTreeMap<Value, ElementData>,
 }
@@ -347,6 +350,15 @@ impl Set {
     /// A map to verdicts.
     pub fn verdicts(key: impl Into<Vec<Type>>) -> Self {
         Self::new(key.into(), SetData::Verdicts)
+    }
+
+    /// A set that [`Statement::Tally`](super::Statement::Tally) fills, with a counter for each key.
+    /// The kernel limits it to 65,535 elements. [`plan`](super::plan()) leaves them alone.
+    pub fn tally(key: impl Into<Vec<Type>>, timeout: Duration) -> Self {
+        Self {
+            timeout: Some(timeout),
+            ..Self::keys(key).with_counters()
+        }
     }
 
     /// Gives each element a counter, which [`Nft::bytes_by_address`](super::Nft::bytes_by_address)
@@ -386,6 +398,7 @@ impl Set {
             data,
             size: None,
             has_counters: false,
+            timeout: None,
             elements: BTreeMap::new(),
         }
     }

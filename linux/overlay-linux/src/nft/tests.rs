@@ -399,6 +399,7 @@ impl Kernel {
                 let new = ObservedSet {
                     fingerprint,
                     elements: BTreeMap::new(),
+                    is_tally: false,
                 };
                 assert!(
                     table.sets.insert(set.clone(), new).is_none(),

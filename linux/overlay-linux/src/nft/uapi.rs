@@ -84,6 +84,9 @@ pub(crate) const NFTA_RULE_USERDATA: u16 = 7;
 pub(crate) const NFT_SET_ANONYMOUS: u32 = 1;
 pub(crate) const NFT_SET_CONSTANT: u32 = 2;
 pub(crate) const NFT_SET_MAP: u32 = 8;
+pub(crate) const NFT_SET_TIMEOUT: u32 = 0x10;
+/// Rules add elements to the set.
+pub(crate) const NFT_SET_EVAL: u32 = 0x20;
 
 pub(crate) const NFTA_SET_DESC_SIZE: u16 = 1;
 
@@ -97,6 +100,8 @@ pub(crate) const NFTA_SET_DATA_TYPE: u16 = 6;
 pub(crate) const NFTA_SET_DATA_LEN: u16 = 7;
 pub(crate) const NFTA_SET_DESC: u16 = 9;
 pub(crate) const NFTA_SET_ID: u16 = 10;
+pub(crate) const NFTA_SET_TIMEOUT: u16 = 11;
+pub(crate) const NFTA_SET_GC_INTERVAL: u16 = 12;
 pub(crate) const NFTA_SET_USERDATA: u16 = 13;
 pub(crate) const NFTA_SET_EXPR: u16 = 17;
 
@@ -125,6 +130,12 @@ pub(crate) const NFTA_EXPR_NAME: u16 = 1;
 pub(crate) const NFTA_EXPR_DATA: u16 = 2;
 
 pub(crate) const NFTA_COUNTER_BYTES: u16 = 1;
+pub(crate) const NFTA_COUNTER_PACKETS: u16 = 2;
+
+pub(crate) const NFTA_DYNSET_SET_NAME: u16 = 1;
+pub(crate) const NFTA_DYNSET_OP: u16 = 3;
+pub(crate) const NFTA_DYNSET_SREG_KEY: u16 = 4;
+pub(crate) const NFT_DYNSET_OP_UPDATE: u32 = 1;
 
 pub(crate) const NFTA_MATCH_NAME: u16 = 1;
 pub(crate) const NFTA_MATCH_REV: u16 = 2;
@@ -231,9 +242,17 @@ pub(crate) const NFT_CT_DIRECTION: u32 = 1;
 pub(crate) const NFT_CT_STATUS: u32 = 2;
 
 pub(crate) const NFT_CT_MARK: u32 = 3;
+pub(crate) const NFT_CT_PROTOCOL: u32 = 10;
+pub(crate) const NFT_CT_PROTO_DST: u32 = 12;
+pub(crate) const NFT_CT_SRC_IP: u32 = 19;
+pub(crate) const NFT_CT_DST_IP: u32 = 20;
+pub(crate) const NFT_CT_SRC_IP6: u32 = 21;
+pub(crate) const NFT_CT_DST_IP6: u32 = 22;
+pub(crate) const IP_CT_DIR_ORIGINAL: u8 = 0;
 
 pub(crate) const NFTA_CT_DREG: u16 = 1;
 pub(crate) const NFTA_CT_KEY: u16 = 2;
+pub(crate) const NFTA_CT_DIRECTION: u16 = 3;
 pub(crate) const NFTA_CT_SREG: u16 = 4;
 
 pub(crate) const NFT_REJECT_ICMP_UNREACH: u32 = 0;

@@ -184,6 +184,25 @@ impl Value {
         })
     }
 
+    /// Decodes a concatenation of numbers and addresses.
+    pub(super) fn decode(mut bytes: &[u8], types: &[Type]) -> Option<Vec<Self>> {
+        let mut parts = Vec::with_capacity(types.len());
+        for ty in types {
+            let part = bytes.get(..ty.byte_len())?;
+            parts.push(match *part {
+                [a, b, c, d] if *ty == Type::Ipv4 => Ipv4Addr::new(a, b, c, d).into(),
+                [a, b, c, d] if ty.is_host_order() => u32::from_ne_bytes([a, b, c, d]).into(),
+                [a, b] if !ty.is_host_order() => u16::from_be_bytes([a, b]).into(),
+                [byte] => byte.into(),
+                _ => Ipv6Addr::from(<[u8; 16]>::try_from(part).ok()?).into(),
+            });
+
+            let padded = ty.byte_len().next_multiple_of(4);
+            bytes = bytes.get(padded..).unwrap_or_default();
+        }
+        Some(parts)
+    }
+
     /// Encodes components, each padded to 4 bytes.
     fn encode_parts(parts: &[Self], types: &[Type]) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();

@@ -263,23 +263,12 @@ pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
     table.set(CLUSTER_PORTS, ports);
 
     for ip in IpFields::BOTH {
-        table.set(ip.name(HOSTS), ip.set_of(host_addresses(topology)));
+        table.set(ip.name(HOSTS), ip.set_of(topology.host_addresses()));
         table.set(
             ip.name(WORKLOADS),
             ip.set_of(addresses_with_way_out(topology, ip)),
         );
     }
-}
-
-/// The addresses of all peers, and this host's public one, which is not local behind NAT.
-fn host_addresses(topology: &Topology) -> Vec<IpAddr> {
-    let mut addresses = vec![topology.vtep];
-    for peer in topology.peers.values() {
-        addresses.push(peer.vtep);
-        addresses.extend(peer.control_addr);
-        addresses.extend(&peer.profile.addresses);
-    }
-    addresses
 }
 
 /// The gateway addresses of the namespaces that are not internal.

@@ -18,10 +18,12 @@
 //! | `policy` | which source may reach which destination |
 //! | `classify` | how rules recognise a source or a destination |
 //! | `checkpoints` | the chains at the host's hooks |
+//! | `access` | the policies of single services, which can only narrow the rest |
 //! | `limited_ports` | published ports that are open on some interfaces only |
 //! | `source_guard` | the chains on the workloads' devices |
 //! | `multi_homed` | keeps apart the networks of a workload that is in several |
 
+mod access;
 mod checkpoints;
 mod classify;
 mod limited_ports;
@@ -31,7 +33,10 @@ mod source_guard;
 
 use overlay_linux::nft::{Ruleset, TableKey};
 
-pub(crate) use self::source_guard::{RemoteAddresses, SourceGuards};
+pub(crate) use self::{
+    access::{add_client_elements, tally},
+    source_guard::{RemoteAddresses, SourceGuards},
+};
 use crate::{
     kernel::link_indexes::LinkIndexes,
     model::topology::{LocalNamespace, Topology},
@@ -44,11 +49,18 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
     checkpoints::add_chains(table, topology);
     limited_ports::add_chains(table, topology);
 
+    access::add_host_table(ruleset, topology);
     source_guard::add_shared_chains(ruleset, topology, indexes);
 }
 
-/// Adds the table for the namespace of a workload, if it needs one.
-pub(crate) fn add_namespace_table(ruleset: &mut Ruleset, namespace: &LocalNamespace) {
+/// Adds the tables for the namespace of a workload, without the part of [`add_client_elements`].
+pub(crate) fn add_namespace_tables(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+) {
+    access::add_namespace_table(ruleset, topology, namespace);
+
     if let Some(chain) = multi_homed::chain(namespace) {
         ruleset
             .table(TableKey::inet(TABLE))

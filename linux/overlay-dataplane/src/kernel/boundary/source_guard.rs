@@ -57,6 +57,8 @@ struct Guard {
     pass: Statement,
     /// The network whose unassigned addresses the workload may use too.
     may_route_in: Option<Vni>,
+    /// The network in which it may send only to the addresses of endpoints.
+    confined_to: Option<Vni>,
     /// The rules that match its replies to the routing mesh, which have mesh addresses as sources.
     mesh_replies: Vec<Rule>,
     /// The rules that match its replies to the host, which have overlay addresses as sources.
@@ -80,6 +82,7 @@ impl SourceGuards {
                         .collect(),
                     pass: Statement::Transmit(tunnel.into()),
                     may_route_in: (!workload.is_guarded).then_some(vni),
+                    confined_to: workload.is_confined().then_some(vni),
                     mesh_replies: Vec::new(),
                     host_replies: Vec::new(),
                 });
@@ -146,6 +149,7 @@ impl Guard {
             addresses,
             pass: Statement::Verdict(Verdict::Accept),
             may_route_in: None,
+            confined_to: None,
             mesh_replies,
             host_replies: Vec::new(),
         }
@@ -157,6 +161,11 @@ impl Guard {
         for reply in &self.mesh_replies {
             rules.push(reply.clone().verdict(Verdict::Accept));
         }
+        rules.extend(
+            self.confined_to
+                .into_iter()
+                .flat_map(deny_other_destinations),
+        );
         rules.extend(self.pass_own(Field::IpSource, IpVersion::V4));
 
         rules.push(deny(Rule::new().unless(Field::ArpSenderMac, self.mac)));
@@ -311,6 +320,18 @@ fn routed(vni: Vni, tunnel: u32) -> Chain {
     chain
         .rule(other_protocol.then(pass))
         .rule(deny(Rule::new()))
+}
+
+/// Drops unicast frames for addresses that belong to no endpoint. Nobody routes the other frames.
+fn deny_other_destinations(vni: Vni) -> [Rule; 2] {
+    IpFields::BOTH.map(|ip| {
+        let unassigned = when_unassigned(vni, ip.destination, ip);
+        deny(
+            unassigned
+                .unless(Field::PacketType, Field::BROADCAST)
+                .unless(Field::PacketType, Field::MULTICAST),
+        )
+    })
 }
 
 /// Drops neighbour advertisements for the addresses of endpoints.

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use overlay_linux::link::{Link, LinkKind};
 
 use super::*;
+use crate::AccessPolicy;
 use crate::{
     NetNs, Vni,
     model::{
@@ -113,6 +114,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         runtime_holds_ports: false,
         is_internal: false,
         is_guarded: false,
+        access: AccessPolicy::default(),
     };
 
     Topology {
@@ -148,6 +150,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         },
         kept_ports: Default::default(),
         seal_session: None,
+        port_access: std::collections::BTreeMap::new(),
     }
 }
 

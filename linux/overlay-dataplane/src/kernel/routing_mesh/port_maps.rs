@@ -149,7 +149,7 @@ fn add_elements(
 
 const fn slot_hash(policy: ServicePolicy) -> SlotHash {
     match policy {
-        ServicePolicy::PerConnection => SlotHash::ClientSocket,
+        ServicePolicy::PerConnection | ServicePolicy::PreferLocal => SlotHash::ClientSocket,
         ServicePolicy::ClientAddress => SlotHash::ClientAddress,
     }
 }

@@ -117,6 +117,7 @@ impl Routers {
             addresses: &link.interface.addresses,
             overlay_link: &link.interface.name,
             dns_addr: workload.dns_addr,
+            is_protected: workload.access.allow_from.is_some() && !workload.access.is_audit,
         };
         let known = known.filter(|it| it.workload == *workload && it.network == *link.network);
 

@@ -40,13 +40,15 @@ pub(super) fn ruleset(guest: Guest<'_>, indexes: LinkIndexes) -> Ruleset {
     rules
         .table(TableKey::inet(TABLE))
         .chain("forward", forward_only_for_guest());
-    rules
-        .table(TableKey::netdev(TABLE))
-        .chain("from-guest", pass_link_traffic(GUEST_LINK, indexes.overlay))
-        .chain(
+    let links = rules.table(TableKey::netdev(TABLE));
+    links.chain("from-guest", pass_link_traffic(GUEST_LINK, indexes.overlay));
+    if !guest.is_protected {
+        let overlay_link = guest.overlay_link.as_str();
+        links.chain(
             "from-overlay",
-            pass_link_traffic(guest.overlay_link.as_str(), indexes.guest),
+            pass_link_traffic(overlay_link, indexes.guest),
         );
+    }
     rules
 }
 

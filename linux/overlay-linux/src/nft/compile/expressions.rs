@@ -49,6 +49,10 @@ impl ProgramBuilder<'_> {
                 };
                 self.push(instruction::mask(dest, &mask.encode(types)?));
             }
+            Expression::Network(inner, netmask) => {
+                self.load(inner, types, dest)?;
+                self.push(instruction::mask(dest, &Value::Ip(*netmask).encode(types)?));
+            }
             Expression::Xor(inner, other) => {
                 self.load(inner, types, dest)?;
                 self.push(instruction::xor(dest, &Value::Ip(*other).encode(types)?));
@@ -166,7 +170,9 @@ impl ProgramBuilder<'_> {
     ) -> Result<Vec<Type>, CompileError> {
         match expression {
             Expression::Field(field) => Ok(vec![field.ty()]),
-            Expression::Masked(inner, _) | Expression::Xor(inner, _) => self.types(inner, expected),
+            Expression::Masked(inner, _)
+            | Expression::Network(inner, _)
+            | Expression::Xor(inner, _) => self.types(inner, expected),
             Expression::Concat(parts) => {
                 let mut types = Vec::with_capacity(parts.len());
                 for (index, part) in parts.iter().enumerate() {
@@ -207,6 +213,7 @@ impl ProgramBuilder<'_> {
         match expression {
             Expression::Field(field) => self.require(Protocol::of(*field)),
             Expression::Masked(inner, _)
+            | Expression::Network(inner, _)
             | Expression::Xor(inner, _)
             | Expression::Hash { input: inner, .. }
             | Expression::Lookup { key: inner, .. } => self.require_protocols(inner),

@@ -135,6 +135,11 @@ impl ProgramBuilder<'_> {
             Statement::NoTrack => self.push(instruction::notrack()),
             Statement::Reject(error) => self.reject(*error)?,
             Statement::Counter => self.push(instruction::counter()),
+            Statement::Tally { key, set } => {
+                let types = &self.named_set(set)?.key;
+                let key = self.evaluate(key, types)?;
+                self.push(instruction::update_set(set, key));
+            }
             Statement::Forward { device, neighbour } => {
                 let (family, address) = self.address(neighbour)?;
                 let device = self.evaluate(device, &[Type::Device])?;

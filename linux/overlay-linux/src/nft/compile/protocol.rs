@@ -34,8 +34,13 @@ impl Protocol {
             Field::EtherSource | Field::EtherDestination => Some(Self::Ethernet),
             Field::ArpSenderMac | Field::ArpSenderIp => Some(Self::Arp),
             Field::Icmp6Type | Field::NeighbourTarget => Some(Self::Icmp6),
-            Field::IpSource | Field::IpDestination => Some(Self::Ipv4),
-            Field::Ip6Source | Field::Ip6Destination => Some(Self::Ipv6),
+            Field::IpSource | Field::IpDestination | Field::CtIpSource | Field::CtIpDestination => {
+                Some(Self::Ipv4)
+            }
+            Field::Ip6Source
+            | Field::Ip6Destination
+            | Field::CtIp6Source
+            | Field::CtIp6Destination => Some(Self::Ipv6),
             Field::TcpSource | Field::TcpDestination | Field::TcpFlags => Some(Self::Tcp),
             Field::UdpSource
             | Field::UdpDestination
@@ -69,7 +74,9 @@ impl Protocol {
             | Field::CtState
             | Field::CtDirection
             | Field::CtStatus
-            | Field::CtMark => None,
+            | Field::CtMark
+            | Field::CtProtocol
+            | Field::CtDestinationPort => None,
         }
     }
 
@@ -167,6 +174,12 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::CtDirection => instruction::ct(NFT_CT_DIRECTION, dest),
         Field::CtStatus => instruction::ct(NFT_CT_STATUS, dest),
         Field::CtMark => instruction::ct(NFT_CT_MARK, dest),
+        Field::CtProtocol => instruction::ct(NFT_CT_PROTOCOL, dest),
+        Field::CtIpSource => instruction::ct_original(NFT_CT_SRC_IP, dest),
+        Field::CtIpDestination => instruction::ct_original(NFT_CT_DST_IP, dest),
+        Field::CtIp6Source => instruction::ct_original(NFT_CT_SRC_IP6, dest),
+        Field::CtIp6Destination => instruction::ct_original(NFT_CT_DST_IP6, dest),
+        Field::CtDestinationPort => instruction::ct_original(NFT_CT_PROTO_DST, dest),
     }
 }
 

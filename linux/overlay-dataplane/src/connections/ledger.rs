@@ -1,0 +1,213 @@
+//! The totals of connections, in a bounded amount of memory.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use ipnet::IpNet;
+use tokio::time::Instant;
+
+use crate::{AccessRule, Peer, PortKey, Protocol, kernel::boundary::tally::Outcome};
+
+/// The connections from one client to one port of one server. See
+/// [`DataPlane::connections`](crate::DataPlane::connections).
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Connections {
+    /// The list that decides about them: the client's for `AllowTo`, otherwise the server's.
+    pub rule: AccessRule,
+    /// Who has opened them.
+    pub client: Peer,
+    /// Whom they were for.
+    pub server: Peer,
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The port, as the list names it. Beyond 32 ports, the others are counted together as 0.
+    pub port: u16,
+    /// The connections that have passed, including the audited ones.
+    pub opened: u64,
+    /// The packets that were refused. Each attempt to connect is one.
+    pub denied: u64,
+    /// The connections that a policy in audit mode would have denied. It is at least 1 if an older
+    /// connection is still in use.
+    pub audited: u64,
+}
+
+/// What a total is about.
+#[derive(Clone, Debug)]
+pub(super) struct Edge {
+    pub(super) rule: AccessRule,
+    pub(super) client: Peer,
+    pub(super) server: Peer,
+    pub(super) port: PortKey,
+}
+
+/// The totals by the owner of the list, by the other end, and by port.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    lists: BTreeMap<(AccessRule, Peer), BTreeMap<Peer, BTreeMap<PortKey, Total>>>,
+    len: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Total {
+    opened: u64,
+    denied: u64,
+    audited: u64,
+    last_seen: Instant,
+}
+
+impl Ledger {
+    pub(super) fn add(&mut self, edge: Edge, outcome: Outcome, count: u64) {
+        let Some(total) = self.total(edge, outcome) else {
+            return;
+        };
+
+        total.last_seen = Instant::now();
+        match outcome {
+            Outcome::Opened => total.opened += count,
+            Outcome::Denied => total.denied += count,
+            Outcome::Audited => total.audited += count,
+            Outcome::StillAudited => total.audited = total.audited.max(1),
+        }
+    }
+
+    /// `None` if it would be a new one, and there is no room.
+    fn total(&mut self, edge: Edge, outcome: Outcome) -> Option<&mut Total> {
+        let Edge {
+            rule,
+            client,
+            server,
+            mut port,
+        } = edge;
+        let (owner, mut other) = match rule {
+            AccessRule::AllowTo => (client, server),
+            AccessRule::AllowFrom | AccessRule::PublishFrom => (server, client),
+        };
+
+        // Connections that pass have room of their own. Otherwise denied scanners would turn the next
+        // real client into "many addresses", and the suggested label would allow everyone.
+        let takes_room =
+            |total: &Total| outcome == Outcome::Denied || total.opened > 0 || total.audited > 0;
+
+        // A public site or a port scan must not use up the room of the other services.
+        let others = self.lists.entry((rule, owner)).or_default();
+        if let Peer::Address(address) = other
+            && !others.contains_key(&other)
+            && others
+                .values()
+                .filter(|ports| ports.values().any(takes_room))
+                .count()
+                >= MAX_ADDRESSES
+        {
+            other = Peer::Address(IpNet::new_assert(address.addr(), 0).trunc());
+        }
+
+        let ports = others.entry(other).or_default();
+        if !ports.contains_key(&port)
+            && ports.values().filter(|it| takes_room(it)).count() >= MAX_PORTS
+        {
+            port.port = 0;
+        }
+
+        if !ports.contains_key(&port) {
+            if self.len >= Connections::MAX_PER_HOST {
+                return None;
+            }
+            self.len += 1;
+        }
+        Some(ports.entry(port).or_insert_with(|| Total {
+            opened: 0,
+            denied: 0,
+            audited: 0,
+            last_seen: Instant::now(),
+        }))
+    }
+
+    /// Forgets what has not been seen for a day.
+    pub(super) fn expire(&mut self) {
+        self.len = 0;
+        self.lists.retain(|_, others| {
+            others.retain(|_, ports| {
+                ports.retain(|_, total| total.last_seen.elapsed() < RETENTION);
+                self.len += ports.len();
+                !ports.is_empty()
+            });
+            !others.is_empty()
+        });
+    }
+
+    pub(super) fn totals(&self) -> Vec<Connections> {
+        let mut all = Vec::with_capacity(self.len);
+        for ((rule, owner), others) in &self.lists {
+            for (other, ports) in others {
+                let (client, server) = match rule {
+                    AccessRule::AllowTo => (owner, other),
+                    AccessRule::AllowFrom | AccessRule::PublishFrom => (other, owner),
+                };
+
+                all.extend(ports.iter().map(|(port, total)| Connections {
+                    rule: *rule,
+                    client: client.clone(),
+                    server: server.clone(),
+                    protocol: port.protocol,
+                    port: port.port,
+                    opened: total.opened,
+                    denied: total.denied,
+                    audited: total.audited,
+                }));
+            }
+        }
+        all
+    }
+}
+
+impl Connections {
+    /// A host keeps at most this many. If it returns as many, it has probably missed some.
+    pub const MAX_PER_HOST: usize = 10_000;
+}
+
+const MAX_ADDRESSES: usize = 64;
+const MAX_PORTS: usize = 32;
+/// A little more than a day, so that a nightly job is always there.
+const RETENTION: Duration = Duration::from_secs(25 * 3600);
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+
+    use super::*;
+
+    #[test]
+    fn a_scan_from_many_addresses_takes_bounded_room_and_loses_no_count() {
+        let mut ledger = Ledger::default();
+        for number in 0..100_000_u32 {
+            let client = IpAddr::from(Ipv4Addr::from_bits(number / 100));
+            let edge = Edge {
+                rule: AccessRule::PublishFrom,
+                client: Peer::Address(client.into()),
+                server: Peer::Service("web".into()),
+                port: PortKey::new(Protocol::Tcp, u16::try_from(number % 100 + 1).unwrap()),
+            };
+            ledger.add(edge, Outcome::Denied, 1);
+        }
+
+        let totals = ledger.totals();
+        assert_eq!(totals.len(), (MAX_ADDRESSES + 1) * (MAX_PORTS + 1));
+        assert_eq!(totals.iter().map(|it| it.denied).sum::<u64>(), 100_000);
+
+        let office = Peer::Address("203.0.113.7/32".parse().unwrap());
+        let edge = Edge {
+            rule: AccessRule::PublishFrom,
+            client: office.clone(),
+            server: Peer::Service("web".into()),
+            port: PortKey::new(Protocol::Tcp, 443),
+        };
+        ledger.add(edge, Outcome::Opened, 1);
+        assert!(
+            ledger
+                .totals()
+                .iter()
+                .any(|it| it.client == office && it.port == 443)
+        );
+    }
+}

@@ -1,0 +1,217 @@
+//! `allow_from`: the clients that may connect to a workload through its overlay networks.
+//!
+//! ```text
+//!   senders-eth0   MAC address . address  → accept, the chain of its ports, or the refusal
+//!   clients-eth0   address                → the same for replies; only the allowed clients
+//! ```
+//!
+//! The chains depend only on the policy. When endpoints come and go, only elements change.
+//!
+//! The MAC address is a part of the key because a workload that routes may send from any address
+//! that its own host believes to be unassigned, and that host may be behind this one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_linux::nft::{
+    BaseChain, Chain, ElementData, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table,
+    TableKey, Type, Value, Verdict, VerdictMapRef,
+};
+
+use super::{
+    matches::{accept_ports, replies, request_filter},
+    refusal,
+    tally::{Path, TABLE},
+};
+use crate::{
+    AllowList, LinkName, PortRange,
+    kernel::boundary::{classify, policy::Destination},
+    model::{
+        ip_fields::IpFields,
+        tables::{self, Members},
+        topology::{LocalNamespace, ProtectedInterface, Topology},
+    },
+};
+
+pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &LocalNamespace) {
+    if namespace.protected_interfaces().next().is_none() {
+        return;
+    }
+
+    let mut requests = request_filter();
+    for rule in classify::destination(Destination::NeighbourDiscovery, topology) {
+        requests.rules.push(rule.verdict(Verdict::Accept));
+    }
+
+    // Connections with DNAT have come through a published port. Their replies may seem to leave
+    // through an overlay network here, because they are routed again after this hook.
+    let without_dnat = Expression::from(Field::CtStatus).masked(Field::DNAT);
+    let mut reply_rules = Vec::new();
+
+    for protected in namespace.protected_interfaces() {
+        let name = protected.interface.name.as_str();
+        add_interface(table, protected);
+
+        let arriving = Rule::new().when(Field::IifName, name);
+        requests.rules.push(arriving.goto(format!("from-{name}")));
+
+        let leaving = replies()
+            .when(Field::OifName, name)
+            .when(without_dnat.clone(), 0_u32);
+        reply_rules.push(leaving.goto(format!("to-{name}")));
+    }
+
+    table.chain("allow-from", requests);
+    for (name, hook) in [
+        ("replies", Hook::Output),
+        ("replies-forwarded", Hook::Forward),
+    ] {
+        let chain = Chain {
+            base: Some(BaseChain::filter(hook, 0)),
+            rules: reply_rules.clone(),
+        };
+        table.chain(name, chain);
+    }
+}
+
+fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
+    let name = &protected.interface.name;
+    let refuse = refusal::rule(table, Path::Overlay, protected.is_audit);
+
+    let (mut from, mut to) = (Chain::regular(), Chain::regular());
+    for ip in IpFields::BOTH {
+        let [senders, clients] = add_maps(table, name, ip);
+        from.rules.push(look_up(
+            Expression::concat([Field::EtherSource, ip.source]),
+            senders,
+        ));
+        to.rules.push(look_up(ip.client.into(), clients));
+    }
+    let from = from.rule(refusal::rule(
+        table,
+        Path::UnknownSender,
+        protected.is_audit,
+    ));
+    table
+        .chain(format!("from-{name}"), from)
+        .chain(format!("to-{name}"), to.rule(refuse.clone()));
+
+    for (ports, chain_name) in Verdicts::new(protected.clients, name).chains {
+        let mut chain = Chain::regular();
+        chain.rules.extend(
+            ports
+                .into_iter()
+                .map(|it| accept_ports(Rule::new(), Some(it))),
+        );
+
+        let ping = Rule::new().when_in(Field::L4Protocol, [ICMP, ICMPV6]);
+        table.chain(
+            chain_name,
+            chain
+                .rule(ping.verdict(Verdict::Accept))
+                .rule(refuse.clone()),
+        );
+    }
+}
+
+/// Adds the elements for the `members` of an interface's network, except for those that `except` has
+/// too. The cost depends on the difference between the two.
+pub(crate) fn add_client_elements(
+    ruleset: &mut Ruleset,
+    protected: ProtectedInterface<'_>,
+    members: &Members,
+    except: &Members,
+) {
+    let changed: BTreeSet<_> = members
+        .changed_keys(except)
+        .into_iter()
+        .map(|(ip, _)| *ip)
+        .collect();
+    if changed.is_empty() {
+        return;
+    }
+
+    let table = ruleset.table(TableKey::inet(TABLE));
+    let name = &protected.interface.name;
+    let verdicts = Verdicts::new(protected.clients, name);
+    let refuse = refusal::verdict(Path::Overlay, protected.is_audit);
+
+    for addr in changed {
+        let [senders, clients] = add_maps(table, name, IpFields::of(addr));
+
+        for (mac, member) in tables::members_with_ip(members, addr) {
+            let allowed = member
+                .service_name
+                .as_deref()
+                .and_then(|it| verdicts.by_service.get(it));
+
+            let sender = Value::concat([mac.into(), addr.into()]);
+            insert(table, &senders, sender, allowed.unwrap_or(&refuse));
+            if let Some(verdict) = allowed {
+                insert(table, &clients, addr.into(), verdict);
+            }
+        }
+    }
+}
+
+/// The verdict for each service of a list. Services with the same ports share a chain.
+struct Verdicts<'p> {
+    by_service: BTreeMap<&'p str, Verdict>,
+    chains: BTreeMap<BTreeSet<PortRange>, String>,
+}
+
+impl<'p> Verdicts<'p> {
+    fn new(clients: &'p AllowList<String>, interface: &LinkName) -> Self {
+        let mut ports: BTreeMap<&str, Vec<Option<PortRange>>> = BTreeMap::new();
+        for entry in clients.entries() {
+            ports.entry(&entry.peer).or_default().push(entry.ports);
+        }
+
+        let mut by_service = BTreeMap::new();
+        let mut chains = BTreeMap::new();
+        for (service, ports) in ports {
+            // One entry without ports allows them all.
+            let verdict = match ports.into_iter().collect::<Option<BTreeSet<_>>>() {
+                Some(ports) => {
+                    let next_name = format!("ports-{interface}-{}", chains.len());
+                    Verdict::Goto(chains.entry(ports).or_insert(next_name).clone())
+                }
+                None => Verdict::Accept,
+            };
+            by_service.insert(service, verdict);
+        }
+        Self { by_service, chains }
+    }
+}
+
+/// Adds the two maps if they are missing, and returns their names.
+fn add_maps(table: &mut Table, interface: &LinkName, ip: IpFields) -> [String; 2] {
+    let maps = [
+        ("senders", vec![Type::Ether, ip.address_type]),
+        ("clients", vec![ip.address_type]),
+    ];
+    maps.map(|(kind, key)| {
+        let name = ip.name(&format!("{kind}-{interface}"));
+        table
+            .sets
+            .entry(name.clone())
+            .or_insert_with(|| Set::verdicts(key));
+        name
+    })
+}
+
+fn insert(table: &mut Table, map: &str, key: Value, verdict: &Verdict) {
+    if let Some(map) = table.sets.get_mut(map) {
+        map.elements
+            .insert(key, ElementData::Verdict(verdict.clone()));
+    }
+}
+
+fn look_up(key: Expression, map: String) -> Rule {
+    Rule::new().then(Statement::VerdictMap {
+        key,
+        map: VerdictMapRef::Named(map),
+    })
+}
+
+const ICMP: u8 = 1;
+const ICMPV6: u8 = 58;

@@ -1,0 +1,90 @@
+//! The conditions and rules that the three lists have in common.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use ipnet::IpNet;
+use overlay_linux::nft::{
+    BaseChain, Chain, Expression, Field, Hook, Rule, Statement, Value, Verdict, VerdictMapRef,
+};
+
+use crate::{AllowList, PortRange, Protocol, model::ip_fields::IpFields};
+
+/// A chain that checks the packets of clients. Replies and ICMP errors pass.
+pub(super) fn request_filter() -> Chain {
+    let reply = Rule::new().when(Field::CtDirection, Field::REPLY);
+    let error = Rule::new().when_any_bit(Field::CtState, Field::RELATED);
+
+    Chain::base(BaseChain::filter(
+        Hook::Prerouting,
+        BETWEEN_CONNTRACK_AND_DNAT,
+    ))
+    .rule(reply.verdict(Verdict::Accept))
+    .rule(error.verdict(Verdict::Accept))
+}
+
+/// Matches replies. Our own refusals count as related, not as established.
+pub(super) fn all_replies() -> Rule {
+    Rule::new()
+        .when(Field::CtDirection, Field::REPLY)
+        .when_any_bit(Field::CtState, Field::ESTABLISHED)
+}
+
+/// Matches the replies that a server may keep sending after its client was cut off.
+pub(super) fn replies() -> Rule {
+    both(
+        &Rule::new().unless(Field::L4Protocol, Protocol::Tcp.number()),
+        &all_replies(),
+    )
+}
+
+/// A rule with the statements of both.
+pub(super) fn both(first: &Rule, second: &Rule) -> Rule {
+    let statements: Vec<Statement> = [first, second].map(|it| it.statements.clone()).concat();
+    Rule {
+        statements,
+        comment: None,
+    }
+}
+
+/// Accepts the connections to these ports; `None` means all.
+pub(super) fn accept_ports(rule: Rule, ports: Option<PortRange>) -> Rule {
+    let Some(ports) = ports else {
+        return rule.verdict(Verdict::Accept);
+    };
+    rule.when(Field::CtProtocol, ports.protocol.number())
+        .when_between(Field::CtDestinationPort, ports.first, ports.last)
+        .verdict(Verdict::Accept)
+}
+
+/// Accepts the connections that a list allows. `address` selects the end that the list names.
+///
+/// Subnets of equal size and ports share one rule with a set, so a long list is as fast as a short one.
+pub(super) fn accept_subnets(list: &AllowList<IpNet>, address: fn(IpFields) -> Field) -> Vec<Rule> {
+    let mut groups: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
+    for entry in list.entries() {
+        let group = groups.entry((entry.peer.netmask(), entry.ports));
+        group.or_default().push(entry.peer.network());
+    }
+
+    let rules = groups.into_iter().map(|((netmask, ports), subnets)| {
+        let subnet = Expression::from(address(IpFields::of(netmask))).network(netmask);
+        accept_ports(Rule::new().when_in(subnet, subnets), ports)
+    });
+    rules.collect()
+}
+
+/// Continues with the verdict for the key; `None` if there are no verdicts.
+pub(super) fn dispatch(
+    rule: Rule,
+    key: impl Into<Expression>,
+    verdicts: BTreeMap<Value, Verdict>,
+) -> Option<Rule> {
+    (!verdicts.is_empty()).then(|| {
+        rule.then(Statement::VerdictMap {
+            key: key.into(),
+            map: VerdictMapRef::Anonymous(verdicts),
+        })
+    })
+}
+
+const BETWEEN_CONNTRACK_AND_DNAT: i32 = -120;

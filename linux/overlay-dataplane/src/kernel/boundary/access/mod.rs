@@ -1,0 +1,96 @@
+//! The part of the boundary that users configure: [access policies](crate::AccessPolicy).
+//!
+//! | list | checked in | because |
+//! |---|---|---|
+//! | `allow_from` | the server's namespace | both data planes deliver there, with the client's own address, which the source guard has verified |
+//! | `allow_to` | the host, on the gateway bridge | the workload cannot change these rules |
+//! | `publish_from`, and `allow_from` for published ports | the host that the client contacts, before DNAT | later a workload cannot be told from an outside client |
+//!
+//! Every packet from the client is checked, not only the first one, so removing a permission ends
+//! its connections without a search of conntrack. A TCP server stops when its client does. Other
+//! servers may keep sending, so their replies are checked too. The rules look at the tuple with
+//! which the connection began, and so the same chains serve both directions.
+
+mod clients;
+mod destinations;
+mod matches;
+mod published;
+mod refusal;
+pub(crate) mod tally;
+
+use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, TableKey};
+
+pub(crate) use self::clients::add_client_elements;
+use self::tally::{Outcome, Path, TABLE};
+use super::{classify, policy::Destination};
+use crate::model::{
+    link_names::GATEWAY_BRIDGE,
+    topology::{LocalNamespace, Topology},
+};
+
+/// Adds the table of the host.
+pub(super) fn add_host_table(ruleset: &mut Ruleset, topology: &Topology) {
+    let table = ruleset.table(TableKey::inet(TABLE));
+    let from_workload = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
+
+    let outgoing = tally::rules(table, &from_workload, Path::Outgoing, Outcome::Opened);
+    table.chain("count-outgoing", counting(Hook::Prerouting, outgoing));
+
+    // The host's own processes have no incoming device.
+    let mut published = Vec::new();
+    for rule in classify::destination(Destination::PublishedPort, topology) {
+        let from_outside = rule
+            .unless(Field::Iif, 0_u32)
+            .unless(Field::IifName, GATEWAY_BRIDGE);
+        published.extend(tally::rules(
+            table,
+            &from_outside,
+            Path::Published,
+            Outcome::Opened,
+        ));
+    }
+    table.chain("count-published", counting(Hook::Postrouting, published));
+
+    destinations::add_chains(table, topology);
+    published::add_chains(table, topology);
+}
+
+/// Adds the table of a workload's namespace, without the part of [`add_client_elements`].
+pub(super) fn add_namespace_table(
+    ruleset: &mut Ruleset,
+    topology: &Topology,
+    namespace: &LocalNamespace,
+) {
+    if namespace.interfaces().next().is_none() {
+        return;
+    }
+    let table = ruleset.table(TableKey::inet(TABLE));
+
+    let mut incoming = Vec::new();
+    for interface in namespace.interfaces() {
+        let arrived = Rule::new()
+            .when(Field::IifName, interface.name.as_str())
+            .when(Field::PacketType, Field::HOST);
+        incoming.extend(tally::rules(
+            table,
+            &arrived,
+            Path::Overlay,
+            Outcome::Opened,
+        ));
+    }
+    table.chain("count-incoming", counting(Hook::Prerouting, incoming));
+
+    clients::add_chains(table, topology, namespace);
+}
+
+/// A NAT chain sees only the first packet of each connection, and only if the filters have let it
+/// pass. So counting costs established connections nothing.
+fn counting(hook: Hook, rules: Vec<Rule>) -> Chain {
+    Chain {
+        base: Some(BaseChain::nat(hook, BEFORE_ANY_NAT)),
+        rules,
+    }
+}
+
+/// The lowest priority that a NAT chain can have. The first chain that translates ends the hook.
+const BEFORE_ANY_NAT: i32 = -199;

@@ -1,0 +1,166 @@
+//! Who may use a published port whose service has a policy.
+//!
+//! A workload that connects to another host arrives there with the address of its own host. So each
+//! host checks its own workloads, whichever host they connect to.
+
+use std::collections::BTreeMap;
+
+use overlay_linux::nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict};
+
+use super::{
+    matches::{accept_subnets, both, dispatch, replies, request_filter},
+    refusal,
+    tally::Path,
+};
+use crate::{
+    kernel::{
+        boundary::{classify, policy::Destination},
+        routing_mesh::{kept_ports, port_key},
+    },
+    model::{
+        ip_fields::IpFields,
+        link_names::GATEWAY_BRIDGE,
+        topology::{PortAccess, Topology},
+    },
+};
+
+/// The chain of each port, for both kinds of clients.
+#[derive(Default)]
+struct PortChains {
+    for_workloads: BTreeMap<Value, Verdict>,
+    for_outside: BTreeMap<Value, Verdict>,
+}
+
+pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
+    if topology.port_access.is_empty() {
+        return;
+    }
+    for ip in IpFields::BOTH {
+        table.set(ip.name(HOSTS), ip.set_of(topology.host_addresses()));
+        table.set(ip.name(KEPT), kept_ports(topology, ip));
+    }
+
+    let chains = PortChains::add(table, topology);
+    let is_restricted = Rule::new().when_in(port(), chains.for_outside.keys().cloned());
+
+    let from_workload = [Rule::new().when(Field::IifName, GATEWAY_BRIDGE)];
+    let to_this_host = Rule::new().when(Field::RouteOfDestination, Field::LOCAL);
+    let requests = request_filter().rule(is_restricted.clone().goto("port-requests"));
+    table.chain("published-ports", requests).chain(
+        "port-requests",
+        chains.select(&from_workload, &to_this_host),
+    );
+
+    let to_workload = classify::destination(Destination::Workload, topology);
+    let was_to_this_host = Rule::new().when_any_bit(Field::CtStatus, Field::DNAT);
+    let reply = both(&replies(), &is_restricted).goto("port-replies");
+    table
+        .chain(
+            "published-replies",
+            Chain::base(BaseChain::filter(Hook::Forward, 0)).rule(reply),
+        )
+        .chain(
+            "port-replies",
+            chains.select(&to_workload, &was_to_this_host),
+        );
+}
+
+impl PortChains {
+    /// Ports with equal access share their chains, which are named after the first of them.
+    fn add(table: &mut Table, topology: &Topology) -> Self {
+        let mut names: BTreeMap<&PortAccess, [String; 2]> = BTreeMap::new();
+        let mut chains = Self::default();
+
+        for (port, access) in &topology.port_access {
+            let [workloads, outside] = names.entry(access).or_insert_with(|| {
+                let name = |kind| format!("{kind}-{}-{}", port.protocol, port.port);
+                let workloads = workloads_chain(table, topology, access);
+                let outside = outside_chain(table, access);
+
+                table
+                    .chain(name("workloads"), workloads)
+                    .chain(name("outside"), outside);
+                [name("workloads"), name("outside")]
+            });
+
+            let key = port_key(*port);
+            chains
+                .for_workloads
+                .insert(key.clone(), Verdict::Goto(workloads.clone()));
+            chains
+                .for_outside
+                .insert(key, Verdict::Goto(outside.clone()));
+        }
+        chains
+    }
+
+    /// The chain that finds out whether a connection is for the published port, and who its client
+    /// is. Requests and replies differ in how they show a workload and an address of this host.
+    fn select(&self, of_workload: &[Rule], for_this_host: &Rule) -> Chain {
+        let mut for_any_host = vec![for_this_host.clone()];
+        let mut chain = Chain::regular();
+
+        for ip in IpFields::BOTH {
+            let socket =
+                Expression::concat([ip.server, Field::CtProtocol, Field::CtDestinationPort]);
+            let for_other_program = Rule::new().when_in_set(socket, ip.name(KEPT));
+            chain.rules.push(for_other_program.verdict(Verdict::Accept));
+
+            for_any_host.push(Rule::new().when_in_set(ip.server, ip.name(HOSTS)));
+        }
+
+        for client in of_workload {
+            for server in &for_any_host {
+                let rule = dispatch(both(client, server), port(), self.for_workloads.clone());
+                chain.rules.extend(rule);
+            }
+        }
+        chain.rules.extend(dispatch(
+            for_this_host.clone(),
+            port(),
+            self.for_outside.clone(),
+        ));
+        chain
+    }
+}
+
+fn workloads_chain(table: &mut Table, topology: &Topology, access: &PortAccess) -> Chain {
+    let mut chain = Chain::regular();
+    if !access.workloads.is_empty() {
+        for ip in topology.gateway.ip_versions() {
+            let addresses = access.workloads.iter();
+            let addresses = addresses.map(|it| topology.gateway.interface(*it, ip.version).addr());
+            chain.rules.push(
+                Rule::new()
+                    .when_in(ip.client, addresses)
+                    .verdict(Verdict::Accept),
+            );
+        }
+    }
+    chain.rule(refusal::rule(table, Path::WorkloadToPort, access.is_audit))
+}
+
+fn outside_chain(table: &mut Table, access: &PortAccess) -> Chain {
+    let refuse = refusal::rule(table, Path::Published, access.is_audit);
+
+    let mut chain = Chain::regular();
+    if access.refuses_hosts {
+        for ip in IpFields::BOTH {
+            let from_host = Rule::new().when_in_set(ip.client, ip.name(HOSTS));
+            chain.rules.push(both(&from_host, &refuse));
+        }
+    }
+
+    let Some(clients) = &access.outside else {
+        return chain.rule(Rule::new().verdict(Verdict::Accept));
+    };
+    chain.rules.extend(accept_subnets(clients, |ip| ip.client));
+    chain.rule(refuse)
+}
+
+fn port() -> Expression {
+    Expression::concat([Field::CtProtocol, Field::CtDestinationPort])
+}
+
+const HOSTS: &str = "hosts";
+const KEPT: &str = "kept";

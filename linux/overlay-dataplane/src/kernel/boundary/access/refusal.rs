@@ -1,0 +1,71 @@
+//! What happens to a packet that a policy does not allow.
+
+use overlay_linux::nft::{Chain, Expression, Field, Reject, Rule, Statement, Table, Verdict};
+
+use super::tally::{self, Outcome, Path};
+
+/// The verdict for such a packet.
+pub(super) fn verdict(path: Path, is_audit: bool) -> Verdict {
+    Verdict::Goto(chain_name(path, is_audit))
+}
+
+/// Adds the chain of a [`verdict`], and returns a rule that leads there.
+pub(super) fn rule(table: &mut Table, path: Path, is_audit: bool) -> Rule {
+    let rules = if is_audit {
+        audit(table, path)
+    } else {
+        refuse(table, path)
+    };
+    table.chain(chain_name(path, is_audit), Chain { base: None, rules });
+    Rule::new().verdict(verdict(path, is_audit))
+}
+
+fn refuse(table: &mut Table, path: Path) -> Vec<Rule> {
+    // A late packet of an allowed connection can be invalid, and a reset would end that connection.
+    let without_connection =
+        Rule::new().when_any_bit(Field::CtState, Field::INVALID | Field::UNTRACKED);
+    // After a permission was removed, the client's reset is how the server learns of it. But a
+    // reset can carry data, so it may not leave the swarm.
+    let reset = Rule::new()
+        .when_any_bit(Field::CtState, Field::ESTABLISHED)
+        .when_any_bit(Field::TcpFlags, Field::RST);
+
+    let mut rules = vec![without_connection.verdict(Verdict::Drop)];
+    if !matches!(path, Path::UnknownSender | Path::Outgoing) {
+        rules.push(reset.verdict(Verdict::Accept));
+    }
+    rules.extend(tally::rules(table, &requests(), path, Outcome::Denied));
+
+    // An unknown sender may be an allowed client that has only just started. It tries again after a
+    // lost packet, but would give up after a refusal.
+    if path == Path::UnknownSender {
+        rules.push(Rule::new().verdict(Verdict::Drop));
+    } else {
+        let errors = [Reject::TcpReset, Reject::PortUnreachable];
+        rules.extend(errors.map(|error| Rule::new().then(Statement::Reject(error))));
+    }
+    rules
+}
+
+fn audit(table: &mut Table, path: Path) -> Vec<Rule> {
+    let is_confirmed = Expression::from(Field::CtStatus).masked(Field::CONFIRMED);
+    let first = requests().when(is_confirmed.clone(), 0_u32);
+    let later = requests().unless(is_confirmed, 0_u32);
+
+    let mut rules = tally::rules(table, &first, path, Outcome::Audited);
+    rules.extend(tally::rules(table, &later, path, Outcome::StillAudited));
+    rules.push(Rule::new().verdict(Verdict::Accept));
+    rules
+}
+
+/// Multicast and broadcast reach everyone in a network, so they say nothing about who needs whom.
+fn requests() -> Rule {
+    Rule::new()
+        .when(Field::CtDirection, Field::ORIGINAL)
+        .when(Field::PacketType, Field::HOST)
+}
+
+fn chain_name(path: Path, is_audit: bool) -> String {
+    let action = if is_audit { "audit" } else { "refuse" };
+    format!("{action}-{}", path.name())
+}

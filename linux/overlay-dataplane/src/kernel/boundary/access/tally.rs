@@ -1,0 +1,174 @@
+//! Counts connections in the kernel, by client, server and port.
+//!
+//! Rules add the elements of these sets themselves, and the kernel removes those that stay unused. The
+//! client's port is not a part of the key, so nothing is stored per connection.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use overlay_linux::nft::{
+    Expression, Field, Nft, NftError, Rule, Set, Statement, Table, TableKey, Type, Value,
+};
+
+use crate::{PortKey, Protocol, model::ip_fields::IpFields};
+
+/// The way that a connection takes.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Path {
+    /// To a workload, through an overlay network.
+    Overlay,
+    /// The same, from an address that belonged to no endpoint at that moment.
+    UnknownSender,
+    /// From a workload to the gateway bridge.
+    Outgoing,
+    /// The same, as far as it is for a published port that has a policy.
+    WorkloadToPort,
+    /// From an outside client to a published port.
+    Published,
+}
+
+/// What has happened to a packet.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Outcome {
+    /// It has opened a connection.
+    Opened,
+    Denied,
+    /// It would have been denied, and has opened a connection.
+    Audited,
+    /// It would have been denied, and belongs to an open connection. That may be older than the policy.
+    StillAudited,
+}
+
+/// The key of a counter.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Observation {
+    pub(crate) path: Path,
+    pub(crate) outcome: Outcome,
+    pub(crate) client: IpAddr,
+    pub(crate) server: IpAddr,
+    pub(crate) port: PortKey,
+}
+
+impl Path {
+    const ALL: [Self; 5] = [
+        Self::Overlay,
+        Self::UnknownSender,
+        Self::Outgoing,
+        Self::WorkloadToPort,
+        Self::Published,
+    ];
+
+    /// The internet can fill the set of published ports, so workloads have their own.
+    const fn set(self) -> &'static str {
+        match self {
+            Self::Overlay | Self::UnknownSender => INCOMING,
+            Self::Outgoing | Self::WorkloadToPort => OUTGOING,
+            Self::Published => PUBLISHED,
+        }
+    }
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Overlay => "client",
+            Self::UnknownSender => "unknown-sender",
+            Self::Outgoing => "destination",
+            Self::WorkloadToPort => "workload-at-port",
+            Self::Published => "outside-client",
+        }
+    }
+}
+
+impl Outcome {
+    const ALL: [Self; 4] = [
+        Self::Opened,
+        Self::Denied,
+        Self::Audited,
+        Self::StillAudited,
+    ];
+}
+
+impl Observation {
+    /// `None` for protocols without ports.
+    fn decode(key: &[Value]) -> Option<Self> {
+        use Value::{Ip, Number};
+        let &[
+            Number(event),
+            Ip(client),
+            Ip(server),
+            Number(protocol),
+            Number(port),
+        ] = key
+        else {
+            return None;
+        };
+
+        let [_, _, path, outcome] = event.to_be_bytes();
+        let protocol = Protocol::try_from(u8::try_from(protocol).ok()?).ok()?;
+        Some(Self {
+            path: Path::ALL.into_iter().find(|it| *it as u8 == path)?,
+            outcome: Outcome::ALL.into_iter().find(|it| *it as u8 == outcome)?,
+            client,
+            server,
+            port: PortKey::new(protocol, u16::try_from(port).ok()?),
+        })
+    }
+}
+
+/// The rules that count the `selected` packets. Adds the sets that they need.
+pub(super) fn rules(table: &mut Table, selected: &Rule, path: Path, outcome: Outcome) -> Vec<Rule> {
+    let event = u32::from_be_bytes([0, 0, path as u8, outcome as u8]);
+
+    let rules = IpFields::BOTH.map(|ip| {
+        let set = ip.name(path.set());
+        table.set(set.clone(), Set::tally(key_type(ip), TIMEOUT));
+
+        let key = Expression::concat([
+            Expression::from(event),
+            ip.client.into(),
+            ip.server.into(),
+            Field::CtProtocol.into(),
+            Field::CtDestinationPort.into(),
+        ]);
+        selected.clone().then(Statement::Tally { key, set })
+    });
+    rules.to_vec()
+}
+
+/// Reads the counters of the calling thread's namespace.
+pub(crate) fn read(is_host: bool) -> Result<BTreeMap<Observation, u64>, NftError> {
+    let sets: &[&str] = if is_host {
+        &[OUTGOING, PUBLISHED]
+    } else {
+        &[INCOMING]
+    };
+
+    let mut nft = Nft::open()?;
+    let mut counters = BTreeMap::new();
+    for set in sets {
+        for ip in IpFields::BOTH {
+            let found = nft.packets_by_key(&TableKey::inet(TABLE), &ip.name(set), &key_type(ip))?;
+            for (key, count) in found {
+                counters.extend(Observation::decode(&key).map(|key| (key, count)));
+            }
+        }
+    }
+    Ok(counters)
+}
+
+const fn key_type(ip: IpFields) -> [Type; 5] {
+    [
+        Type::Mark,
+        ip.address_type,
+        ip.address_type,
+        Type::Protocol,
+        Type::Port,
+    ]
+}
+
+/// How long a counter stays after its last packet.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The name of the tables, in the host's namespace and in those of workloads.
+pub(super) const TABLE: &str = "swarm-access";
+const INCOMING: &str = "incoming";
+const OUTGOING: &str = "outgoing";
+const PUBLISHED: &str = "published";

@@ -1,0 +1,116 @@
+//! Which access policy applies to each local workload and to each published port.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
+
+use super::State;
+use crate::{
+    AccessPolicy, AllowList, Permission, PortKey, PublishedPort, Service, Workload,
+    model::topology::PortAccess,
+};
+
+impl State {
+    /// The policy of a workload. Its own service is among the allowed clients.
+    pub(super) fn access_of(&self, workload: &Workload) -> AccessPolicy {
+        let service = self.service_of(workload);
+        let policy = workload.access.as_ref().or(service.map(|it| &it.access));
+
+        let mut policy = policy.cloned().unwrap_or_default();
+        if let Some(clients) = &mut policy.allow_from {
+            add_own_service(clients, service);
+        }
+        policy
+    }
+
+    /// The published ports that some clients may not use.
+    pub(super) fn port_access(&self) -> BTreeMap<PortKey, PortAccess> {
+        let mut ports = BTreeMap::new();
+
+        for (_, service) in self.services() {
+            if service.ports.is_empty() || !service.access.restricts_published_ports() {
+                continue;
+            }
+            for port in &service.ports {
+                ports.insert(
+                    port.key(),
+                    self.access_to(port, &service.access, Some(service)),
+                );
+            }
+        }
+
+        for (_, workload) in self.workloads().filter(|(_, it)| !it.host_ports.is_empty()) {
+            let policy = self.access_of(workload);
+            if !policy.restricts_published_ports() {
+                continue;
+            }
+
+            for port in &workload.host_ports {
+                // Other hosts do not know this port, so they let all their workloads try it.
+                let access = PortAccess {
+                    refuses_hosts: policy.allow_from.is_some(),
+                    ..self.access_to(port, &policy, self.service_of(workload))
+                };
+                ports.insert(port.key(), access);
+            }
+        }
+        ports
+    }
+
+    fn access_to(
+        &self,
+        port: &PublishedPort,
+        policy: &AccessPolicy,
+        service: Option<&Service>,
+    ) -> PortAccess {
+        let outside = policy.publish_from.as_ref().map(|list| {
+            let entries = list.entries().iter();
+            let covering = entries.filter(|it| it.covers(port.protocol, port.published));
+            covering
+                .map(|it| Permission {
+                    peer: it.peer,
+                    ports: None,
+                })
+                .collect()
+        });
+
+        // With only `publish_from`, no other service is listed.
+        let mut clients = policy.allow_from.clone().unwrap_or_default();
+        add_own_service(&mut clients, service);
+
+        PortAccess {
+            outside,
+            workloads: self.allowed_addresses(&clients, port),
+            refuses_hosts: false,
+            is_audit: policy.is_audit,
+        }
+    }
+
+    /// The addresses on the gateway bridge from which the listed services connect.
+    fn allowed_addresses(
+        &self,
+        clients: &AllowList<String>,
+        port: &PublishedPort,
+    ) -> BTreeSet<Ipv4Addr> {
+        let mut addresses = BTreeSet::new();
+        for attached in self.workloads.values() {
+            if let Some(service) = self.service_of(&attached.workload)
+                && clients.allows_service(&service.name, port.protocol, port.target)
+                && let Some(namespace) = self.namespaces.get(&attached.netns.inode())
+            {
+                addresses.extend([attached.bridge_addr, namespace.bridge_addr]);
+            }
+        }
+        addresses
+    }
+}
+
+fn add_own_service(clients: &mut AllowList<String>, service: Option<&Service>) {
+    if let Some(service) = service {
+        clients.push(Permission {
+            peer: service.name.clone(),
+            ports: None,
+        });
+    }
+}

@@ -1,0 +1,80 @@
+//! Who is behind the addresses and ports that the kernel has counted.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use super::{State, workloads::AttachedWorkload};
+use crate::{Peer, PortKey, Workload, WorkloadId, model::tables};
+
+impl State {
+    /// The workload with this address in one of the networks of a local namespace. If there is none,
+    /// the last one that had it.
+    pub(crate) fn peer_in_networks_of(&self, namespace: u64, addr: IpAddr) -> Option<Peer> {
+        for (id, attached) in self.members(namespace) {
+            for interface in &attached.workload.interfaces {
+                if interface.addresses.contains(&addr) {
+                    return Some(peer_of(id, &attached.workload));
+                }
+                if let Some(network) = self.networks.get(&interface.network)
+                    && let Some((_, member)) =
+                        tables::members_with_ip(&network.members, addr).next()
+                {
+                    return Some(member.peer.clone());
+                }
+            }
+        }
+        self.former_peers.get(&addr).cloned()
+    }
+
+    /// The local workload with this address on the gateway bridge, or the last one that had it.
+    pub(crate) fn peer_on_bridge(&self, addr: IpAddr) -> Option<Peer> {
+        let addr = match addr {
+            IpAddr::V4(addr) => addr,
+            IpAddr::V6(addr) => {
+                let [.., a, b, c, d] = addr.octets();
+                Ipv4Addr::new(a, b, c, d)
+            }
+        };
+
+        let mut namespaces = self.namespaces.iter();
+        match namespaces.find(|(_, it)| it.bridge_addr == addr) {
+            Some((inode, _)) => {
+                let (id, attached) = self.members(*inode).next()?;
+                Some(peer_of(id, &attached.workload))
+            }
+            None => self.former_peers.get(&addr.into()).cloned(),
+        }
+    }
+
+    /// Who serves a port of the routing mesh or of this host, and at which port of its own.
+    pub(crate) fn peer_at_port(&self, port: PortKey) -> Option<(Peer, u16)> {
+        if let Some(table) = self.ports.get(&port) {
+            let (id, state) = self.services.get_key_value(table.service.as_str())?;
+            let published = state.service.ports.iter().find(|it| it.key() == port)?;
+            return Some((Peer::Service(id.clone()), published.target));
+        }
+
+        self.workloads().find_map(|(id, workload)| {
+            let published = workload.host_ports.iter().find(|it| it.key() == port)?;
+            Some((peer_of(id, workload), published.target))
+        })
+    }
+
+    /// Remembers the owner of an address that is given up. A short job can be gone before its
+    /// connections are read.
+    pub(super) fn remember_peer(&mut self, addr: IpAddr, peer: Peer) {
+        if self.former_peers.len() >= MAX_FORMER_PEERS {
+            self.former_peers.pop_first();
+        }
+        self.former_peers.insert(addr, peer);
+    }
+
+    pub(super) fn remember_workload(&mut self, id: &WorkloadId, removed: &AttachedWorkload) {
+        self.remember_peer(removed.bridge_addr.into(), peer_of(id, &removed.workload));
+    }
+}
+
+fn peer_of(id: &WorkloadId, workload: &Workload) -> Peer {
+    Peer::of(id, workload.service.as_ref())
+}
+
+const MAX_FORMER_PEERS: usize = 1024;

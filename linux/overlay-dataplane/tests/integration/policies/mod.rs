@@ -1,0 +1,325 @@
+//! Access policies and the counting of connections.
+
+mod model;
+mod swarm;
+
+use std::{
+    net::{IpAddr, Ipv4Addr, UdpSocket},
+    sync::Arc,
+    time::Duration,
+};
+
+use overlay_dataplane::{
+    AccessPolicy, AccessRule, Interface, NetNs, Peer, Protocol, PublishedPort, Workload,
+};
+
+use self::swarm::{Swarm, is_answered, lan_addr, published, serve_all, vip};
+use crate::{
+    cluster::{Kind, block_on},
+    programs::{answer_timeout, ask, ask_again, connect, expect, ip, shell, udp_socket},
+};
+
+#[test(namespaces, programs("ip", "nft"))]
+fn a_workload_with_net_admin_gets_around_no_policy() {
+    for kind in [Kind::Kernel, Kind::UserSpace] {
+        let swarm = Swarm::new(kind);
+        swarm.set_policy(0, &allow_from("b"));
+        swarm.set_policy(
+            2,
+            &AccessPolicy::default().allow_to("none".parse().unwrap()),
+        );
+        let (server, friend) = (&swarm.members[0], &swarm.members[2]);
+        let (inside, outside) = (Sink::new(&server.netns), Sink::new(&swarm.cluster.client));
+        inside
+            .0
+            .join_multicast_v4(&GROUP, &Ipv4Addr::new(10, 0, 1, 11))
+            .unwrap();
+
+        let targets = [
+            "10.0.1.11",
+            "fd00:1::11",
+            "10.0.1.255",
+            "239.1.2.3",
+            "192.0.2.99",
+            "fd99::99",
+        ]
+        .map(ip);
+        for attacker in &swarm.members[4..6] {
+            for script in [
+                "nft flush ruleset",
+                // Its own addresses may have been translated by the rules that are gone.
+                "ip route replace default via 172.18.0.1 dev eth1 onlink",
+                "ip addr add 10.0.1.200/32 dev eth0; ip route replace 10.0.1.11 dev eth0 src 10.0.1.200",
+                "ip addr add 10.0.1.13/32 dev eth0; ip route replace 10.0.1.11 dev eth0 src 10.0.1.13",
+                "ip link set eth0 address 02:42:0a:00:01:0d",
+            ] {
+                shell(
+                    &attacker.netns,
+                    &format!(
+                        "ip neigh replace 10.0.1.11 lladdr 02:42:0a:00:01:0b dev eth0; {script}"
+                    ),
+                );
+                targets
+                    .iter()
+                    .for_each(|to| Sink::send(&attacker.netns, *to));
+            }
+        }
+        assert_eq!((inside.count(), outside.count()), (0, 0), "{kind:?}");
+
+        // The same datagrams do arrive from a workload that may send them.
+        targets.iter().for_each(|to| Sink::send(&friend.netns, *to));
+        assert_eq!((inside.count(), outside.count()), (4, 2), "{kind:?}");
+    }
+}
+
+#[test(namespaces, programs("ip"))]
+fn a_neighbour_that_routes_is_no_way_around_allow_to() {
+    for kind in [Kind::Kernel, Kind::UserSpace] {
+        let swarm = Swarm::new(kind);
+        let outside = Sink::new(&swarm.cluster.client);
+        shell(
+            &swarm.members[0].netns,
+            "echo 1 > /proc/sys/net/ipv4/ip_forward",
+        );
+
+        let senders = [2, 3].map(|index| &swarm.members[index].netns);
+        for sender in senders {
+            shell(sender, "ip route add 192.0.2.99 via 10.0.1.11");
+        }
+
+        let closed = AccessPolicy::default().allow_to("none".parse().unwrap());
+        for (policy, arriving) in [(closed.clone().audit(), 2), (closed, 0)] {
+            swarm.set_policy(1, &policy);
+            for sender in senders {
+                assert!(reaches(sender, ip("10.0.1.11"), 80));
+                Sink::send(sender, ip("192.0.2.99"));
+            }
+            assert_eq!(outside.count(), arriving, "{kind:?}");
+        }
+    }
+}
+
+#[test(namespaces)]
+fn removing_a_permission_ends_its_connections_in_both_directions() {
+    let swarm = Swarm::new(Kind::Kernel);
+    let [server, client, bystander] = [0, 3, 5].map(|index| &swarm.members[index].netns);
+    let outside = &swarm.cluster.client;
+    swarm.set_policy(0, &allow_from("b, c"));
+
+    let streams = [
+        connect(client, vip(0, false), 80),
+        connect(client, lan_addr(99, true), 80),
+        connect(client, lan_addr(10, false), published(0, 80)),
+        connect(outside, lan_addr(11, false), published(0, 80)),
+    ]
+    .map(Result::unwrap);
+    let kept = connect(bystander, vip(0, false), 80).unwrap();
+
+    // These servers go on sending after one request.
+    let feeds = [(server, ip("10.0.1.11")), (outside, lan_addr(99, false))].map(|(netns, addr)| {
+        let (source, subscriber) = (Sink::new(netns).0, udp_socket(client, addr, SINK_PORT));
+        source.set_read_timeout(Some(answer_timeout())).unwrap();
+        subscriber.send(b"?").unwrap();
+        let (_, to) = source.recv_from(&mut [0; 8]).unwrap();
+        move || source.send_to(b"!", to).is_ok() && subscriber.recv(&mut [0; 8]).is_ok()
+    });
+    assert!(streams.iter().all(|it| ask_again(it).is_some()) && feeds.iter().all(|feed| feed()));
+
+    swarm.set_policy(0, &allow_from("c").publish_from("none".parse().unwrap()));
+    assert_eq!(
+        streams.each_ref().map(|it| ask_again(it).is_some()),
+        [false, true, false, false]
+    );
+    assert_eq!(feeds.each_ref().map(|feed| feed()), [false, true]);
+
+    swarm.set_policy(
+        1,
+        &AccessPolicy::default().allow_to("none".parse().unwrap()),
+    );
+    assert!(ask_again(&streams[1]).is_none() && !feeds[1]());
+    assert!(ask_again(&kept).is_some());
+}
+
+#[test(namespaces)]
+fn a_policy_holds_while_no_data_plane_runs() {
+    let swarm = Swarm::new(Kind::Kernel);
+    swarm.set_policy(0, &allow_from("b"));
+    swarm
+        .cluster
+        .planes
+        .iter()
+        .for_each(|plane| block_on(plane.stop()));
+
+    let answers = [3, 5].map(|index| reaches(&swarm.members[index].netns, vip(0, false), 80));
+    assert_eq!(answers, [true, false]);
+}
+
+#[test(namespaces)]
+fn a_virtual_machine_is_protected_and_limited_like_any_workload() {
+    let swarm = Swarm::new(Kind::Kernel);
+    let guest = swarm.cluster.add_guest(0, 50, 1, Some("id-3"));
+    serve_all(guest.netns());
+    let (friend, stranger) = (&swarm.members[1].netns, &swarm.members[3].netns);
+    expect("server 10.0.1.14", || ask(stranger, ip("10.0.1.50"), 80));
+
+    let sink = Sink::new(guest.netns());
+    swarm.set_policy(
+        3,
+        &allow_from("a:80").allow_to("192.0.2.99:81".parse().unwrap()),
+    );
+    swarm.set_policy(0, &allow_from("d"));
+    swarm.set_policy(1, &allow_from("none"));
+
+    for addr in ["10.0.1.50", "fd00:1::50"].map(ip) {
+        let answers = [
+            reaches(friend, addr, 80),
+            reaches(friend, addr, 81),
+            reaches(stranger, addr, 80),
+        ];
+        assert_eq!(answers, [true, false, false], "{addr}");
+    }
+    Sink::send(stranger, ip("10.0.1.255"));
+    assert_eq!(sink.count(), 0);
+
+    let outside = lan_addr(99, false);
+    let targets = [
+        (outside, 81),
+        (outside, 80),
+        (vip(0, false), 80),
+        (vip(1, false), 80),
+    ];
+    assert_eq!(
+        targets.map(|(to, port)| reaches(guest.netns(), to, port)),
+        [true, false, true, false]
+    );
+}
+
+#[test(namespaces)]
+fn a_host_port_is_closed_to_the_workloads_of_other_hosts() {
+    let swarm = Swarm::new(Kind::Kernel);
+    let netns = Arc::new(NetNs::create().unwrap());
+    let mut workload = Workload::new(Arc::clone(&netns), [Interface::new("1", ip("10.0.1.60"))]);
+    workload
+        .host_ports
+        .push(PublishedPort::new(Protocol::Tcp, 9000, 80));
+    workload.access = Some(allow_from("a:80"));
+    swarm.cluster.planes[0]
+        .update(|state| state.set_workload("lone", workload))
+        .unwrap();
+    swarm.cluster.update_all(|_| {});
+    serve_all(&netns);
+
+    let [friend, stranger, remote_stranger] = [0, 2, 3].map(|index| &swarm.members[index].netns);
+    let clients = [
+        friend,
+        stranger,
+        remote_stranger,
+        &swarm.cluster.client,
+        swarm.cluster.hosts[0].netns(),
+    ];
+    assert_eq!(
+        clients.map(|it| reaches(it, lan_addr(10, false), 9000)),
+        [true, false, false, true, true]
+    );
+}
+
+#[test(namespaces)]
+fn connections_are_counted_by_service_and_outcome() {
+    let swarm = Swarm::new(Kind::Kernel);
+    let (server, outside) = (swarm.members[0].addr(true), lan_addr(99, false));
+    let [friend, stranger] = [2, 5].map(|index| &swarm.members[index].netns);
+    let older = connect(stranger, server, 81).unwrap();
+
+    swarm.set_policy(0, &allow_from("b").audit());
+    assert!(ask_again(&older).is_some());
+    assert!(
+        reaches(friend, server, 80) && reaches(friend, server, 80) && reaches(stranger, server, 80)
+    );
+    assert!(
+        reaches(friend, outside, 81)
+            && reaches(&swarm.cluster.client, lan_addr(10, false), published(3, 80))
+    );
+
+    swarm.set_policy(0, &allow_from("b"));
+    assert!(!reaches(stranger, server, 80));
+
+    // A client that is gone by now still counts for its service.
+    swarm
+        .cluster
+        .update_all(|state| state.remove_endpoint("w5", "1"));
+
+    let service = |index: usize| Peer::Service(format!("id-{index}").into());
+    let expected = [
+        (AccessRule::AllowFrom, service(1), service(0), 80, [2, 0, 0]),
+        (AccessRule::AllowFrom, service(2), service(0), 80, [1, 1, 1]),
+        (AccessRule::AllowFrom, service(2), service(0), 81, [1, 1, 0]),
+        (
+            AccessRule::AllowTo,
+            service(1),
+            Peer::Address(outside.into()),
+            81,
+            [1, 0, 0],
+        ),
+        (
+            AccessRule::PublishFrom,
+            Peer::Address(outside.into()),
+            service(3),
+            8380,
+            [1, 0, 0],
+        ),
+    ];
+
+    // The second reading must not count anything again.
+    for _ in 0..2 {
+        let counted = swarm.cluster.planes[0].connections().into_iter();
+        let counted = counted.map(|it| {
+            (
+                it.rule,
+                it.client,
+                it.server,
+                it.port,
+                [it.opened, it.audited, it.denied],
+            )
+        });
+        assert_eq!(counted.collect::<Vec<_>>(), expected);
+    }
+}
+
+fn allow_from(services: &str) -> AccessPolicy {
+    AccessPolicy::default().allow_from(services.parse().unwrap())
+}
+
+#[track_caller]
+fn reaches(from: &NetNs, to: IpAddr, port: u16) -> bool {
+    is_answered(from, to, Protocol::Tcp, port, true).unwrap()
+}
+
+/// Counts datagrams, so that it also notices those that could not be answered.
+struct Sink(UdpSocket);
+
+impl Sink {
+    fn new(netns: &NetNs) -> Self {
+        let socket = netns
+            .run(|| UdpSocket::bind((ip("::"), SINK_PORT)))
+            .unwrap()
+            .unwrap();
+        socket
+            .set_read_timeout(Some(Duration::from_millis(1500)))
+            .unwrap();
+        Self(socket)
+    }
+
+    fn send(from: &NetNs, to: IpAddr) {
+        let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = from.run(|| UdpSocket::bind(any)).unwrap().unwrap();
+        socket.set_broadcast(true).unwrap();
+        let _ = socket.send_to(b"!", (to, SINK_PORT));
+    }
+
+    fn count(&self) -> usize {
+        std::iter::from_fn(|| self.0.recv(&mut [0; 8]).ok()).count()
+    }
+}
+
+const SINK_PORT: u16 = 9999;
+const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 2, 3);
