@@ -76,6 +76,7 @@ fn request(network: &str, owner: Owner) -> AddressRequest {
         network: network.into(),
         owner,
         addrs: Vec::new(),
+        avoid: Vec::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Commands for [`Ipam`](crate::Ipam).
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
 
 use ipnet::IpNet;
 
@@ -109,4 +109,8 @@ pub struct AddressRequest {
     /// Exactly these addresses, at most one of each IP version, or the request fails. The others
     /// are chosen dynamically.
     pub addrs: Vec<IpAddr>,
+    /// Addresses that are not chosen dynamically, because they are meant for other owners. The time
+    /// for a request grows with the number of those that are free.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub avoid: Vec<RangeInclusive<IpAddr>>,
 }

@@ -20,7 +20,7 @@
 //! let mut ipam = Ipam::default();
 //! let network = NetworkKey::new("web");
 //! ipam.apply(0, &Command::CreateNetwork { network: network.clone(), subnets: vec![] })?;
-//! let request = AddressRequest { network, owner: Owner::Task(OwnerKey::new("web.1")), addrs: Vec::new() };
+//! let request = AddressRequest { network, owner: Owner::Task(OwnerKey::new("web.1")), addrs: Vec::new(), avoid: Vec::new() };
 //! let reply = ipam.apply(1, &Command::Acquire { requests: vec![request] })?;
 //! let Reply::Leases(leases) = reply else { unreachable!() };
 //! assert_eq!(leases[0].addr.to_string(), "10.0.0.2"); // .1 is the gateway

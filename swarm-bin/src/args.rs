@@ -80,6 +80,7 @@ enum Command {
     DemoStop(swarm_demo::StopArgs),
     Doctor(DoctorArgs),
     Trace(cli::TraceArgs),
+    Map(cli::MapArgs),
     Enter(EnterArgs),
     #[command(subcommand)]
     Swarm(cli::SwarmCommand),
@@ -153,6 +154,7 @@ impl Cli {
             Command::DemoNode(args) => args.run()?,
             Command::DemoClient(args) => args.run()?,
             Command::DoctorProbe(args) => return Ok(args.run()),
+            Command::Map(args) => run_client(host, |client| args.run(client))?,
             Command::Swarm(command) => run_client(host, |client| command.run(client))?,
             Command::Node(command) => run_client(host, |client| command.run(client))?,
             Command::Network(command) => run_client(host, |client| command.run(client))?,

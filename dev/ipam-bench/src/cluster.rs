@@ -195,6 +195,7 @@ fn fill(ipam: &mut Ipam, network: &str, owners: &[Owner]) {
             network: network.into(),
             owner: owner.clone(),
             addrs: Vec::new(),
+            avoid: Vec::new(),
         };
         assert!(
             ipam.apply(
@@ -244,6 +245,7 @@ fn replace_owner(slot: Option<&mut Owner>, new: Owner, network: NetworkKey) -> [
         network,
         owner: new,
         addrs: Vec::new(),
+        avoid: Vec::new(),
     }];
     [
         Command::ReleaseOwner { owner: old },

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    ops::RangeInclusive,
 };
 
 use crate::{
@@ -284,7 +285,7 @@ fn allocate(
         };
         *position = match requested.get(&ip_version) {
             Some(requested) => Some(*requested),
-            None => allocate_next(allocator, id, ip_version),
+            None => allocate_next(allocator, id, ip_version, &request.avoid),
         };
         if position.is_none() {
             return Err(exhausted(allocator, id, request, ip_version));
@@ -378,6 +379,7 @@ fn allocate_next(
     allocator: &mut impl Allocator,
     id: u32,
     ip_version: IpVersion,
+    avoid: &[RangeInclusive<IpAddr>],
 ) -> Option<Position> {
     let subnets = allocator
         .ipam()
@@ -389,13 +391,37 @@ fn allocate_next(
         };
 
         let cursor = pool.cursor();
-        if let Some(offset) = pool.allocate_offset() {
+        if let Some(offset) = allocate_outside(pool, avoid) {
             let position = Position { subnet, offset };
             allocator.allocated(id, position, cursor);
             return Some(position);
         }
     }
     None
+}
+
+/// Allocates the next free address of a pool that is in none of these ranges.
+fn allocate_outside(pool: &mut AddrPool, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
+    let cursor = pool.cursor();
+
+    // Skipped addresses stay allocated during the search, so that it ends.
+    let mut skipped = Vec::new();
+    let found = loop {
+        match pool.allocate_offset() {
+            Some(offset) if avoid.iter().any(|it| it.contains(&pool.addr(offset))) => {
+                skipped.push(offset);
+            }
+            found => break found,
+        }
+    };
+
+    for offset in skipped {
+        pool.release_offset(offset, AddressKind::Endpoint, None);
+    }
+    if found.is_none() {
+        pool.set_cursor(cursor);
+    }
+    found
 }
 
 /// The address that [`allocate_next`] would allocate.

@@ -161,7 +161,7 @@ impl Ipam {
     /// let mut ipam = Ipam::default();
     /// ipam.apply(0, &Command::CreateNetwork { network: "web".into(), subnets: vec![] })?;
     /// let owner = Owner::Task("web.1".into());
-    /// let request = AddressRequest { network: "web".into(), owner: owner.clone(), addrs: Vec::new() };
+    /// let request = AddressRequest { network: "web".into(), owner: owner.clone(), addrs: Vec::new(), avoid: Vec::new() };
     /// ipam.apply(0, &Command::Acquire { requests: vec![request] })?;
     /// ipam.apply(0, &Command::ReleaseOwner { owner })?;
     /// let quarantined = ipam.quarantined(&"web".into(), 0, 10);

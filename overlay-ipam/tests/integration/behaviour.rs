@@ -209,6 +209,7 @@ fn a_static_owner_keeps_its_address() {
         network: "a".into(),
         owner: Owner::Static("db.1".into()),
         addrs: vec!["10.0.0.77".parse().unwrap()],
+        avoid: Vec::new(),
     };
     let acquire = Command::Acquire {
         requests: vec![request],
@@ -220,6 +221,7 @@ fn a_static_owner_keeps_its_address() {
         network: "a".into(),
         owner: Owner::Vip("web".into()),
         addrs: vec!["10.0.0.77".parse().unwrap()],
+        avoid: Vec::new(),
     };
     let error = ipam
         .apply(
@@ -348,6 +350,7 @@ fn acquire(ipam: &mut Ipam, task: &str) -> Result<Lease, IpamError> {
         network: NetworkKey::new("a"),
         owner: Owner::Task(task.into()),
         addrs: Vec::new(),
+        avoid: Vec::new(),
     };
     ipam.apply(
         0,

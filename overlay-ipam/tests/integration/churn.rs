@@ -194,6 +194,7 @@ impl World {
             network: key,
             owner: owner.clone(),
             addrs: Vec::from_iter(addr),
+            avoid: Vec::new(),
         };
         let result = self.ipam.apply(
             self.now,
@@ -256,6 +257,7 @@ impl World {
             network: self.networks[network].key.clone(),
             owner: owner.clone(),
             addrs: Vec::new(),
+            avoid: Vec::new(),
         });
         let command = Command::Acquire {
             requests: requests.to_vec(),

@@ -351,6 +351,7 @@ fn address_request(a: u8, b: u8, c: u16, model: &Model) -> AddressRequest {
         network,
         owner: owner(b.wrapping_add(c as u8)),
         addrs: Vec::from_iter(addr),
+        avoid: Vec::new(),
     }
 }
 

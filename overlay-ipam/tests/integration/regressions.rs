@@ -614,6 +614,7 @@ fn request(network: &str, task_name: &str, addr: Option<&str>) -> AddressRequest
         network: NetworkKey::new(network),
         owner: task(task_name),
         addrs: Vec::from_iter(addr.map(|addr| addr.parse().unwrap())),
+        avoid: Vec::new(),
     }
 }
 

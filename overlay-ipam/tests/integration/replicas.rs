@@ -173,6 +173,7 @@ fn command(random: &mut Random, ipam: &Ipam) -> Command {
                 network,
                 owner: owner(random),
                 addrs: Vec::new(),
+                avoid: Vec::new(),
             };
             let mut requests = vec![request.clone()];
             if random.below(3) == 0 {

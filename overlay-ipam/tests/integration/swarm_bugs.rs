@@ -349,6 +349,7 @@ impl Allocator for OurAllocator {
             network: (*network).into(),
             owner: Owner::Task(task.into()),
             addrs: Vec::from_iter(addr.map(|addr| addr.parse().unwrap())),
+            avoid: Vec::new(),
         };
         self.apply(&Command::Acquire {
             requests: networks.iter().map(request).collect(),

@@ -69,6 +69,7 @@ pub use attachment::{
 pub use diagnosis::findings::{Cause, Finding, Severity};
 pub use node::{Event, Events};
 pub use overlay_core::MacAddr;
+pub use overlay_dataplane::{AccessPolicy, AllowList, AllowListError, ServicePolicy};
 #[cfg(feature = "tasks")]
 pub use swarm_runtime as runtime;
 

@@ -28,6 +28,7 @@
 //! | [`worker`] | the decisions of each node: its session, its tasks and their endpoints |
 #![forbid(unsafe_code)]
 
+mod access;
 mod apply;
 mod assignment;
 mod attach_request;

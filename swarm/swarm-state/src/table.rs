@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::object::{Attachment, Config, Network, Node, Secret, Service, Task};
-use crate::spec::Protocol;
+use crate::spec::{FixedAddresses, Protocol};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 
 /// A property by which objects can be found.
@@ -23,6 +23,10 @@ pub(crate) enum Key {
     Port(Protocol, u16),
     /// Services with a port in the ingress network.
     Published,
+    /// Services with the label `task-addresses`.
+    FixedTaskAddresses,
+    /// Services in a stack whose `allow-from` would mean a service with this name.
+    Client(String),
     /// The network of a service, task, attachment or node.
     Network(NetworkId),
     /// A secret of a service.
@@ -378,6 +382,18 @@ impl Indexed for Service {
         }
         if self.endpoint.spec.has_ingress_ports() {
             keys.push(Key::Published);
+        }
+        if self.spec.labels.contains_key(FixedAddresses::TASKS_LABEL) {
+            keys.push(Key::FixedTaskAddresses);
+        }
+        for client in self
+            .spec
+            .access()
+            .allow_from
+            .iter()
+            .flat_map(|it| it.entries())
+        {
+            keys.extend(self.spec.name_in_stack(&client.peer).map(Key::Client));
         }
 
         let networks = self.spec.task_networks().iter();

@@ -94,6 +94,18 @@ pub struct AddArgs {
     /// DNS server for names outside of the swarm [default: those of the host]
     #[arg(long = "dns", value_name = "IP")]
     dns_servers: Vec<IpAddr>,
+    /// Only these services may connect to it, such as "api:5432/tcp, backup"
+    #[arg(long, value_name = "SERVICES", conflicts_with = "service")]
+    allow_from: Option<String>,
+    /// It may connect only to these outside addresses, such as "192.0.2.0/24:443/tcp" or "none"
+    #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
+    allow_to: Option<String>,
+    /// Only these outside clients may use its published ports
+    #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
+    publish_from: Option<String>,
+    /// Only counts what these three options would deny
+    #[arg(long, conflicts_with = "service")]
+    audit: bool,
     /// Identifies the attachment in its network on this node [default: the name]
     #[arg(long)]
     owner: Option<String>,
@@ -170,6 +182,10 @@ impl AddArgs {
             "Interface": self.interface, "Aliases": self.aliases, "Addresses": self.addresses, "Mac": self.mac,
             "Service": self.service, "HostPorts": host_ports, "DnsServers": self.dns_servers,
             "Ready": !self.not_ready, "FollowsSockets": self.netns.is_some(),
+            "Access": {
+                "allow_from": self.allow_from, "allow_to": self.allow_to,
+                "publish_from": self.publish_from, "is_audit": self.audit,
+            },
         }))
     }
 }

@@ -10,7 +10,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::Deserialize;
 use swarm_node::unstable::RawNode;
-use swarm_node::unstable::diagnosis::{Trace, TraceRequest};
+use swarm_node::unstable::diagnosis::{ConnectionMap, Trace, TraceRequest};
 use tokio::sync::Mutex;
 
 use super::diagnosis::SharedDiagnosis;
@@ -33,6 +33,7 @@ pub fn api<S>(node: RawNode) -> Router<S> {
     Router::new()
         .route("/overview", get(overview))
         .route("/diagnosis", get(diagnosis))
+        .route("/map", get(map))
         .route("/services/{service}/tasks", get(tasks))
         .route("/services/{service}/logs", get(logs))
         .route("/trace", post(trace))
@@ -44,7 +45,7 @@ pub fn api<S>(node: RawNode) -> Router<S> {
 struct ApiState {
     node: RawNode,
     diagnosis: Arc<SharedDiagnosis>,
-    /// Locked while a trace runs.
+    /// Locked while the nodes work for a trace or a map.
     tracing: Arc<Mutex<()>>,
 }
 
@@ -68,6 +69,11 @@ async fn overview(State(api): State<ApiState>, Query(params): Query<Params>) -> 
 async fn diagnosis(State(api): State<ApiState>) -> impl IntoResponse {
     let json = api.diagnosis.json(&api.node).await;
     ([(header::CONTENT_TYPE, "application/json")], json)
+}
+
+async fn map(State(api): State<ApiState>) -> Result<Json<ConnectionMap>, ApiError> {
+    let _turn = api.tracing.lock().await;
+    Ok(Json(api.node.map().await?))
 }
 
 async fn tasks(

@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = files![
     "views/frame.js",
     "views/link-graph.js",
     "views/links.js",
+    "views/map.js",
     "views/network-map.js",
     "views/networks.js",
     "views/nodes.js",

@@ -106,6 +106,7 @@ fn attachment_routes() -> Router<AppState> {
 fn diagnosis_routes() -> Router<AppState> {
     Router::new()
         .route("/diagnosis", get(diagnosis::swarm))
+        .route("/diagnosis/map", get(diagnosis::map))
         .route("/diagnosis/node", get(diagnosis::node))
         .route("/diagnosis/trace", post(diagnosis::trace))
         .route("/diagnosis/workloads/{name}", get(diagnosis::workload))

@@ -3,8 +3,12 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use overlay_core::MacAddr;
+use overlay_dataplane::AccessPolicy;
 use serde::{Deserialize, Serialize};
-use swarm_state::{AttachRequest, TaskId};
+use swarm_state::{
+    AttachRequest, RequestError, RequestErrorKind, TaskId,
+    spec::{Labels, parse_access, set_access},
+};
 
 use super::Protocol;
 
@@ -94,6 +98,11 @@ pub struct AttachOptions {
     /// [`follow_sockets`](Self::follow_sockets). Not for TAP devices.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows_sockets: bool,
+
+    /// Who may connect to it and to its host ports, and where it may connect. Services are named in
+    /// full, with the prefix of their stack. A member of a service has that service's policy instead.
+    #[serde(default, skip_serializing_if = "AccessPolicy::is_open")]
+    pub access: AccessPolicy,
 }
 
 /// The thing that is attached. When it is gone, its attachments are removed within 2 s.
@@ -162,6 +171,7 @@ impl AttachOptions {
             namespace_dns_servers: Vec::new(),
             ready: None,
             follows_sockets: false,
+            access: AccessPolicy::default(),
         }
     }
 
@@ -217,6 +227,29 @@ impl AttachOptions {
     pub const fn guarded(mut self, is_guarded: bool) -> Self {
         self.guarded = Some(is_guarded);
         self
+    }
+
+    /// Sets its [policy](field@Self::access).
+    #[must_use]
+    pub fn access(mut self, policy: AccessPolicy) -> Self {
+        self.access = policy;
+        self
+    }
+
+    /// Checks the policy in the form in which it is saved for the next daemon.
+    pub(crate) fn check_access(&self) -> Result<(), RequestError> {
+        let invalid = |text: String| RequestError::new(RequestErrorKind::InvalidArgument, text);
+        if self.service.is_some() && !self.access.is_open() {
+            let text =
+                "a member has the access policy of its service, and cannot have one of its own";
+            return Err(invalid(text.to_owned()));
+        }
+
+        let mut labels = Labels::new();
+        set_access(&mut labels, &self.access);
+        parse_access(&labels)
+            .map(drop)
+            .map_err(|error| invalid(error.to_string()))
     }
 
     /// The part of the options that the managers decide about.

@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
+use overlay_dataplane::{AccessPolicy, ServicePolicy};
 use serde::{Deserialize, Serialize};
 use swarm_state::{
     State, object,
-    spec::{NetworkTarget, PortConfig, ServiceSpec},
+    spec::{FixedAddresses, LbPolicy, NetworkTarget, PortConfig, ServiceSpec, set_access},
 };
 
 use super::{Id, Protocol};
@@ -13,9 +14,13 @@ use super::{Id, Protocol};
 /// The argument of [`Node::ensure_service`](crate::Node::ensure_service).
 ///
 /// ```
-/// use swarm_node::ServiceOptions;
+/// use swarm_node::{AccessPolicy, ServiceOptions};
 ///
 /// let web = ServiceOptions::new("web", "app").publish_tcp(8080, 80);
+/// let db = ServiceOptions::new("db", "app")
+///     .virtual_ip("10.0.1.50".parse()?)
+///     .access(AccessPolicy::default().allow_from("web:5432/tcp".parse()?));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
@@ -28,6 +33,19 @@ pub struct ServiceOptions {
     /// Ports that are open on every node.
     #[serde(default)]
     pub ports: Vec<ServicePort>,
+
+    /// Who may connect to its members, and where they may connect. With `None`, an existing service
+    /// keeps its policy, so that a caller who does not know about one cannot remove it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessPolicy>,
+
+    /// How connections are distributed among its members. With `None`, an existing service keeps that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balancing: Option<ServicePolicy>,
+
+    /// Its VIPs, at most one of each IP version. The others are allocated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub virtual_ips: Vec<IpAddr>,
 }
 
 /// A port that is open on every node. The members see the client's address.
@@ -61,6 +79,14 @@ pub struct Service {
     pub ports: Vec<ServicePort>,
     /// The attachments on all nodes that have joined it, whether or not they are ready.
     pub members: Vec<Member>,
+
+    /// Its access policy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub access: AccessPolicy,
+
+    /// How connections are distributed among its members.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub balancing: ServicePolicy,
 }
 
 /// A workload in a service.
@@ -88,6 +114,9 @@ impl ServiceOptions {
             name: name.into(),
             network: network.as_ref().to_owned(),
             ports: Vec::new(),
+            access: None,
+            balancing: None,
+            virtual_ips: Vec::new(),
         }
     }
 
@@ -101,6 +130,27 @@ impl ServiceOptions {
     #[must_use]
     pub fn publish_udp(self, published_port: u16, target_port: u16) -> Self {
         self.publish(Protocol::Udp, published_port, target_port)
+    }
+
+    /// Sets its [policy](field@Self::access).
+    #[must_use]
+    pub fn access(mut self, policy: AccessPolicy) -> Self {
+        self.access = Some(policy);
+        self
+    }
+
+    /// Sets how connections are distributed, such as [`ServicePolicy::PreferLocal`].
+    #[must_use]
+    pub const fn balancing(mut self, policy: ServicePolicy) -> Self {
+        self.balancing = Some(policy);
+        self
+    }
+
+    /// Requests a VIP.
+    #[must_use]
+    pub fn virtual_ip(mut self, address: IpAddr) -> Self {
+        self.virtual_ips.push(address);
+        self
     }
 
     fn publish(mut self, protocol: Protocol, published_port: u16, target_port: u16) -> Self {
@@ -118,11 +168,11 @@ impl ServiceOptions {
             target: self.network.clone(),
             ..NetworkTarget::default()
         });
-        self.set_ports_of(&mut spec);
+        self.apply_to(&mut spec);
         spec
     }
 
-    pub(crate) fn set_ports_of(&self, spec: &mut ServiceSpec) {
+    pub(crate) fn apply_to(&self, spec: &mut ServiceSpec) {
         let ports = self.ports.iter().map(|port| PortConfig {
             protocol: Some(port.protocol.to_spec()),
             published_port: port.published_port,
@@ -130,10 +180,38 @@ impl ServiceOptions {
             ..PortConfig::default()
         });
         spec.endpoint_spec.get_or_insert_default().ports = ports.collect();
+
+        if let Some(policy) = &self.access {
+            set_access(&mut spec.labels, policy);
+        }
+        if let Some(policy) = self.balancing {
+            spec.labels.insert(
+                LbPolicy::LABEL.to_owned(),
+                LbPolicy::from(policy).to_string(),
+            );
+        }
+        if !self.virtual_ips.is_empty() {
+            let addresses: Vec<String> = self.virtual_ips.iter().map(ToString::to_string).collect();
+            spec.labels.insert(
+                FixedAddresses::VIRTUAL_IP_LABEL.to_owned(),
+                addresses.join(","),
+            );
+        }
+    }
+
+    /// Whether the service needs no change.
+    pub(crate) fn are_met_by(&self, service: &Service) -> bool {
+        self.has_ports_of(service)
+            && self.access.as_ref().is_none_or(|it| *it == service.access)
+            && self.balancing.is_none_or(|it| it == service.balancing)
+            && self
+                .virtual_ips
+                .iter()
+                .all(|it| service.virtual_ips.contains(it))
     }
 
     /// Whether the service has exactly these ports.
-    pub(crate) fn has_ports_of(&self, service: &Service) -> bool {
+    fn has_ports_of(&self, service: &Service) -> bool {
         // Each existing port may fulfil only one wish, and a wish for a certain number has priority.
         let mut wanted = self.ports.clone();
         wanted.sort_by_key(|port| port.published_port == 0);
@@ -191,6 +269,10 @@ impl Service {
             virtual_ips: vips.map(|vip| vip.addr.addr()).collect(),
             ports: ports.collect(),
             members: members.collect(),
+            access: service.spec.access(),
+            balancing: LbPolicy::of_service(&service.spec)
+                .unwrap_or_default()
+                .into(),
         }
     }
 }
@@ -199,4 +281,8 @@ impl AsRef<str> for Service {
     fn as_ref(&self) -> &str {
         &self.name
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

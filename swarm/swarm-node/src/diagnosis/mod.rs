@@ -14,6 +14,7 @@ mod enter;
 pub(crate) mod findings;
 mod link;
 mod local_node;
+mod map;
 pub(crate) mod trace;
 
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,7 @@ pub(crate) use diagnostics::Diagnostics;
 pub use enter::WorkloadNetwork;
 pub use link::{Link, LinkState};
 pub(crate) use local_node::LocalNode;
+pub use map::{ConnectionMap, MapEntry, MapPeer, MapService};
 pub use trace::{Outcome, Step, StepKind, Trace, TraceRequest};
 
 /// The state of a whole swarm, from [`RawNode::diagnose`](crate::node::RawNode::diagnose).

@@ -1,6 +1,6 @@
 //! Collects the reports of all nodes and the findings of the swarm, and carries the probes of traces.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use swarm_state::{NodeId, RequestError, State};
 
@@ -8,7 +8,7 @@ use super::raft_member::ManagerCore;
 use crate::{
     clock,
     diagnosis::{
-        Diagnosis, NodeDiagnosis,
+        ConnectionMap, Diagnosis, NodeDiagnosis,
         findings::{Finding, sanitize, swarm},
         trace::{
             Trace, TraceRequest,
@@ -52,6 +52,18 @@ impl ManagerCore {
             nodes,
             swarm_findings,
         })
+    }
+
+    pub(crate) async fn map(&self) -> Result<ConnectionMap, RequestError> {
+        let nodes = self.read(|state| state.nodes().keys().copied().collect());
+
+        let mut lists = BTreeMap::new();
+        for (node, answer) in self.ask_nodes(nodes, Question::Connections).await? {
+            if let Answer::Connections(list) = answer {
+                lists.insert(node, list);
+            }
+        }
+        Ok(self.read(|state| ConnectionMap::new(state, &lists)))
     }
 
     pub(crate) async fn trace(&self, request: &TraceRequest) -> Result<Trace, RequestError> {

@@ -181,8 +181,8 @@ impl RawNode {
                     "service {name} exists, but is not in network {network}"
                 )));
             }
-            Some(service) if options.has_ports_of(&service) => return Ok(service),
-            Some(service) => self.set_ports(service.id, options).await,
+            Some(service) if options.are_met_by(&service) => return Ok(service),
+            Some(service) => self.update_service(service.id, options).await,
             None => {
                 let id = ServiceId::from_random(clock::random());
                 let spec = Box::new(options.to_spec());
@@ -194,21 +194,21 @@ impl RawNode {
 
         // Another manager may have been faster.
         match self.find_service(name).await? {
-            Some(it) if it.networks.contains(&network.name) && options.has_ports_of(&it) => Ok(it),
+            Some(it) if it.networks.contains(&network.name) && options.are_met_by(&it) => Ok(it),
             Some(_) | None => Err(changed.err().unwrap_or_else(|| changed_meanwhile(name))),
         }
     }
 
-    async fn set_ports(&self, id: Id, options: &ServiceOptions) -> Result<(), RequestError> {
+    async fn update_service(&self, id: Id, options: &ServiceOptions) -> Result<(), RequestError> {
         let id = ServiceId::new(id.0);
-        let what = format!("service {} has other ports", options.name);
+        let what = format!("service {} has other ports or settings", options.name);
         self.require_manager(&what).await?;
 
         self.read_barrier().await?;
         let Some(mut service) = self.read(|state| state.service(id).cloned())? else {
             return Err(changed_meanwhile(&options.name));
         };
-        options.set_ports_of(&mut service.spec);
+        options.apply_to(&mut service.spec);
 
         let update = Operation::UpdateService {
             id,

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use swarm_state::{RequestError, spec::ServiceSpec};
+use swarm_state::{
+    RequestError,
+    spec::{NodeRole, ServiceSpec},
+};
 use tokio::time::timeout;
 
 use super::{
@@ -11,7 +14,7 @@ use super::{
 };
 use crate::{
     diagnosis::{
-        Diagnosis, NodeReport,
+        ConnectionMap, Diagnosis, NodeReport,
         findings::{Finding, swarm},
     },
     rpc::session::{Request, Response},
@@ -52,6 +55,15 @@ impl RawNode {
             findings: self.findings(),
             ..of_worker.unwrap_or_default()
         }
+    }
+
+    /// Asks all nodes which connections they have seen. It takes at most about 4 s.
+    ///
+    /// # Errors
+    /// This node is not a manager, or there is no leader.
+    pub async fn map(&self) -> Result<ConnectionMap, RequestError> {
+        self.wait_for_role(NodeRole::Manager).await;
+        self.manager()?.map().await
     }
 
     /// Asks all nodes of the swarm what they observe. Works on every node, and takes at most 8 s.

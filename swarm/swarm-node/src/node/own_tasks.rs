@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use swarm_state::spec::AccessPolicy;
 use swarm_state::{
     AssignedTask, RequestError, RequestErrorKind, State, TaskId,
     object::{ContainerStatus, Task},
@@ -141,6 +142,7 @@ fn with_service(state: &State, task: &Task) -> AssignedTask {
         service_labels: spec.map(|it| it.labels.clone()).unwrap_or_default(),
         is_service_removed: spec.is_none(),
         registry_auth: None,
+        access: AccessPolicy::default(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Questions that managers ask a node in its session.
 
+use overlay_dataplane::Connections;
 use serde::{Deserialize, Serialize};
 
 use crate::diagnosis::{
@@ -12,6 +13,7 @@ use crate::diagnosis::{
 pub(crate) enum Question {
     Report,
     Trace(Probe),
+    Connections,
 }
 
 /// Untrusted, like everything from a worker.
@@ -20,6 +22,7 @@ pub(crate) enum Question {
 pub(crate) enum Answer {
     Report(NodeReport),
     Trace(ProbeResult),
+    Connections(Vec<Connections>),
 }
 
 impl Answer {
@@ -27,6 +30,7 @@ impl Answer {
     pub(crate) fn sanitize(&mut self, nodes: usize) {
         match self {
             Self::Report(report) => report.sanitize(nodes),
+            Self::Connections(list) => list.truncate(Connections::MAX_PER_HOST),
             // A trace makes each text printable when it quotes it, and stores nothing.
             Self::Trace(_) => {}
         }

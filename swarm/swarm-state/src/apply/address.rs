@@ -11,8 +11,7 @@ use overlay_ipam::{
     Reply as IpamReply,
 };
 
-use crate::object::{Network, NetworkAttachment, Service, VirtualIp};
-use crate::spec::EndpointMode;
+use crate::object::{Network, NetworkAttachment, Service, Task, VirtualIp};
 use crate::table::Key;
 use crate::{NetworkId, NodeId, ServiceId, State, TaskId, Timestamp};
 
@@ -20,12 +19,13 @@ impl State {
     /// Allocates all requested addresses or none. Owners keep the addresses that they have.
     pub(super) fn acquire(
         &mut self,
-        requests: Vec<AddressRequest>,
+        mut requests: Vec<AddressRequest>,
     ) -> Result<Vec<Lease>, IpamError> {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
 
+        self.avoid_fixed_addresses(&mut requests);
         let command = IpamCommand::Acquire { requests };
         match self.ipam.apply(self.now.as_millis(), &command)? {
             IpamReply::Leases(leases) => Ok(leases),
@@ -37,8 +37,9 @@ impl State {
     pub(crate) fn check_available(
         &self,
         now: Timestamp,
-        requests: Vec<AddressRequest>,
+        mut requests: Vec<AddressRequest>,
     ) -> Result<(), IpamError> {
+        self.avoid_fixed_addresses(&mut requests);
         self.ipam
             .check(now.as_millis(), &IpamCommand::Acquire { requests })
     }
@@ -132,19 +133,6 @@ impl State {
     /// Releases the owner's addresses in all networks.
     pub(super) fn release_all(&mut self, owner: Owner) {
         self.apply_to_ipam(&IpamCommand::ReleaseOwner { owner });
-    }
-
-    /// Requests for the virtual IPs of a service, one per network, the ingress network first.
-    pub(super) fn vip_requests(&self, service: &Service) -> Vec<AddressRequest> {
-        if service.spec.endpoint().mode() == EndpointMode::Dnsrr {
-            return Vec::new();
-        }
-
-        let owner = vip_owner(service.id);
-        task_networks(self, service)
-            .iter()
-            .map(|network| request(network.id, &owner))
-            .collect()
     }
 
     /// Allocates a node's own addresses in networks where it has none. Returns whether it got any.
@@ -246,12 +234,20 @@ impl State {
 }
 
 /// Requests for the addresses of a task.
-pub(crate) fn task_requests(state: &State, service: &Service, task: TaskId) -> Vec<AddressRequest> {
-    let owner = task_owner(task);
-    task_networks(state, service)
-        .iter()
-        .map(|network| request(network.id, &owner))
-        .collect()
+pub(crate) fn task_requests(state: &State, service: &Service, task: &Task) -> Vec<AddressRequest> {
+    let owner = task_owner(task.id);
+    let fixed = service.spec.fixed_addresses().of_slot(task.slot);
+
+    let requests = task_networks(state, service).into_iter().map(|network| {
+        let addresses = fixed.iter().copied();
+        AddressRequest {
+            addrs: addresses
+                .filter(|addr| state.is_in_network(network.id, *addr))
+                .collect(),
+            ..request(network.id, &owner)
+        }
+    });
+    requests.collect()
 }
 
 /// The same, and one address for a node in each network that no node is attached to. Otherwise
@@ -259,7 +255,7 @@ pub(crate) fn task_requests(state: &State, service: &Service, task: TaskId) -> V
 pub(crate) fn task_and_node_requests(
     state: &State,
     service: &Service,
-    task: TaskId,
+    task: &Task,
 ) -> Vec<AddressRequest> {
     let mut requests = task_requests(state, service, task);
 
@@ -372,6 +368,7 @@ pub(super) fn request(network: NetworkId, owner: &Owner) -> AddressRequest {
         network: network_key(network),
         owner: owner.clone(),
         addrs: Vec::new(),
+        avoid: Vec::new(),
     }
 }
 

@@ -177,6 +177,7 @@ impl State {
                 .and_then(|ingress| network_attachment(id, ingress, &leases)),
             report: AttachmentReport::default(),
             reservation: None,
+            former_access: None,
         };
         self.attachments.insert(id, attachment);
         changes.push(Change::created(ObjectKind::Task, id, &request.name));

@@ -128,7 +128,7 @@ impl State {
 
         for mut attachment in candidates {
             let is_member = accepts_members_in(&service.spec, attachment.interface.network_id);
-            attachment.service_id = is_member.then_some(service.id);
+            self.set_service_of(&mut attachment, service, is_member);
             attachment.ingress =
                 ingress.and_then(|ingress| network_attachment(attachment.id, ingress, leases));
             self.store_membership(attachment);
@@ -139,10 +139,20 @@ impl State {
     pub(super) fn release_members(&mut self, service: &Service) {
         let members: Vec<Attachment> = self.attachments_naming(service).cloned().collect();
         for mut member in members {
-            member.service_id = None;
+            self.set_service_of(&mut member, service, false);
             member.ingress = None;
             self.store_membership(member);
         }
+    }
+
+    fn set_service_of(&self, attachment: &mut Attachment, service: &Service, is_member: bool) {
+        if is_member {
+            attachment.former_access = None;
+        } else if attachment.service_id.is_some() {
+            let policy = self.access_of(service);
+            attachment.former_access = (!policy.is_open()).then(|| Box::new(policy));
+        }
+        attachment.service_id = is_member.then_some(service.id);
     }
 
     fn attachments_naming(&self, service: &Service) -> impl Iterator<Item = &Attachment> {

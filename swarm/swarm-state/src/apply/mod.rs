@@ -5,6 +5,7 @@ mod address;
 mod attachment;
 mod cluster;
 mod expected_ports;
+mod fixed_addresses;
 mod grow;
 mod keys;
 mod members;

@@ -131,6 +131,7 @@ impl State {
             ingress: None,
             report: AttachmentReport::default(),
             reservation: Some(Reservation::Spare),
+            former_access: None,
         };
         self.reservations.insert(id, spare);
     }
@@ -190,6 +191,7 @@ impl State {
             ingress: grant.ingress,
             report: AttachmentReport::default(),
             reservation: None,
+            former_access: None,
         };
         attachment.interface.aliases = self.free_names(network.id, wanted.names());
 

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use super::address::{network_key, vip_owner, virtual_ips};
+use overlay_ipam::{AddressRequest, IpamError, Lease};
+
+use super::address::{network_key, request, task_networks, vip_owner, virtual_ips};
 use super::names::check_dns_name;
 use super::{check_version, failed_precondition, invalid_argument, not_found};
 use crate::constraint::parse_constraint;
 use crate::object::{
     JobStatus, Meta, Service, ServiceEndpoint, TaskState, UpdateState, UpdateStatus,
 };
-use crate::spec::{LbPolicy, NetworkTarget, PublishOn, ServiceSpec};
+use crate::spec::{EndpointMode, LbPolicy, NetworkTarget, PublishOn, ServiceSpec};
 use crate::table::Key;
 use crate::{
     Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
@@ -47,6 +49,7 @@ impl State {
         };
         self.allocate_and_store(service, spec)?;
 
+        self.touch_policies_naming(&spec.name);
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
         Ok(ReplyValue::Done)
     }
@@ -100,6 +103,7 @@ impl State {
         self.release_all(vip_owner(id));
         self.release_ports(&service.endpoint);
         self.release_members(&service);
+        self.touch_policies_naming(&service.spec.name);
         self.update_dormant(&[Arc::clone(&service)]);
         self.update_attachment_names(&[Arc::clone(&service)]);
 
@@ -205,13 +209,12 @@ impl State {
         }
         service.spec = self.with_network_ids(spec)?;
         self.check_names_are_free(&service)?;
+        self.check_fixed_addresses(&service)?;
 
-        // The ports come from a copy of the pools. `acquire` is the first step that changes the
+        // The ports come from a copy of the pools. `acquire_for_service` is the first step that changes the
         // state and the last one that can fail.
         let (ports, port_pools) = self.resolve_ports(&endpoint, &service.endpoint)?;
-        let mut requests = self.vip_requests(&service);
-        requests.extend(self.member_requests(&service));
-        let leases = self.acquire(requests).map_err(|error| {
+        let leases = self.acquire_for_service(&service).map_err(|error| {
             let reason = self.describe(&error);
             let text = format!("could not find an available IP while allocating VIP: {reason}");
             RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
@@ -243,6 +246,42 @@ impl State {
         Ok(())
     }
 
+    /// Allocates the virtual IPs, and the ingress addresses of the members. After an error the
+    /// allocator is unchanged.
+    fn acquire_for_service(&mut self, service: &Service) -> Result<Vec<Lease>, IpamError> {
+        let fixed = service.spec.fixed_addresses();
+        let ipam_before = (!fixed.virtual_ips.is_empty()).then(|| self.ipam.clone());
+
+        let mut requests = Vec::new();
+        if service.spec.endpoint().mode() == EndpointMode::Vip {
+            for network in task_networks(self, service) {
+                requests.push(AddressRequest {
+                    addrs: self.prepare_fixed_vips(service, network.id),
+                    avoid: fixed.task_ranges.clone(),
+                    ..request(network.id, &vip_owner(service.id))
+                });
+            }
+        }
+        requests.extend(self.member_requests(service));
+
+        let leases = self.acquire(requests);
+        if leases.is_err()
+            && let Some(ipam) = ipam_before
+        {
+            self.ipam = ipam;
+        }
+        leases
+    }
+
+    /// A name in the policy of a stack changes its meaning when the stack gets or loses such a service.
+    /// The services stay as they are, but their assignments have to be built again.
+    fn touch_policies_naming(&mut self, name: &str) {
+        let servers = self.services.find(&Key::Client(name.to_owned()));
+        for id in servers.map(|it| it.id).collect::<Vec<_>>() {
+            self.services.get_mut(&id);
+        }
+    }
+
     fn check_template(&self, spec: &ServiceSpec) -> Result<(), RequestError> {
         let Some(container) = &spec.task_template.container_spec else {
             return Err(invalid_argument("TaskSpec: missing runtime"));
@@ -251,6 +290,7 @@ impl State {
         spec.check_members().map_err(invalid_argument)?;
         PublishOn::of_service(spec).map_err(invalid_argument)?;
         LbPolicy::of_service(spec).map_err(invalid_argument)?;
+        spec.check_access().map_err(invalid_argument)?;
         for constraint in spec.task_template.constraints() {
             parse_constraint(constraint).map_err(invalid_argument)?;
         }

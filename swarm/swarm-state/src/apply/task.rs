@@ -326,10 +326,10 @@ impl State {
     /// task gets none and waits.
     fn allocate_addresses(&mut self, service: &Service, task: &mut Task) {
         let networks = task_networks(self, service);
-        let requests = task_requests(self, service, task.id);
+        let requests = task_requests(self, service, task);
 
         // Leave an address for the first node of each network, or the task could never run.
-        let with_node = task_and_node_requests(self, service, task.id);
+        let with_node = task_and_node_requests(self, service, task);
         let available = if with_node.len() > requests.len() {
             self.check_available(self.now, with_node)
         } else {

@@ -20,8 +20,9 @@ use crate::object::{
 };
 use crate::quarantine::PendingReleases;
 use crate::spec::{
-    Availability, Dispatcher, EndpointMode, FailureAction, Labels, LbPolicy, MAX_HOSTNAME_LEN,
-    NodeRole, NodeState, PortConfig, PublishOn, RegistryAuth, UpdateOrder, has_actions, is_default,
+    AccessPolicy, Availability, Dispatcher, EndpointMode, FailureAction, Labels, LbPolicy,
+    MAX_HOSTNAME_LEN, NodeRole, NodeState, PortConfig, PublishOn, RegistryAuth, ServiceSpec,
+    UpdateOrder, has_actions, is_default,
 };
 use crate::table::Key;
 use crate::{
@@ -253,6 +254,9 @@ pub struct AssignedTask {
     pub service_name: String,
     /// Its service's labels.
     pub service_labels: Labels,
+    /// Its service's policy, as [`State::access_of`] returns it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub access: AccessPolicy,
     /// The service does not exist any more, so its labels are unknown.
     pub is_service_removed: bool,
     /// Its service's credentials for the registry.
@@ -280,12 +284,9 @@ pub struct Rollout {
 impl AssignedTask {
     /// The stack that its service belongs to.
     pub fn stack(&self) -> Option<&String> {
-        self.service_labels.get(STACK_LABEL)
+        self.service_labels.get(ServiceSpec::STACK_LABEL)
     }
 }
-
-/// The label in which `docker stack deploy` stores the name of the stack.
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The data of a network that a worker needs.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -343,6 +344,9 @@ pub struct AssignedService {
     pub tasks: Vec<ServiceTask>,
     /// The stack that it belongs to.
     pub stack: Option<String>,
+    /// Its policy, as [`State::access_of`] returns it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub access: AccessPolicy,
 }
 
 /// A task, as other nodes need to know it.
@@ -539,6 +543,7 @@ fn assigned_task(state: &State, task: &Task) -> AssignedTask {
     AssignedTask {
         task: task.clone(),
         service_name: name.to_owned(),
+        access: service.map(|it| state.access_of(it)).unwrap_or_default(),
         is_service_removed: service.is_none(),
         rollout: Rollout::default(),
         registry_auth: service.and_then(|service| service.spec.registry_auth.clone()),
@@ -613,7 +618,8 @@ fn assigned_service(
         publish_on: PublishOn::of_service(&service.spec).unwrap_or_default(),
         lb_policy: LbPolicy::of_service(&service.spec).unwrap_or_default(),
         tasks: tasks_of_service(state, id, networks),
-        stack: service.spec.labels.get(STACK_LABEL).cloned(),
+        stack: service.spec.stack().cloned(),
+        access: state.access_of(service),
     }))
 }
 

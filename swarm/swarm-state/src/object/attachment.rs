@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{AttachmentReport, Meta, NetworkAttachment};
-use crate::spec::is_default;
+use crate::spec::{AccessPolicy, is_default};
 use crate::{NetworkId, NodeId, ServiceId, TaskId};
 
 /// A network namespace or a virtual machine of a node in one attachable network. Its node creates
@@ -29,6 +29,9 @@ pub struct Attachment {
     pub service_name: Option<String>,
     /// The service that it is a member of at present.
     pub service_id: Option<ServiceId>,
+    /// The policy of the service that it was a member of. Removing a service must not open its members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_access: Option<Box<AccessPolicy>>,
     /// Its address in the ingress network, while that service publishes ports.
     pub ingress: Option<NetworkAttachment>,
     /// The last report of its node.

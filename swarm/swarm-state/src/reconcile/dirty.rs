@@ -15,7 +15,9 @@ pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     }
 
     let template = &service.spec.task_template;
-    if !same_endpoint(&task.endpoint_spec, &service.endpoint.spec) {
+    if !same_endpoint(&task.endpoint_spec, &service.endpoint.spec)
+        || lacks_fixed_address(service, task)
+    {
         return true;
     }
 
@@ -34,6 +36,15 @@ pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     }
     let node = task.node_id.and_then(|node| state.node(node));
     node.is_none_or(|node| !meets_constraints(node, template.constraints()))
+}
+
+/// A task without addresses gets the right ones when they are allocated.
+fn lacks_fixed_address(service: &Service, task: &Task) -> bool {
+    let fixed = service.spec.fixed_addresses().of_slot(task.slot);
+    !task.networks.is_empty()
+        && fixed
+            .into_iter()
+            .any(|addr| !task.has_address_in(&[addr..=addr]))
 }
 
 fn same_endpoint(a: &EndpointSpec, b: &EndpointSpec) -> bool {

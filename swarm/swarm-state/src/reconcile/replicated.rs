@@ -28,6 +28,13 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
         }
     }
 
+    // The number of a slot selects its addresses, so such a service has exactly the first ones.
+    if !service.spec.fixed_addresses().task_ranges.is_empty() {
+        for slot in filled_slots.extract_if(.., |slot| *slot > replicas) {
+            remove_slot(plan, service_tasks, slot);
+        }
+    }
+
     let count = u64::try_from(filled_slots.len()).unwrap_or(u64::MAX);
     if count <= replicas {
         let missing = usize::try_from(replicas - count).unwrap_or(usize::MAX);
@@ -40,10 +47,14 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     }
 
     for slot in surplus_slots(service_tasks, &filled_slots, replicas) {
-        for task in service_tasks.tasks_in(TaskSlot::Replica(slot)) {
-            if task.desired_state < TaskState::Remove {
-                plan.set_desired(task, TaskState::Remove);
-            }
+        remove_slot(plan, service_tasks, slot);
+    }
+}
+
+fn remove_slot(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, slot: u64) {
+    for task in service_tasks.tasks_in(TaskSlot::Replica(slot)) {
+        if task.desired_state < TaskState::Remove {
+            plan.set_desired(task, TaskState::Remove);
         }
     }
 }

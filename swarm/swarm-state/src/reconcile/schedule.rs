@@ -79,12 +79,15 @@ pub(super) fn deadlines(
             continue;
         }
 
-        let requests = task_and_node_requests(state, service_tasks.service, task.id);
+        let requests = task_and_node_requests(state, service_tasks.service, task);
         let check = state.check_available(now, requests);
-        if let Err(IpamError::AddressesExhausted {
-            free_at_ms: Some(free_at_ms),
-            ..
-        }) = check
+        if let Err(
+            IpamError::AddressesExhausted {
+                free_at_ms: Some(free_at_ms),
+                ..
+            }
+            | IpamError::Quarantined { free_at_ms, .. },
+        ) = check
         {
             deadlines.extend(Timestamp::from_unsigned_millis(free_at_ms));
         }
@@ -432,7 +435,7 @@ fn can_allocate(state: &State, task: &Task, now: Timestamp) -> bool {
     let Some(service) = state.service(task.service_id) else {
         return false;
     };
-    let requests = task_and_node_requests(state, service, task.id);
+    let requests = task_and_node_requests(state, service, task);
     state.check_available(now, requests).is_ok()
 }
 
@@ -446,6 +449,7 @@ fn can_attach(state: &State, now: Timestamp, task: &Task, node: &Node) -> bool {
                 network,
                 owner: node_owner(node.id),
                 addrs: Vec::new(),
+                avoid: Vec::new(),
             });
         }
     }

@@ -1,5 +1,7 @@
 //! The label that selects how a service distributes connections among its tasks.
 
+use overlay_lb::swarm::ServicePolicy;
+
 use super::{EndpointMode, KeywordError, ServiceSpec, keywords};
 
 keywords! {
@@ -11,6 +13,8 @@ keywords! {
         PerConnection = "per-connection",
         /// All connections from one address reach the same task, through every node.
         ClientAddress = "client-address",
+        /// The ready tasks of the same node get all connections, if it has any.
+        PreferLocal = "prefer-local",
     }
 }
 
@@ -24,9 +28,9 @@ pub enum LbPolicyError {
     Unknown(KeywordError),
     /// Clients of such a service select a task themselves.
     #[error(
-        "label lb-policy: client-address needs the endpoint mode vip; with dnsrr, clients select a task themselves"
+        "label lb-policy: {policy} needs the endpoint mode vip; with dnsrr, clients select a task themselves"
     )]
-    NoLoadBalancer,
+    NoLoadBalancer { policy: LbPolicy },
     /// A larger table would move nearly all clients.
     #[error(
         "label lb-policy: client-address supports at most {MAX_REPLICAS} replicas, not {replicas}; use fewer, or remove the label"
@@ -53,6 +57,9 @@ impl LbPolicy {
         };
 
         let policy = label.parse().map_err(LbPolicyError::Unknown)?;
+        if policy != Self::PerConnection && spec.endpoint().mode() != EndpointMode::Vip {
+            return Err(LbPolicyError::NoLoadBalancer { policy });
+        }
         if policy == Self::ClientAddress {
             check_affinity(spec)?;
         }
@@ -60,12 +67,28 @@ impl LbPolicy {
     }
 }
 
+impl From<LbPolicy> for ServicePolicy {
+    fn from(policy: LbPolicy) -> Self {
+        match policy {
+            LbPolicy::PerConnection => Self::PerConnection,
+            LbPolicy::ClientAddress => Self::ClientAddress,
+            LbPolicy::PreferLocal => Self::PreferLocal,
+        }
+    }
+}
+
+impl From<ServicePolicy> for LbPolicy {
+    fn from(policy: ServicePolicy) -> Self {
+        match policy {
+            ServicePolicy::PerConnection => Self::PerConnection,
+            ServicePolicy::ClientAddress => Self::ClientAddress,
+            ServicePolicy::PreferLocal => Self::PreferLocal,
+        }
+    }
+}
+
 fn check_affinity(spec: &ServiceSpec) -> Result<(), LbPolicyError> {
     let endpoint = spec.endpoint();
-    if endpoint.mode() != EndpointMode::Vip {
-        return Err(LbPolicyError::NoLoadBalancer);
-    }
-
     let replicas = spec.replicas().unwrap_or(0);
     if replicas > MAX_REPLICAS {
         return Err(LbPolicyError::TooManyReplicas { replicas });

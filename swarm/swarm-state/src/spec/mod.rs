@@ -3,9 +3,11 @@
 //! The API and the replicated state use the same types. `null`, absent and empty mean the same.
 //! Unknown fields are kept in `extra` and written back. Durations are nanoseconds.
 
+mod access;
 mod attachable;
 mod container;
 mod endpoint;
+mod fixed_addresses;
 mod health_check;
 mod keyword;
 mod lb_policy;
@@ -22,8 +24,10 @@ mod swarm;
 mod task;
 mod template;
 
+pub use access::{AccessLabelError, PolicyMode, parse_access, set_access};
 pub use container::{ConfigReference, ContainerSpec, DnsConfig, FileTarget, SecretReference};
 pub use endpoint::{EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode};
+pub use fixed_addresses::{FixedAddressError, FixedAddresses};
 pub use health_check::HealthCheck;
 pub use keyword::KeywordError;
 pub(crate) use keyword::keywords;
@@ -34,6 +38,7 @@ pub use node::{
     Availability, ContainerEngine, EngineDescription, EnginePlugin, NodeDescription, NodeRole,
     NodeSpec, NodeState, TlsInfo,
 };
+pub use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, Permission};
 pub(crate) use placeholders::{MAX_HOSTNAME_LEN, has_actions};
 pub use placeholders::{PlaceholderError, Placeholders, TemplateData};
 pub use platform::Platform;

@@ -367,10 +367,14 @@ fn a_large_swarm_learns_of_a_series_of_joins_in_batches() {
     let session = test.open_session(test.world.nodes[1]);
     test.sent(session);
 
+    // The ingress network also grows on the way, which is an update without new nodes.
+    let mut known = 110;
     let mut updates = Vec::new();
     for number in 115..145 {
         test.world.add_node(number);
-        updates.push(test.sent(session).0.is_some());
+        let count = test.sent(session).0.map_or(known, |it| it.nodes.len());
+        updates.push(count > known);
+        known = count;
         test.run(100);
     }
     assert_eq!(updates[..2], [true, true], "a single join is not delayed");

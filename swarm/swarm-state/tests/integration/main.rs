@@ -11,6 +11,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod access;
 mod addresses;
 mod admission;
 mod attachments;
@@ -20,6 +21,7 @@ mod dual;
 mod engines;
 mod epochs;
 mod failed_updates;
+mod fixed_addresses;
 mod golden;
 mod handovers;
 mod jobs;

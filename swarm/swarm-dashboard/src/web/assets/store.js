@@ -22,6 +22,11 @@ export const state = {
   demo: null,
   /** The answer to the last button, if that has failed. */
   refusal: null,
+  /** The connections between services. They are loaded only while their view is open. */
+  map: null,
+  mapError: null,
+  /** The name of the only service or address whose connections are shown. */
+  mapSelection: null,
   search: "",
   linkMetric: "roundTrip",
   trace: { source: "", destination: "", isRunning: false, result: null, error: null },
@@ -29,6 +34,7 @@ export const state = {
 
 const INTERVAL_MS = 1000;
 const LOGS_INTERVAL_MS = 3000;
+const MAP_INTERVAL_MS = 5000;
 const RETRY_MS = 3000;
 /** The pause after an overview grows with its size, which limits the manager's work. */
 const PAUSE_PER_WORKLOAD_MS = 1;
@@ -45,6 +51,8 @@ export function start(listener) {
   poll(refreshOverview);
   poll(refreshDiagnosis);
   poll(refreshLogs);
+  poll(refreshMap);
+  addEventListener("hashchange", refreshMap);
   poll(refreshDemo);
 }
 
@@ -119,6 +127,16 @@ async function refreshDiagnosis() {
   } catch {
     return RETRY_MS; // the overview reports it
   }
+}
+
+async function refreshMap() {
+  if (route().view !== "map") return MAP_INTERVAL_MS;
+  try {
+    change({ map: await request("map"), mapError: null });
+  } catch (error) {
+    change({ map: null, mapError: error.message });
+  }
+  return MAP_INTERVAL_MS;
 }
 
 function linksOf({ at, nodes, links }) {

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use serde::Serialize;
 use swarm_node::unstable::diagnosis::{
-    Diagnosis, NodeReport, Trace, TraceRequest, WorkloadNetwork,
+    ConnectionMap, Diagnosis, NodeReport, Trace, TraceRequest, WorkloadNetwork,
 };
 
 use crate::api::app::AppState;
@@ -32,6 +32,11 @@ pub(crate) async fn node(State(app): State<AppState>) -> Json<NodeReportView> {
         state: state_name(app.node.local_status().state),
         report: app.node.report(),
     })
+}
+
+/// Which service has connected to which.
+pub(crate) async fn map(State(app): State<AppState>) -> Result<Json<ConnectionMap>, ApiError> {
+    Ok(Json(app.node.map().await?))
 }
 
 /// Follows a connection. One that fails is an answer like any other.

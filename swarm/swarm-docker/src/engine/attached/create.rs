@@ -72,6 +72,8 @@ async fn requested_networks(
         return Ok(None);
     }
 
+    lifecycle::access_policy(body)?;
+
     let mut record = Record {
         has_engine_namespace: HeldNamespace::can_use_engine_network(engine.socket()).await,
         ..Record::default()

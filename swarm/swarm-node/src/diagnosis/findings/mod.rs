@@ -109,6 +109,8 @@ pub enum Cause {
     LoopbackOnly,
     /// Services of encrypted networks publish ports through an ingress network that is not encrypted.
     UnencryptedIngress,
+    /// The access policy of a service names a service that does not exist.
+    UnknownClient,
 }
 
 /// Converts a finding of the data plane.

@@ -4,6 +4,7 @@
 //!   source      who connects                            ◀── the managers' state
 //!   names       what the name means                     ◀── a DNS query of the source
 //!   path        what the address leads to: backends     ◀── the managers' state
+//!   policy      what the labels allow                   ◀── the managers' state
 //!   judge       tunnel, MTU, firewall, socket, reply    ◀── connections of the source, and what
 //!                                                           the nodes have seen of them
 //! ```
@@ -11,10 +12,12 @@
 //! The [`tracer`] sends the [`probe`]s, and the [`runner`] of each node runs them. The other modules
 //! have no I/O.
 
+mod denial;
 pub(crate) mod destination;
 pub(crate) mod judge;
 pub(crate) mod names;
 pub(crate) mod path;
+mod policy;
 pub(crate) mod probe;
 pub(crate) mod remedies;
 pub(crate) mod runner;
@@ -92,6 +95,8 @@ pub enum StepKind {
     Vip,
     /// A port of a node.
     Port,
+    /// The access policies of both ends.
+    Policy,
     /// The tasks and attachments that get the connections.
     Backend,
     /// The VXLAN tunnels to the nodes of the backends.

@@ -10,6 +10,7 @@ use swarm_state::{
 
 use super::{
     Remedy, Step, StepKind,
+    denial::Denial,
     destination::Destination,
     probe::{MAX_ATTEMPTS, Target},
     remedies,
@@ -37,6 +38,7 @@ pub(crate) struct Path {
     pub(crate) vxlan_port: u16,
     /// A setting that forbids this connection: the step to show if it does fail.
     pub(crate) restriction: Option<Step>,
+    pub(crate) denial: Option<Denial>,
 }
 
 #[derive(Clone, Debug)]
@@ -95,6 +97,7 @@ impl Path {
             service: None,
             vxlan_port: state.cluster().map_or(0, |it| it.data_path_port),
             restriction: None,
+            denial: None,
         };
 
         let mut networks = state.networks().values();

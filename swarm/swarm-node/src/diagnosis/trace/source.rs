@@ -176,8 +176,17 @@ impl fmt::Display for Source {
 /// a host's own connections do not pass its firewall for incoming ones.
 fn stand_in(state: &State, destination: &Destination) -> Option<Host> {
     let entry = find_node(state, &destination.host).map(|node| node.id);
+
+    // A policy would judge the address of the other node instead of the client's.
+    let mut services = state.services().values();
+    let has_policy = services.any(|it| {
+        destination.find_published(&it.endpoint.ports).is_some()
+            && it.spec.access().restricts_published_ports()
+    });
+
     let running = state.nodes().values().filter(|it| it.may_be_running());
-    let best = running.min_by_key(|node| (Some(node.id) == entry, node.display_name()))?;
+    let best =
+        running.min_by_key(|node| ((Some(node.id) == entry) != has_policy, node.display_name()))?;
     Some(best.into())
 }
 

@@ -11,6 +11,7 @@ use super::{
     judge::{self, Evidence},
     names,
     path::Path,
+    policy,
     probe::{Attempt, Inspection, MAX_ATTEMPTS, Probe, ProbeResult, Resolution},
     remedies,
     source::Source,
@@ -71,7 +72,7 @@ impl<S: Swarm> Tracer<'_, S> {
         let Some(&addr) = addresses.iter().min_by_key(|addr| addr.is_ipv6()) else {
             return Ok(());
         };
-        let path = match self
+        let mut path = match self
             .0
             .read(|it| Path::plan(it, source, destination, addr, &addresses))
         {
@@ -81,6 +82,8 @@ impl<S: Swarm> Tracer<'_, S> {
                 return Ok(());
             }
         };
+
+        path.denial = self.0.read(|state| policy::denial(state, &path));
 
         let probe = Probe::Connect {
             from: source.namespace(),

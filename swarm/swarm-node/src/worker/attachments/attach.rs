@@ -31,6 +31,7 @@ pub(crate) async fn attach(
 ) -> Result<AttachmentStatus, RequestError> {
     let request = options.to_request(TaskId::from_random(clock::random()));
     request.check()?;
+    options.check_access()?;
     let device = open(&options).await?;
 
     // Runtimes often do not detach a container before they start its successor, which needs its

@@ -263,6 +263,8 @@ impl Entry {
                 dns_servers: self.options.dns_servers.clone(),
                 namespace_dns_servers,
                 host_access,
+                access: self.options.access.clone(),
+                service: self.options.service.clone(),
             }),
         }
     }

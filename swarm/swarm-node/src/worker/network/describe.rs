@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use ipnet::IpNet;
 use overlay_dataplane::{
     Algorithm, Forwarding, Host, HostId, Interface, KeyError, Keyring, NamedPort, Network,
-    NetworkId, NetworkKind, PortKey, Protocol, PublishOn, Service, ServicePolicy, State,
+    NetworkId, NetworkKind, PortKey, Protocol, PublishOn, Service, State,
 };
 use swarm_state::{
     AssignedNetwork, AssignedService, Assignment,
@@ -143,10 +143,8 @@ pub(super) fn service(assigned: &AssignedService) -> Service {
     let mut service = Service::new(&assigned.name);
     service.stack.clone_from(&assigned.stack);
     service.publish_on = publish_on(&assigned.publish_on);
-    service.policy = match assigned.lb_policy {
-        spec::LbPolicy::PerConnection => ServicePolicy::PerConnection,
-        spec::LbPolicy::ClientAddress => ServicePolicy::ClientAddress,
-    };
+    service.policy = assigned.lb_policy.into();
+    service.access.clone_from(&assigned.access);
 
     for vip in &assigned.virtual_ips {
         service = service.with_vip(vip.network.as_str(), vip.addr.addr());

@@ -28,8 +28,8 @@ use std::{
 };
 
 use overlay_dataplane::{
-    Config, DataPlane, DataPlaneFailure, FailedObject, NetNs, Phase, PortKey, PublishedPort,
-    StartError, State, UpdateError,
+    Config, DataPlane, DataPlaneFailure, FailedObject, HostProfile, NetNs, Phase, PortKey,
+    PublishedPort, StartError, State, UpdateError,
 };
 use overlay_gossip::tokio::Agent;
 use swarm_io::{OwnThread, blocking};
@@ -191,6 +191,18 @@ impl NodeNetwork {
         self.described().endpoints.absent.without_traffic()
     }
 
+    /// Describes the other hosts as the earlier daemon knew them.
+    fn set_saved_profiles(&self, saved: BTreeMap<NodeId, HostProfile>) {
+        let mut described = self.described();
+        described.profiles.set_saved(saved);
+
+        if let Some(assignment) = &described.assignment {
+            self.data_plane.update(|state| {
+                describe::set_hosts(state, assignment, &described.profiles, &self.config)
+            });
+        }
+    }
+
     /// Describes the endpoints that the earlier daemon knew. Records of the gossip replace them.
     pub(super) fn set_saved_endpoints(&self, saved: Vec<SavedEndpoint>) {
         let mut described = self.described();
@@ -263,7 +275,9 @@ impl NodeNetwork {
     pub(super) async fn update(self: &Arc<Self>, id: TaskId, local: LocalWorkload) {
         self.change_workload(move |network| {
             let mut described = network.described();
-            let workload = local.describe(id, described.assignment.as_deref());
+            let workload = network
+                .data_plane
+                .read(|state| local.describe(id, described.assignment.as_deref(), state));
             let Some(present) = described.workloads.get_mut(&id) else {
                 return;
             };
@@ -304,7 +318,9 @@ impl NodeNetwork {
     ) -> Result<Vec<PublishedPort>, UpdateError> {
         let mut described = self.described();
         let assignment = described.assignment.as_deref();
-        let workload = local.describe(id, assignment);
+        let workload = self
+            .data_plane
+            .read(|state| local.describe(id, assignment, state));
         if let LocalDevice::Namespace(netns) = &local.device {
             // Workloads are adopted before the data plane is enabled.
             self.traffic.add(id, netns, assignment, !self.is_enabled());
@@ -468,7 +484,7 @@ impl Described {
         }
 
         for (task, local) in &self.workloads {
-            let workload = local.describe(*task, Some(assignment));
+            let workload = local.describe(*task, Some(assignment), state);
             if let Err(error) = state.set_workload(task.as_str(), workload) {
                 tracing::warn!(%task, %error, "the data plane refuses a workload");
             }

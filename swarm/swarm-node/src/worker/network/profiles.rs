@@ -1,7 +1,7 @@
 //! The records in which nodes send each other their [`HostProfile`], in the gossip tables of the
 //! ingress network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_dataplane::HostProfile;
 use overlay_gossip::{NetworkId, Phase, RecordChange, TableDiff, tokio::Agent};
@@ -14,6 +14,9 @@ pub(super) struct Profiles {
     network: Option<NetworkId>,
     records: Option<TableDiff>,
     by_node: BTreeMap<NodeId, HostProfile>,
+    /// The nodes whose profile has no record at present. It stays for as long as they are assigned,
+    /// because the boundary relies on knowing their addresses.
+    without_record: BTreeSet<NodeId>,
 }
 
 impl Profiles {
@@ -24,37 +27,61 @@ impl Profiles {
             return !std::mem::take(self).by_node.is_empty();
         };
 
-        let mut has_changed = false;
         if self.network.as_ref() != Some(&network) {
-            has_changed = !std::mem::take(self).by_node.is_empty();
             self.network = Some(network.clone());
+            self.records = None;
+            self.without_record.extend(self.by_node.keys());
         }
 
+        let is_assigned = |node: NodeId| {
+            assignment
+                .nodes
+                .binary_search_by_key(&node, |it| it.id)
+                .is_ok()
+        };
+        let mut has_changed = false;
         let diff = self
             .records
             .get_or_insert_with(|| TableDiff::new(&network, TABLE));
         for change in diff.update(agent.records(&network, TABLE)) {
             let (owner, profile) = match change {
-                RecordChange::Added(new) | RecordChange::Changed { new, .. } => {
-                    (new.owner, serde_json::from_slice(&new.value).ok())
-                }
+                RecordChange::Added(new) | RecordChange::Changed { new, .. } => (
+                    new.owner,
+                    serde_json::from_slice::<HostProfile>(&new.value).ok(),
+                ),
                 RecordChange::Removed(old) => (old.owner, None),
             };
             let Ok(node) = owner.as_str().parse() else {
                 continue;
             };
 
-            let former = match profile.clone() {
-                Some(profile) => self.by_node.insert(node, profile),
-                None => self.by_node.remove(&node),
-            };
-            let is_assigned = assignment
-                .nodes
-                .binary_search_by_key(&node, |it| it.id)
-                .is_ok();
-            has_changed |= is_assigned && former != profile;
+            if let Some(profile) = profile {
+                self.without_record.remove(&node);
+                let former = self.by_node.insert(node, profile.clone());
+                has_changed |= is_assigned(node) && former != Some(profile);
+            } else {
+                self.without_record.insert(node);
+            }
         }
+
+        self.without_record.retain(|node| {
+            if !is_assigned(*node) {
+                self.by_node.remove(node);
+            }
+            is_assigned(*node)
+        });
         has_changed
+    }
+
+    /// Adds the profiles that the earlier daemon knew.
+    pub(super) fn set_saved(&mut self, mut saved: BTreeMap<NodeId, HostProfile>) {
+        saved.retain(|node, _| !self.by_node.contains_key(node));
+        self.without_record.extend(saved.keys());
+        self.by_node.extend(saved);
+    }
+
+    pub(super) fn to_save(&self) -> BTreeMap<NodeId, HostProfile> {
+        self.by_node.clone()
     }
 
     /// The profile of a node, or the default until its record arrives.

@@ -6,13 +6,14 @@
 //! speak for itself.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
+use overlay_dataplane::HostProfile;
 use overlay_gossip::tokio::Agent;
 use serde::{Deserialize, Serialize};
 use swarm_io::files;
@@ -33,6 +34,9 @@ struct Saved {
     /// Otherwise their endpoints would get connections until the next daemon has checked them.
     #[serde(default)]
     silent_nodes: BTreeSet<NodeId>,
+    /// Without their addresses, access policies would take other nodes for outside machines.
+    #[serde(default)]
+    profiles: BTreeMap<NodeId, HostProfile>,
 }
 
 /// Lets the data plane answer DNS queries and forward packets with the endpoints of the earlier
@@ -54,6 +58,7 @@ pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
         ..AbsentMembers::default()
     });
 
+    network.set_saved_profiles(saved.profiles);
     saved.endpoints.retain(|it| !network.has_lost(it));
     network.set_saved_endpoints(saved.endpoints);
     network.data_plane.serve();
@@ -96,9 +101,11 @@ pub(in crate::worker) async fn save(data_dir: &Path, network: &NodeNetwork) {
         return;
     }
 
+    let profiles = network.described().profiles.to_save();
     let saved = Saved {
         endpoints: network.endpoints_to_save(),
         silent_nodes: network.nodes_without_traffic(),
+        profiles,
     };
 
     // With an old file, the next daemon would answer that existing names do not exist.

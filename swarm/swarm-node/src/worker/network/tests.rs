@@ -125,6 +125,33 @@ fn a_saved_endpoint_counts_until_a_record_replaces_it_or_its_node_is_back() {
     }
 }
 
+#[test]
+fn a_saved_profile_gives_the_boundary_the_addresses_of_a_node_without_gossip() {
+    let swarm = Swarm::new();
+    let other = NodeId::from_random([9; 16]);
+    let mut assignment = Assignment::clone(&assignment(
+        swarm.web,
+        swarm.node,
+        [swarm.ingress, swarm.blue],
+    ));
+    let node = json!({"id": other, "hostname": "b", "down": false, "data_path_addr": "192.0.2.2"});
+    assignment.nodes.push(serde_json::from_value(node).unwrap());
+    assignment.nodes.sort_by_key(|it| it.id);
+    swarm.network.set_assignment(&Arc::new(assignment));
+
+    let profile = json!({"ipv6": true, "has_ipv6_address": true, "addresses": ["2001:db8::2"]});
+    let profile: HostProfile = serde_json::from_value(profile).unwrap();
+    swarm
+        .network
+        .set_saved_profiles([(other, profile.clone())].into());
+
+    let is_described = swarm
+        .network
+        .data_plane
+        .read(|state| state.hosts().any(|(_, host)| host.profile == profile));
+    assert!(is_described);
+}
+
 /// One node, whose data plane stays paused, so the kernel is not changed.
 struct Swarm {
     network: NodeNetwork,

@@ -6,7 +6,9 @@ use std::{
 };
 
 use ipnet::IpNet;
-use overlay_dataplane::{HostAccess, LinkName, NetNs, PortKey, PublishOn, PublishedPort, Workload};
+use overlay_dataplane::{
+    AccessPolicy, HostAccess, LinkName, NetNs, PortKey, PublishOn, PublishedPort, State, Workload,
+};
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
     object::Attachment,
@@ -45,6 +47,10 @@ pub(in crate::worker) struct AttachmentSettings {
     pub(in crate::worker) dns_servers: Vec<IpAddr>,
     pub(in crate::worker) namespace_dns_servers: Vec<IpAddr>,
     pub(in crate::worker) host_access: HostAccess,
+    /// Its own policy, if it joins no service.
+    pub(in crate::worker) access: AccessPolicy,
+    /// The service that it has asked to join.
+    pub(in crate::worker) service: Option<String>,
 }
 
 impl LocalWorkload {
@@ -69,7 +75,12 @@ impl LocalWorkload {
     }
 
     /// A workload that is not assigned gets no interfaces: its addresses may be released.
-    pub(super) fn describe(&self, id: TaskId, assignment: Option<&Assignment>) -> Workload {
+    pub(super) fn describe(
+        &self,
+        id: TaskId,
+        assignment: Option<&Assignment>,
+        state: &State,
+    ) -> Workload {
         let mut workload = match &self.device {
             LocalDevice::Namespace(netns) => Workload::new(Arc::clone(netns), []),
             LocalDevice::Tap(name, None) => Workload::tap(name.clone(), []),
@@ -91,11 +102,39 @@ impl LocalWorkload {
             }
             add_host_ports(&mut workload, &self.host_ports, limit_of(task).as_ref());
         }
+        workload.access = match (&self.attachment, assignment) {
+            (Some(settings), _) => settings.access(id, assignment, state),
+            (None, assignment) => Some(access_of_task(id, assignment, state)),
+        };
         workload
     }
 }
 
 impl AttachmentSettings {
+    /// `None` means that it follows the policy of its service.
+    fn access(
+        &self,
+        id: TaskId,
+        assignment: Option<&Assignment>,
+        state: &State,
+    ) -> Option<AccessPolicy> {
+        let Some(name) = &self.service else {
+            return Some(self.access.clone());
+        };
+
+        let attachment = assignment.and_then(|it| it.attachment(id));
+        if attachment.is_some_and(|it| it.service_id.is_some()) {
+            return None;
+        }
+
+        // It has lost its service, or has started without a leader and is not a member yet.
+        let former = attachment.and_then(|it| it.former_access.as_deref());
+        let mut services = assignment.into_iter().flat_map(|it| &it.services);
+        let wanted = services.find(|it| it.name == *name || it.id.as_str() == name);
+        let policy = former.or(wanted.map(|it| &it.access));
+        policy.cloned().or_else(|| present_access(id, state))
+    }
+
     fn apply(&self, workload: &mut Workload) {
         workload.dns_servers.clone_from(&self.dns_servers);
         workload
@@ -112,6 +151,18 @@ impl AttachmentSettings {
             workload.dns_addr = self.dns_addr;
         }
     }
+}
+
+/// A task keeps its last policy while it stops. If even that is not known, it gets the strictest one.
+fn access_of_task(id: TaskId, assignment: Option<&Assignment>, state: &State) -> AccessPolicy {
+    match assignment.and_then(|it| it.task(id)) {
+        Some(assigned) if !assigned.is_service_removed => assigned.access.clone(),
+        Some(_) | None => present_access(id, state).unwrap_or_else(AccessPolicy::closed),
+    }
+}
+
+fn present_access(id: TaskId, state: &State) -> Option<AccessPolicy> {
+    state.workload(id.as_str())?.access.clone()
 }
 
 fn add_attachment(workload: &mut Workload, attachment: &Attachment, settings: &AttachmentSettings) {

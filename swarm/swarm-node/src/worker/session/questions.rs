@@ -18,6 +18,9 @@ pub(super) async fn answer(
 ) -> Answer {
     match question {
         Question::Report => Answer::Report(blocking(move || diagnostics.report()).await),
+        Question::Connections => {
+            Answer::Connections(blocking(move || network.data_plane.connections()).await)
+        }
         Question::Trace(probe) => {
             let files = move |id| name_files(&cluster, &network, id);
             Answer::Trace(runner::run(&diagnostics, files, probe).await)

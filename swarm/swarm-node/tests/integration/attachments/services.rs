@@ -1,10 +1,14 @@
 //! Services without tasks, readiness and events.
 
-use std::{collections::BTreeSet, net::TcpListener, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, TcpListener},
+    time::Duration,
+};
 
 use serde_json::json;
 use swarm_node::{
-    Event, HostPort, NetworkOptions, Service, ServiceOptions,
+    AccessPolicy, Event, HostPort, NetworkOptions, Service, ServiceOptions, ServicePolicy,
     unstable::{Attachment, RequestError, RequestErrorKind},
 };
 use test_harness::wait_until;
@@ -55,6 +59,47 @@ fn members_get_connections_exactly_while_they_are_ready() {
             .unwrap();
     }
     assert_eq!(servers_of(&cluster, &client), set(["failed"]));
+}
+
+#[test(namespaces)]
+fn the_options_of_a_service_fix_its_vip_prefer_local_members_and_limit_its_clients() {
+    let cluster = Cluster::with_app(1);
+    let friends = ensure(&cluster, ServiceOptions::new("friends", "app"));
+    let IpAddr::V4(other_vip) = friends.virtual_ips[0] else {
+        panic!("{friends:?}")
+    };
+    let vip = IpAddr::V4((other_vip.to_bits() + 100).into());
+
+    let policy = AccessPolicy::default().allow_from("friends:80".parse().unwrap());
+    let options = ServiceOptions::new("web", "app");
+    ensure(
+        &cluster,
+        options
+            .clone()
+            .virtual_ip(vip)
+            .balancing(ServicePolicy::PreferLocal)
+            .access(policy.clone()),
+    );
+
+    // A caller that does not know about these options leaves them as they are.
+    let web = ensure(&cluster, options);
+    assert_eq!((&web.virtual_ips, &web.access), (&vec![vip], &policy));
+
+    let servers = [Container::serving("remote"), Container::serving("local")];
+    let (friend, stranger) = (Container::new("friend"), Container::new("stranger"));
+    cluster.attach(1, friend.options("app").member_of(&friends));
+    cluster.attach(1, stranger.options("app"));
+    for (node, name) in ["remote", "local"].into_iter().enumerate() {
+        let member = cluster.attach(node, servers[node].options("app").member_of(&web));
+        cluster.set_ready(node, &member, true);
+        friend.wait_for("web", name);
+    }
+
+    assert!((0..8).all(|_| friend.ask("web").unwrap().starts_with("local ")));
+    assert_eq!(
+        (stranger.resolve("web"), stranger.ask("web")),
+        (Some(vip), None)
+    );
 }
 
 #[test(namespaces)]

@@ -423,6 +423,7 @@ fn assigned_task() -> AssignedTask {
         is_service_removed: false,
         registry_auth: None,
         rollout: Rollout::default(),
+        access: Default::default(),
     }
 }
 

@@ -7,6 +7,7 @@ import { change, isLive, state } from "../store.js";
 import { demoNotice } from "./demo.js";
 import { findingsView } from "./findings.js";
 import { linkTotals, linksView } from "./links.js";
+import { mapView } from "./map.js";
 import { networksView } from "./networks.js";
 import { nodeDetails, nodesView } from "./nodes.js";
 import { hasProblem, isShortOfTasks } from "./parts.js";
@@ -17,6 +18,7 @@ const VIEWS = new Map([
   ["nodes", nodesView],
   ["services", servicesView],
   ["networks", networksView],
+  ["map", mapView],
   ["links", linksView],
   ["findings", findingsView],
   ["trace", traceView],

@@ -3,6 +3,7 @@
 mod certificate_authority;
 mod ingress;
 mod nodes;
+mod policies;
 mod services;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ pub(crate) fn examine(state: &State, clock: Timestamp, running: &BTreeSet<NodeId
     findings.extend(services::examine(state, state.time_at(clock)));
     findings.extend(full_networks(state, clock));
     findings.extend(route_conflicts(state));
+    findings.extend(policies::unknown_clients(state));
     findings.extend(certificate_authority::examine(state));
 
     let specs = state.services().values().map(|service| &service.spec);

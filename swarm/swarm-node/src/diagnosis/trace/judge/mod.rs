@@ -66,7 +66,11 @@ pub(crate) fn questions(path: &Path, attempts: &[Attempt]) -> BTreeMap<NodeId, I
 impl Evidence {
     /// The steps after DNS, up to the first one that has failed.
     pub(crate) fn judge(&self) -> Vec<Step> {
-        if let Some(step) = self.silent_entry().or_else(|| self.restriction()) {
+        if let Some(step) = self
+            .denial()
+            .or_else(|| self.silent_entry())
+            .or_else(|| self.restriction())
+        {
             return vec![step];
         }
 
@@ -83,7 +87,8 @@ impl Evidence {
             ],
         };
 
-        let mut steps = Vec::new();
+        let audited = self.path.denial.iter().filter(|it| it.is_audit);
+        let mut steps: Vec<Step> = audited.map(|it| it.step("")).collect();
         for step in judges.iter().filter_map(|judge| judge(self)) {
             let has_failed = step.has_failed();
             steps.push(step);
@@ -92,6 +97,17 @@ impl Evidence {
             }
         }
         steps
+    }
+
+    /// The failed step, if a policy denies the connection and nothing has passed it.
+    fn denial(&self) -> Option<Step> {
+        let denial = self.path.denial.as_ref().filter(|it| !it.is_audit)?;
+        if self.path.source.client.is_some() {
+            return Some(denial.step("no probe can have this client's address"));
+        }
+
+        let attempt = self.attempts.first()?;
+        (!self.has_any_passed()).then(|| denial.step(&format!("{}: {}", attempt.to, attempt.reply)))
     }
 
     /// The failed step, if the destination is a node that answers neither the source nor the managers.

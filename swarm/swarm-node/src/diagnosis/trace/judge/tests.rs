@@ -182,6 +182,7 @@ fn healthy() -> Evidence {
         }),
         vxlan_port: 4789,
         restriction: None,
+        denial: None,
     };
 
     // The client port of an attempt is its index.

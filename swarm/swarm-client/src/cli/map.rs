@@ -1,0 +1,145 @@
+//! `swarm-bin map`
+
+use serde_json::Value;
+
+use super::{ClientError, OutputArgs};
+use crate::api::{Client, items, number, text};
+use crate::out;
+use crate::table::Table;
+
+/// Shows which service has connected to which, and suggests the labels that allow only that
+#[derive(Clone, Debug, clap::Args)]
+#[command(after_help = "\
+Run it on a manager. The nodes count connections all the time, by service and port. They forget an
+entry 25 hours after its last connection, and all entries when their daemon restarts.
+
+  ALLOWED   connections that a policy has allowed, or for which there was none
+  AUDITED   connections that have passed only because of the label policy-mode=audit
+  DENIED    attempts that a policy has refused
+
+Examples:
+  swarm-bin map                # look at the whole swarm
+  swarm-bin map db             # only the connections from and to one service
+  swarm-bin map --labels db    # the labels for a stack file, under deploy.labels
+  swarm-bin map --json")]
+pub struct MapArgs {
+    #[command(flatten)]
+    output: OutputArgs,
+    /// Prints the labels that allow exactly the connections that have passed
+    #[arg(long)]
+    labels: bool,
+    /// Only these services [default: all]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
+impl MapArgs {
+    /// Asks all nodes, and prints the map.
+    ///
+    /// # Errors
+    ///
+    /// The daemon does not answer or is not a manager, or a service does not exist.
+    pub async fn run(self, client: Client) -> Result<(), ClientError> {
+        let mut map = client.get("/diagnosis/map").await?;
+        if !self.services.is_empty() {
+            self.select(&mut map)?;
+        }
+
+        let incomplete = items(&map, "/incomplete_nodes").iter();
+        let incomplete: Vec<_> = incomplete.map(|node| text(node, "")).collect();
+        if !incomplete.is_empty() {
+            out::warning(format!(
+                "connections on these nodes may be missing: {}",
+                incomplete.join(", ")
+            ));
+        }
+
+        self.output
+            .print(&map, if self.labels { labels } else { table });
+        Ok(())
+    }
+
+    fn select(&self, map: &mut Value) -> Result<(), ClientError> {
+        let known = items(map, "/services");
+        let mut wanted = self.services.iter();
+        if let Some(missing) = wanted.find(|name| known.iter().all(|it| text(it, "/name") != *name))
+        {
+            let service = missing.clone();
+            return Err(ClientError::NoSuchService { service });
+        }
+
+        for (list, names) in [
+            ("services", &["/name"][..]),
+            ("connections", &["/client/name", "/server/name"]),
+        ] {
+            if let Some(Value::Array(entries)) = map.get_mut(list) {
+                entries.retain(|entry| {
+                    names
+                        .iter()
+                        .any(|at| self.services.iter().any(|it| it == text(entry, at)))
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn table(map: &Value) -> String {
+    let mut table = Table::new([
+        "CLIENT", "SERVER", "PORT", "ALLOWED", "AUDITED", "DENIED", "LABEL",
+    ]);
+    for entry in items(map, "/connections") {
+        table.row([
+            peer(entry, "/client"),
+            peer(entry, "/server"),
+            text(entry, "/port").to_owned(),
+            number(entry, "/allowed").to_string(),
+            number(entry, "/audited").to_string(),
+            number(entry, "/denied").to_string(),
+            text(entry, "/rule").to_owned(),
+        ]);
+    }
+    table.render()
+}
+
+fn peer(entry: &Value, pointer: &str) -> String {
+    let peer = entry.pointer(pointer).unwrap_or(&Value::Null);
+    match (text(peer, "/kind"), text(peer, "/name").split_once('/')) {
+        ("attachment", _) => format!("{} (attachment)", text(peer, "/name")),
+        (_, Some((_, "0"))) => "(many addresses)".to_owned(),
+        (_, Some((address, _))) => address.to_owned(),
+        (_, None) => text(peer, "/name").to_owned(),
+    }
+}
+
+/// YAML that can be copied into a stack file.
+fn labels(map: &Value) -> String {
+    let mut lines = Vec::new();
+    for service in items(map, "/services") {
+        let name = text(service, "/name");
+        lines.push(format!("{name}:"));
+
+        let suggested = service.get("suggested_labels").and_then(Value::as_object);
+        for (key, value) in suggested.into_iter().flatten() {
+            lines.push(format!("  {key}: {value}"));
+        }
+
+        for entry in items(map, "/connections")
+            .iter()
+            .filter(|it| is_unnamed_client(it, name))
+        {
+            let (client, port) = (peer(entry, "/client"), text(entry, "/port"));
+            lines.push(format!(
+                "  # {client} has used {port} too, but only services can be allowed"
+            ));
+        }
+    }
+    lines.join("\n")
+}
+
+fn is_unnamed_client(entry: &Value, server: &str) -> bool {
+    text(entry, "/server/name") == server
+        && text(entry, "/rule") == "allow-from"
+        && text(entry, "/client/kind") != "service"
+        && number(entry, "/allowed").max(number(entry, "/audited")) > 0
+}

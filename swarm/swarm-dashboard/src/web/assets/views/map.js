@@ -1,0 +1,141 @@
+// Which service has connected to which: a drawing, the counts, and the labels that allow only that.
+
+import { h } from "../dom.js";
+import { count, plural, shortened } from "../format.js";
+import { change, matches, state } from "../store.js";
+import { badge, empty, panel, row, table } from "./parts.js";
+
+const WIDTH = 560;
+const COLUMN_WIDTH = 150;
+const ROW_HEIGHT = 26;
+/** The table and the list of labels show this many. The search selects others. */
+const MAX_ROWS = 200;
+const MAX_POLICIES = 5;
+
+export function mapView() {
+  const { map, mapError } = state;
+  if (!map) return h("p.empty", null, mapError ?? "Asking the nodes…");
+
+  const entries = map.connections.filter(entryMatches);
+  const missing = map.incomplete_nodes.join(", ");
+  const notice = missing && h("div.notice.warning", null, `Connections on these nodes may be missing: ${missing}.`);
+  if (entries.length === 0) return [notice, empty("No connections yet. The nodes count them all the time.")];
+
+  const details = h("div.stack", null, policies(map.services), counts(entries));
+  return h("div.stack", null, notice, h("div.map-columns", null, drawing(entries), details));
+}
+
+function entryMatches(entry) {
+  const ends = [entry.client.name, entry.server.name];
+  if (state.mapSelection && !ends.includes(state.mapSelection)) return false;
+  return matches(ends, entry.port, entry.denied > 0 && "denied problem", entry.audited > 0 && "audited problem");
+}
+
+function peerName({ kind, name }) {
+  if (kind !== "address") return name;
+  return name.endsWith("/0") ? "many addresses" : name.split("/")[0];
+}
+
+function tone({ denied, audited }) {
+  if (denied > 0) return "bad";
+  return audited > 0 ? "warning" : "good";
+}
+
+/** Clients are on the left and servers on the right, so a service can appear twice. */
+function drawing(entries) {
+  const servers = uniquePeers(entries.map((it) => it.server));
+  const clients = uniquePeers(entries.map((it) => it.client));
+  const height = Math.max(servers.length, clients.length) * ROW_HEIGHT;
+
+  // A short column is spread out, but stays on the first screen.
+  const place = (peers) => {
+    const step = Math.min(height, Math.max(peers.length, 20) * ROW_HEIGHT) / peers.length;
+    return new Map(peers.map((peer, index) => [peer.name, (index + 0.5) * step]));
+  };
+  const [left, right] = [place(clients), place(servers)];
+
+  const pairs = Map.groupBy(entries, (it) => `${it.client.name} ${it.server.name}`);
+  const edges = [...pairs].map(([key, group]) => edge(key, group, left, right));
+  const legend = [badge("good", "allowed"), badge("warning", "audited"), badge("bad", "denied")];
+
+  return panel(
+    "From clients to servers",
+    h("p.muted", null, legend, " Select a service to see only its connections, and its labels."),
+    h(
+      "svg.connection-map",
+      { viewBox: `0 0 ${WIDTH} ${height}` },
+      edges,
+      clients.map((peer) => vertex(peer, 0, left.get(peer.name))),
+      servers.map((peer) => vertex(peer, WIDTH - COLUMN_WIDTH, right.get(peer.name))),
+    ),
+  );
+}
+
+function uniquePeers(peers) {
+  const unique = [...new Map(peers.map((peer) => [peer.name, peer])).values()];
+  return unique.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+}
+
+function edge(key, group, left, right) {
+  const [{ client, server }] = group;
+  const [from, to, middle] = [left.get(client.name), right.get(server.name), WIDTH / 2];
+  const worst = ["bad", "warning", "good"].find((it) => group.some((entry) => tone(entry) === it));
+
+  return h(
+    "path",
+    { key, class: worst, d: `M${COLUMN_WIDTH} ${from} C${middle} ${from} ${middle} ${to} ${WIDTH - COLUMN_WIDTH} ${to}` },
+    h("title", null, `${peerName(client)} → ${peerName(server)}: ${group.map((it) => it.port).join(", ")}`),
+  );
+}
+
+function vertex(peer, x, y) {
+  const isSelected = state.mapSelection === peer.name;
+  const onclick = (event) => {
+    event.preventDefault();
+    change({ mapSelection: isSelected ? null : peer.name });
+  };
+
+  return h(
+    "a",
+    { key: `${x} ${peer.name}`, href: "#view=map", onclick, class: `${peer.kind} ${isSelected ? "selected" : ""}` },
+    h("title", null, peerName(peer)),
+    h("rect", { x: x + 1, y: y - 10, width: COLUMN_WIDTH - 2, height: 20, rx: 6 }),
+    h("text", { x: x + 9, y }, shortened(peerName(peer), 21)),
+  );
+}
+
+function counts(entries) {
+  // What needs attention comes first.
+  const sorted = entries.toSorted((a, b) => Math.sign(b.denied + b.audited) - Math.sign(a.denied + a.audited));
+  const rows = sorted.slice(0, MAX_ROWS).map((it) =>
+    row(
+      `${it.client.name} ${it.server.name} ${it.port} ${it.rule}`,
+      peerName(it.client),
+      peerName(it.server),
+      it.port,
+      count(it.allowed),
+      it.audited > 0 ? badge("warning", count(it.audited)) : "0",
+      it.denied > 0 ? badge("bad", count(it.denied)) : "0",
+    ),
+  );
+
+  const more = entries.length - MAX_ROWS;
+  return panel(
+    "Connections",
+    table(["Client", "Server", "Port", "Allowed", "Audited", "Denied"], rows),
+    more > 0 && h("p.muted", null, `${plural(more, "more row")}; use the search.`),
+  );
+}
+
+function policies(services) {
+  const selected = services.filter((it) => (state.mapSelection ? it.name === state.mapSelection : matches(it.name)));
+  if (selected.length === 0 || selected.length > MAX_POLICIES) return null;
+
+  const rows = selected.map((it) => row(it.name, it.name, labels(it.labels), labels(it.suggested_labels)));
+  return panel("Policies", table(["Service", "Labels now", "Labels that allow only what has passed"], rows));
+}
+
+function labels(byKey) {
+  const lines = Object.entries(byKey).map(([key, value]) => h("div", null, h("code", null, `${key}: "${value}"`)));
+  return lines.length > 0 ? lines : h("span.muted", null, "open");
+}

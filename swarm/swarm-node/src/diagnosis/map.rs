@@ -1,0 +1,249 @@
+//! The map of a swarm: which service has connected to which, and the labels that allow exactly that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use overlay_dataplane::{
+    AccessPolicy, AccessRule, AllowList, Connections, Peer, Permission, PortRange, Protocol,
+};
+use serde::{Deserialize, Serialize};
+use swarm_state::{
+    NodeId, State,
+    object::Service,
+    spec::{Labels, NetworkTarget, set_access},
+};
+
+/// The connections that the nodes have seen, from [`RawNode::map`](crate::node::RawNode::map).
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct ConnectionMap {
+    /// Ordered by client, server and port.
+    pub connections: Vec<MapEntry>,
+    /// All services that can have a policy, ordered by name.
+    pub services: Vec<MapService>,
+    /// The nodes that have not answered, or have seen more than they can keep.
+    pub incomplete_nodes: Vec<String>,
+}
+
+/// The connections from one client to one port of one server.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct MapEntry {
+    /// Who has opened them.
+    pub client: MapPeer,
+    /// Whom they were for.
+    pub server: MapPeer,
+    /// Such as `5432/tcp`. Beyond 32 ports, the others are counted together as `other/tcp`.
+    pub port: String,
+    /// The label that decides about them.
+    pub rule: AccessRule,
+    /// The connections that the policy has allowed, or for which there was none.
+    pub allowed: u64,
+    /// The connections that have passed only because of `policy-mode=audit`.
+    pub audited: u64,
+    /// The attempts that were refused.
+    pub denied: u64,
+}
+
+/// One end of a connection.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case", tag = "kind", content = "name")]
+pub enum MapPeer {
+    /// The name of a service.
+    Service(String),
+    /// The name of an attachment that belongs to no service. No policy can allow it.
+    Attachment(String),
+    /// An address, or `0.0.0.0/0` or `::/0` for many.
+    Address(IpNet),
+}
+
+/// The policy that a service has, and the one that the map suggests.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct MapService {
+    /// The name of the service.
+    pub name: String,
+    /// The labels of its present policy.
+    pub labels: Labels,
+    /// The labels that allow the connections that have passed, and nothing else. Denied attempts are
+    /// left out, because they may have been attacks.
+    pub suggested_labels: Labels,
+}
+
+/// What an entry is about.
+type Edge = (MapPeer, MapPeer, Protocol, u16, AccessRule);
+
+/// The connections that were opened, audited and denied.
+type Counts = [u64; 3];
+
+impl ConnectionMap {
+    /// Adds up what the nodes have answered. What concerns a removed service is left out.
+    pub(crate) fn new(state: &State, answers: &BTreeMap<NodeId, Vec<Connections>>) -> Self {
+        let mut totals: BTreeMap<Edge, Counts> = BTreeMap::new();
+        for seen in answers.values().flatten() {
+            let Some((client, server)) =
+                MapPeer::new(state, &seen.client).zip(MapPeer::new(state, &seen.server))
+            else {
+                continue;
+            };
+
+            let total = totals.entry((client, server, seen.protocol, seen.port, seen.rule));
+            for (total, count) in
+                total
+                    .or_default()
+                    .iter_mut()
+                    .zip([seen.opened, seen.audited, seen.denied])
+            {
+                *total = total.saturating_add(count);
+            }
+        }
+
+        let is_complete = |id| {
+            answers
+                .get(id)
+                .is_some_and(|it| it.len() < Connections::MAX_PER_HOST)
+        };
+        let incomplete = state.nodes().iter().filter(|(id, _)| !is_complete(id));
+        let mut incomplete_nodes: Vec<_> = incomplete
+            .map(|(_, it)| it.display_name().to_owned())
+            .collect();
+        incomplete_nodes.sort();
+
+        Self {
+            services: policies(state, &totals),
+            connections: totals.into_iter().map(MapEntry::new).collect(),
+            incomplete_nodes,
+        }
+    }
+}
+
+impl MapEntry {
+    fn new(((client, server, protocol, port, rule), counts): (Edge, Counts)) -> Self {
+        let [opened, audited, denied] = counts;
+        Self {
+            client,
+            server,
+            port: match port {
+                0 => format!("other/{protocol}"),
+                port => format!("{port}/{protocol}"),
+            },
+            rule,
+            allowed: opened.saturating_sub(audited),
+            audited,
+            denied,
+        }
+    }
+}
+
+impl MapPeer {
+    /// All names come from the managers' state, so a node cannot put text of its own into the map.
+    fn new(state: &State, peer: &Peer) -> Option<Self> {
+        Some(match peer {
+            Peer::Service(id) => {
+                Self::Service(state.service(id.as_str().parse().ok()?)?.spec.name.clone())
+            }
+            Peer::Workload(id) => {
+                let attachment = state.attachments().get(&id.as_str().parse().ok()?);
+                Self::Attachment(attachment.map_or("(removed)", |it| &it.name).to_owned())
+            }
+            Peer::Address(subnet) => Self::Address(subnet.trunc()),
+        })
+    }
+}
+
+/// The other ends and the ports of the connections that one list of one service has to allow.
+type Needs<'t> = BTreeSet<(&'t MapPeer, PortRange)>;
+
+fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
+    let mut needs: BTreeMap<(&str, AccessRule), Needs<'_>> = BTreeMap::new();
+    for ((client, server, protocol, port, rule), [opened, audited, _]) in totals {
+        let (owner, other) = match rule {
+            AccessRule::AllowTo => (client, server),
+            AccessRule::AllowFrom | AccessRule::PublishFrom => (server, client),
+        };
+
+        // The members of a service reach each other anyway.
+        if let MapPeer::Service(name) = owner
+            && owner != other
+            && (*opened > 0 || *audited > 0)
+        {
+            let ports = match *port {
+                0 => PortRange {
+                    protocol: *protocol,
+                    first: 1,
+                    last: u16::MAX,
+                },
+                port => PortRange::single(*protocol, port),
+            };
+            needs
+                .entry((name, *rule))
+                .or_default()
+                .insert((other, ports));
+        }
+    }
+
+    let services = state.services().values();
+    let services =
+        services.filter(|it| !it.spec.task_networks().iter().any(NetworkTarget::is_host));
+    let mut policies: Vec<_> = services
+        .map(|service| {
+            let name = service.spec.name.as_str();
+            let needs = AccessRule::ALL.map(|rule| needs.remove(&(name, rule)).unwrap_or_default());
+            MapService::new(state, service, &needs)
+        })
+        .collect();
+    policies.sort_by(|a, b| a.name.cmp(&b.name));
+    policies
+}
+
+impl MapService {
+    fn new(
+        state: &State,
+        service: &Service,
+        [clients, destinations, outside_clients]: &[Needs<'_>; 3],
+    ) -> Self {
+        let clients = clients.iter().filter_map(|(peer, ports)| match peer {
+            MapPeer::Service(name) => Some(Permission {
+                peer: state.name_for_policy(&service.spec, name)?.to_owned(),
+                ports: Some(*ports),
+            }),
+            MapPeer::Attachment(_) | MapPeer::Address(_) => None,
+        });
+
+        let mut suggested = AccessPolicy::default()
+            .allow_from(clients.collect())
+            .allow_to(subnets(destinations));
+        if !service.endpoint.ports.is_empty() {
+            suggested = suggested.publish_from(subnets(outside_clients));
+        }
+
+        let [labels, suggested_labels] = [service.spec.access(), suggested].map(|policy| {
+            let mut labels = Labels::new();
+            set_access(&mut labels, &policy);
+            labels
+        });
+        Self {
+            name: service.spec.name.clone(),
+            labels,
+            suggested_labels,
+        }
+    }
+}
+
+/// Leaves out the entries that a wider one covers.
+fn subnets(needs: &Needs<'_>) -> AllowList<IpNet> {
+    let mut list = AllowList::default();
+
+    // In this order, "many addresses" comes before the single ones of its IP version.
+    for (peer, ports) in needs {
+        if let MapPeer::Address(peer) = *peer
+            && !list.allows_address(peer.addr(), ports.protocol, ports.first)
+        {
+            list.push(Permission {
+                peer: *peer,
+                ports: Some(*ports),
+            });
+        }
+    }
+    list
+}

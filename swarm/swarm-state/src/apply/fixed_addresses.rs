@@ -1,0 +1,181 @@
+//! Gives services the addresses that their labels name, and keeps everyone else away from them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use overlay_ipam::{AddressRequest, AddressState, Command as IpamCommand, Owner};
+
+use super::address::{network_key, task_networks, vip_owner};
+use super::invalid_argument;
+use crate::object::{Service, Task};
+use crate::spec::FixedAddresses;
+use crate::table::Key;
+use crate::{NetworkId, RequestError, State};
+
+impl State {
+    /// Checks the fixed addresses of a new or changed service against its networks and their users.
+    pub(super) fn check_fixed_addresses(&self, service: &Service) -> Result<(), RequestError> {
+        let fixed = FixedAddresses::of_service(&service.spec).map_err(invalid_argument)?;
+        self.check_networks(
+            service,
+            FixedAddresses::VIRTUAL_IP_LABEL,
+            &fixed.virtual_ips,
+        )?;
+        self.check_networks(service, FixedAddresses::TASKS_LABEL, &fixed.of_slot(1))?;
+
+        let others = self.services.find(&Key::FixedTaskAddresses);
+        for other in others.filter(|it| it.id != service.id) {
+            let ranges = other.spec.fixed_addresses().task_ranges;
+            let mut wanted = fixed
+                .by_slot()
+                .map(|(_, addr)| addr)
+                .chain(fixed.virtual_ips.clone());
+            if let Some(addr) = wanted.find(|addr| is_in(&ranges, *addr)) {
+                let name = &other.spec.name;
+                return Err(invalid_argument(format!(
+                    "{addr} is among the task-addresses of service {name}"
+                )));
+            }
+        }
+
+        for (slot, addr) in fixed.by_slot() {
+            if fixed.virtual_ips.contains(&addr) || !self.can_become_address_of(service, slot, addr)
+            {
+                return Err(invalid_argument(format!(
+                    "label task-addresses: {addr} is not available; use another range, or see \"swarm-bin ipam explain {addr}\""
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Each address needs a network of the service, which has only one of each IP version.
+    fn check_networks(
+        &self,
+        service: &Service,
+        label: &str,
+        addresses: &[IpAddr],
+    ) -> Result<(), RequestError> {
+        let mut taken = BTreeSet::new();
+        for &addr in addresses {
+            let Some(network) = self.network_with(service, addr) else {
+                return Err(invalid_argument(format!(
+                    "label {label}: {addr} is in no network of the service; create a network with --subnet, and attach the service to it"
+                )));
+            };
+            if !taken.insert((network, addr.is_ipv4())) {
+                return Err(invalid_argument(format!(
+                    "label {label}: {addr} is the second entry for its network and IP version"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether an address is free, will be soon, or already belongs to this replica.
+    fn can_become_address_of(&self, service: &Service, slot: u64, addr: IpAddr) -> bool {
+        if self.network_with(service, addr).is_none() {
+            return false;
+        }
+
+        let state = self.ipam.explain(addr).state;
+        let AddressState::Leased {
+            owner: Owner::Task(key),
+            ..
+        } = state
+        else {
+            return matches!(
+                state,
+                AddressState::Free { .. } | AddressState::Quarantined { .. }
+            );
+        };
+
+        let task = key
+            .to_string()
+            .parse()
+            .ok()
+            .and_then(|id| self.tasks.get(&id));
+        task.is_some_and(|it| !it.should_run() || (it.service_id == service.id && it.slot == slot))
+    }
+
+    /// The network of a service that contains an address. The ingress network does not count.
+    fn network_with(&self, service: &Service, addr: IpAddr) -> Option<NetworkId> {
+        let mut networks = task_networks(self, service).into_iter().map(|it| it.id);
+        networks.find(|id| self.is_in_network(*id, addr))
+    }
+
+    pub(super) fn is_in_network(&self, network: NetworkId, addr: IpAddr) -> bool {
+        let network = self.network(network).filter(|it| !it.is_ingress());
+        network.is_some_and(|it| it.subnets.iter().any(|subnet| subnet.net.contains(&addr)))
+    }
+
+    /// The virtual IPs to request in a network. Unlike the steps before it, this changes the allocator.
+    pub(super) fn prepare_fixed_vips(
+        &mut self,
+        service: &Service,
+        network: NetworkId,
+    ) -> Vec<IpAddr> {
+        let mut wanted = service.spec.fixed_addresses().virtual_ips;
+        wanted.retain(|addr| self.is_in_network(network, *addr));
+
+        let vips = service.endpoint.virtual_ips.iter();
+        let present: Vec<IpAddr> = vips
+            .filter(|it| it.network == network)
+            .map(|it| it.addr.addr())
+            .collect();
+        if wanted.iter().all(|addr| present.contains(addr)) {
+            return wanted;
+        }
+
+        // An owner's addresses in a network are released together, so it asks for the other one again.
+        self.release(network, vip_owner(service.id));
+        for addr in present {
+            if wanted.iter().all(|it| it.is_ipv4() != addr.is_ipv4()) {
+                wanted.push(addr);
+            }
+        }
+
+        // A stack that is removed and deployed again must get its address at once. That is safe for a
+        // VIP: no frame is ever sent to it, so what a node still knows about it misleads nobody.
+        for &addr in &wanted {
+            if let AddressState::Quarantined { release_seq, .. } = self.ipam.explain(addr).state {
+                let network = network_key(network);
+                self.apply_to_ipam(&IpamCommand::EndQuarantine {
+                    network,
+                    addr,
+                    release_seq,
+                });
+            }
+        }
+        wanted
+    }
+
+    /// Keeps dynamic allocation away from the addresses of replicas, also of those that do not run.
+    pub(super) fn avoid_fixed_addresses(&self, requests: &mut [AddressRequest]) {
+        let ranges = self.fixed_task_ranges();
+        for request in requests {
+            request.avoid.extend_from_slice(&ranges);
+        }
+    }
+
+    /// The ranges of all services.
+    pub(crate) fn fixed_task_ranges(&self) -> Vec<RangeInclusive<IpAddr>> {
+        let services = self.services.find(&Key::FixedTaskAddresses);
+        services
+            .flat_map(|it| it.spec.fixed_addresses().task_ranges)
+            .collect()
+    }
+}
+
+impl Task {
+    /// Whether one of its addresses is in one of these ranges.
+    pub(crate) fn has_address_in(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
+        let mut addresses = self.networks.iter().flat_map(|it| &it.addresses);
+        addresses.any(|it| is_in(ranges, it.addr()))
+    }
+}
+
+fn is_in(ranges: &[RangeInclusive<IpAddr>], addr: IpAddr) -> bool {
+    ranges.iter().any(|range| range.contains(&addr))
+}

@@ -1,0 +1,181 @@
+//! The labels that hold an [`AccessPolicy`].
+
+use std::str::FromStr;
+
+use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, AllowListError};
+
+use super::{KeywordError, Labels, NetworkTarget, ServiceSpec, keywords};
+
+keywords! {
+    /// The value of the label `policy-mode`.
+    PolicyMode {
+        /// What the policy does not allow is denied.
+        Enforce = "enforce",
+        /// It is only counted.
+        Audit = "audit",
+    }
+}
+
+/// Why the labels of a policy are rejected.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages name the fields")]
+#[non_exhaustive]
+pub enum AccessLabelError {
+    /// A list has a mistake.
+    #[error("label {}: {source}", rule.label())]
+    List {
+        rule: AccessRule,
+        source: AllowListError,
+    },
+    /// The mode is unknown.
+    #[error("label policy-mode: {0}")]
+    Mode(KeywordError),
+    /// Ignoring such a label would leave the service open.
+    #[error("label {key:?} would have no effect; did you mean {}?", rule.label())]
+    Misspelled { key: String, rule: AccessRule },
+    /// In a stack file, `labels` and `deploy.labels` are easy to confuse.
+    #[error(
+        "{key} must be a label of the service, not of its containers; use --label, or deploy.labels in a stack file"
+    )]
+    OnContainers { key: String },
+    /// Such tasks are processes of the host.
+    #[error("a service on the host network cannot have an access policy; use the host's firewall")]
+    HostNetwork,
+}
+
+impl PolicyMode {
+    /// `docker service create --label allow-from=api --label policy-mode=audit …`
+    pub const LABEL: &str = "policy-mode";
+}
+
+/// The policy in these labels.
+///
+/// # Errors
+/// A label has a mistake in its value, or one typing error in its key.
+pub fn parse_access(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
+    for key in labels.keys() {
+        if let Some(rule) = meant_rule(key).filter(|rule| rule.label() != key) {
+            let key = key.clone();
+            return Err(AccessLabelError::Misspelled { key, rule });
+        }
+    }
+
+    let mut policy = AccessPolicy::default();
+    policy.allow_from = list(labels, AccessRule::AllowFrom).transpose()?;
+    policy.allow_to = list(labels, AccessRule::AllowTo).transpose()?;
+    policy.publish_from = list(labels, AccessRule::PublishFrom).transpose()?;
+    policy.is_audit = mode(labels).map_err(AccessLabelError::Mode)? == PolicyMode::Audit;
+    Ok(policy)
+}
+
+/// Replaces the labels of a policy.
+pub fn set_access(labels: &mut Labels, policy: &AccessPolicy) {
+    let values = [
+        (
+            AccessRule::AllowFrom.label(),
+            policy.allow_from.as_ref().map(ToString::to_string),
+        ),
+        (
+            AccessRule::AllowTo.label(),
+            policy.allow_to.as_ref().map(ToString::to_string),
+        ),
+        (
+            AccessRule::PublishFrom.label(),
+            policy.publish_from.as_ref().map(ToString::to_string),
+        ),
+        (
+            PolicyMode::LABEL,
+            policy.is_audit.then(|| PolicyMode::Audit.to_string()),
+        ),
+    ];
+
+    for (key, value) in values {
+        match value {
+            Some(value) => labels.insert(key.to_owned(), value),
+            None => labels.remove(key),
+        };
+    }
+}
+
+impl ServiceSpec {
+    /// The policy in its labels, with the names as they are written there.
+    ///
+    /// An older manager may have stored a label without checking it. A list with a mistake allows nothing.
+    pub fn access(&self) -> AccessPolicy {
+        let labels = &self.labels;
+
+        let mut policy = AccessPolicy::default();
+        policy.allow_from = list(labels, AccessRule::AllowFrom).map(Result::unwrap_or_default);
+        policy.allow_to = list(labels, AccessRule::AllowTo).map(Result::unwrap_or_default);
+        policy.publish_from = list(labels, AccessRule::PublishFrom).map(Result::unwrap_or_default);
+        policy.is_audit = mode(labels) == Ok(PolicyMode::Audit);
+        policy
+    }
+
+    /// The stack that it belongs to.
+    pub fn stack(&self) -> Option<&String> {
+        self.labels.get(Self::STACK_LABEL)
+    }
+
+    /// The label in which `docker stack deploy` stores the name of the stack.
+    pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+    /// The name that a service of this one's stack has in the swarm; `None` outside of a stack.
+    pub(crate) fn name_in_stack(&self, name: &str) -> Option<String> {
+        Some(format!("{}_{name}", self.stack()?))
+    }
+
+    /// How its `allow-from` should name a service. Within a stack the name has no prefix, so that the
+    /// stack file works under any name.
+    pub(crate) fn name_for_policy<'n>(&self, client: &'n str) -> &'n str {
+        let short = self
+            .name_in_stack("")
+            .and_then(|prefix| client.strip_prefix(&prefix));
+        let is_name = |it: &&str| {
+            it.parse::<AllowList<String>>()
+                .is_ok_and(|it| it.entries().len() == 1)
+        };
+        short.filter(is_name).unwrap_or(client)
+    }
+
+    pub(crate) fn check_access(&self) -> Result<(), AccessLabelError> {
+        let policy = parse_access(&self.labels)?;
+        if !policy.is_open() && self.task_networks().iter().any(NetworkTarget::is_host) {
+            return Err(AccessLabelError::HostNetwork);
+        }
+
+        let containers = self.task_template.container_spec.iter();
+        let mut keys = containers.flat_map(|it| it.labels.keys());
+        match keys.find(|key| meant_rule(key).is_some() && !self.labels.contains_key(*key)) {
+            Some(key) => Err(AccessLabelError::OnContainers { key: key.clone() }),
+            None => Ok(()),
+        }
+    }
+}
+
+fn list<P>(labels: &Labels, rule: AccessRule) -> Option<Result<AllowList<P>, AccessLabelError>>
+where
+    AllowList<P>: FromStr<Err = AllowListError>,
+{
+    let parsed = labels.get(rule.label())?.parse();
+    Some(parsed.map_err(|source| AccessLabelError::List { rule, source }))
+}
+
+fn mode(labels: &Labels) -> Result<PolicyMode, KeywordError> {
+    labels
+        .get(PolicyMode::LABEL)
+        .map_or("", String::as_str)
+        .parse()
+}
+
+/// The list whose label is at most one typing error away from this key, in upper or lower case.
+fn meant_rule(key: &str) -> Option<AccessRule> {
+    let key = key.trim().to_ascii_lowercase();
+    AccessRule::ALL.into_iter().find(|rule| {
+        key.len().abs_diff(rule.label().len()) <= MAX_CHARACTER_LEN
+            && strsim::osa_distance(&key, rule.label()) <= 1
+    })
+}
+
+/// In UTF-8. A word processor turns a hyphen into a dash of three bytes.
+const MAX_CHARACTER_LEN: usize = 4;
