@@ -14,7 +14,7 @@ declare -A may=(
   [overlay-lab]="overlay-linux"
 
   [swarm-io]=""
-  [swarm-state]="overlay-core overlay-ipam"
+  [swarm-state]="overlay-core overlay-ipam overlay-lb"
   [swarm-runtime]="overlay-linux swarm-io swarm-state"
   [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-raft overlay-linux overlay-dataplane swarm-io swarm-state swarm-runtime"
   [swarm-dashboard]="swarm-io swarm-state swarm-node"

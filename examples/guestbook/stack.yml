@@ -21,6 +21,9 @@ services:
       interval: 3s
       retries: 10
     deploy:
+      labels:
+        allow-from: none
+        allow-to: none
       placement:
         constraints: [node.role == manager]
       resources:
@@ -43,6 +46,8 @@ services:
       placement:
         constraints: [node.role == worker]
       labels:
+        allow-from: proxy:8080
+        allow-to: none
         traefik.enable: "true"
         traefik.http.routers.app.rule: PathPrefix(`/`)
         traefik.http.services.app.loadbalancer.server.port: 8080
@@ -67,6 +72,8 @@ services:
       interval: 3s
       retries: 20
     deploy:
+      labels:
+        allow-from: app:5432
       # A volume exists on one node. With several managers, name that node: node.hostname == …
       placement:
         constraints: [node.role == manager]

@@ -21,6 +21,7 @@ use crate::managers::ManagersArgs;
 use crate::measure::Test;
 use crate::mesh::MeshArgs;
 use crate::nodes::NodesArgs;
+use crate::policy_change::PolicyChangeArgs;
 use crate::process::{ETHTOOL, IPERF3};
 use crate::restart::RestartArgs;
 use crate::supervisor::DataplaneRun;
@@ -51,6 +52,7 @@ enum Command {
     Managers(ManagersArgs),
     Nodes(NodesArgs),
     Churn(ChurnArgs),
+    PolicyChange(PolicyChangeArgs),
     Faults(FaultsArgs),
     Restart(RestartArgs),
     Attach(AttachArgs),
@@ -165,6 +167,7 @@ impl Cli {
             (Command::Managers(args), Some(dir)) => args.run(dir, json)?,
             (Command::Nodes(args), Some(dir)) => args.run(dir, json)?,
             (Command::Churn(args), Some(dir)) => args.run(dir, json)?,
+            (Command::PolicyChange(args), Some(dir)) => args.run(dir, json)?,
             (Command::Faults(args), Some(dir)) => args.run(dir, json)?,
             (Command::Restart(args), Some(dir)) => args.run(dir, json)?,
             (Command::Attach(args), Some(dir)) => args.run(dir, json)?,

@@ -38,6 +38,7 @@ mod managers;
 mod measure;
 mod mesh;
 mod nodes;
+mod policy_change;
 mod process;
 mod report;
 mod restart;

@@ -21,6 +21,7 @@ pub(crate) enum Test {
     TcpBulk4,
     Pps64,
     TcpRr,
+    TcpConnect,
 }
 
 /// A measured quantity; some tests measure several.
@@ -35,6 +36,8 @@ pub(crate) enum Metric {
     TcpRrP99,
     /// With client and server on the same CPU, so that no wake-up crosses CPUs.
     TcpRrOneCpu,
+    /// Connections with one request each.
+    TcpConnect,
 }
 
 /// A measured value.
@@ -56,7 +59,7 @@ pub(crate) struct TestRunner {
 impl Test {
     /// Whether it runs only with `--all` or `--tests`.
     pub(crate) const fn is_optional(self) -> bool {
-        matches!(self, Self::TcpBulk4)
+        matches!(self, Self::TcpBulk4 | Self::TcpConnect)
     }
 }
 
@@ -68,7 +71,7 @@ impl Sample {
 
 impl Metric {
     /// All metrics, in the order of the table's columns.
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::TcpBulk,
         Self::TcpBulk4,
         Self::Pps64,
@@ -76,6 +79,7 @@ impl Metric {
         Self::TcpRrP99,
         Self::TcpRrOneCpu,
         Self::TcpBulkPerCpu,
+        Self::TcpConnect,
     ];
 
     /// Name in the report's rows.
@@ -85,6 +89,7 @@ impl Metric {
             Self::TcpBulkPerCpu => "tcp_bulk_per_cpu",
             Self::TcpBulk4 => "tcp_bulk4",
             Self::Pps64 => "pps64",
+            Self::TcpConnect => "tcp_connect",
             Self::TcpRrP50 => "tcp_rr_p50",
             Self::TcpRrP99 => "tcp_rr_p99",
             Self::TcpRrOneCpu => "tcp_rr_one_cpu_p50",
@@ -96,6 +101,7 @@ impl Metric {
             Self::TcpBulk | Self::TcpBulk4 => "Gbit/s",
             Self::TcpBulkPerCpu => "Gbit/CPU s",
             Self::Pps64 => "kpps",
+            Self::TcpConnect => "k/s",
             Self::TcpRrP50 | Self::TcpRrP99 | Self::TcpRrOneCpu => "us",
         }
     }
@@ -147,6 +153,10 @@ impl TestRunner {
                 self.throughput(testbed, 4)?,
             )]),
             Test::Pps64 => Ok(vec![Sample::new(Metric::Pps64, self.packet_rate(testbed)?)]),
+            Test::TcpConnect => Ok(vec![Sample::new(
+                Metric::TcpConnect,
+                self.connection_rate(testbed)?,
+            )]),
             Test::TcpRr => {
                 let any_cpu = self.round_trips(testbed, &[])?;
                 let one_cpu = self.round_trips(testbed, &["--cpu", "0"])?;
@@ -224,6 +234,14 @@ impl TestRunner {
         .run_client(testbed, &["flood"])?;
         let received: Received = parse_result(&server.finish(self.timeout())?)?;
         Ok(received.rate() / 1e3)
+    }
+
+    /// Thousands of new TCP connections per second.
+    fn connection_rate(&self, testbed: &Testbed) -> Result<f64, BenchError> {
+        let _server = Self::start_server(testbed, &["answer"])?;
+        let answered: Received =
+            parse_result(&self.run_client(testbed, &["request", "--reconnect"])?)?;
+        Ok(answered.rate() / 1e3)
     }
 
     /// Round-trip times; client and server get the additional arguments `args`.

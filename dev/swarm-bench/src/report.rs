@@ -148,9 +148,10 @@ impl Report {
             "P99, us",
             "ONE CPU",
             "TCP, Gbit/CPU s",
+            "CONNECTIONS, k/s",
         ];
-        let [a, b, c, d, e, f, g] = headers;
-        let mut table = Table::new(["LAYOUT", a, b, c, d, e, f, g]);
+        let [a, b, c, d, e, f, g, h] = headers;
+        let mut table = Table::new(["LAYOUT", a, b, c, d, e, f, g, h]);
         let ratios = self.ratios();
         for layout in Layout::ALL {
             let cells = Metric::ALL.map(|metric| {
@@ -173,8 +174,8 @@ impl Report {
                 }
             });
             if cells.iter().any(|cell| cell != "-") {
-                let [a, b, c, d, e, f, g] = cells;
-                table.row([layout.name.to_owned(), a, b, c, d, e, f, g]);
+                let [a, b, c, d, e, f, g, h] = cells;
+                table.row([layout.name.to_owned(), a, b, c, d, e, f, g, h]);
             }
         }
         table.render()

@@ -24,6 +24,7 @@ fn services_are_updated_scaled_read_and_removed() {
     cluster.wait_until_served();
 
     a_rolling_update_fails_no_request(&cluster);
+    an_update_of_a_service_that_prefers_local_tasks_fails_no_request(&cluster);
     an_update_to_an_unknown_image_is_paused_and_rolled_back(&cluster);
     new_tasks_answer_and_their_logs_follow(&cluster);
     the_service_is_scaled_down_and_removed(&cluster);
@@ -56,6 +57,18 @@ fn a_rolling_update_fails_no_request(cluster: &Cluster) {
         ["swarm/hello:2", "swarm/hello:2"]
     );
     assert!(task_ids(cluster).is_disjoint(&before), "other tasks");
+}
+
+fn an_update_of_a_service_that_prefers_local_tasks_fails_no_request(cluster: &Cluster) {
+    let docker = |line: &str| cluster.docker(0, line).expect_success();
+    let background = cluster.start_requests(&[0, 1, 2]);
+    docker("service update -d --label-add lb-policy=prefer-local web");
+    docker("service update --force web");
+    docker("service update -d --label-rm lb-policy web");
+
+    let requests = background.finish();
+    let failed = failed_requests(&requests, 0, u64::MAX);
+    assert!(failed.is_empty(), "{failed:?}");
 }
 
 fn an_update_to_an_unknown_image_is_paused_and_rolled_back(cluster: &Cluster) {

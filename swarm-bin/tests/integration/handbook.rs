@@ -40,6 +40,11 @@ fn the_page_about_networks_works_as_printed() {
     run_page(&start_swarm(), "networks.md");
 }
 
+#[test(programs("docker", "nsenter", "curl"))]
+fn the_page_about_policies_works_as_printed() {
+    run_page(&start_swarm(), "policies.md");
+}
+
 #[test(programs("docker", "nsenter"))]
 fn the_page_about_operations_works_as_printed() {
     run_page(&start_swarm(), "operations.md");

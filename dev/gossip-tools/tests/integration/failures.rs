@@ -163,3 +163,17 @@ fn detection_times(
     println!("{count} nodes, {profile:?}, {state}: median {median:?}, max {max:?}");
     times
 }
+
+#[test]
+fn only_a_member_of_a_large_cluster_slows_down_when_its_timers_are_late() {
+    for (count, slows_down) in [(4, false), (20, true)] {
+        let mut world = joined(1, count, Profile::Fast);
+        world.run_for(ms(3000));
+
+        world.with(0, |node, now| {
+            assert_eq!(node.stats().slowdown, 1);
+            node.handle_timeout(now + ms(1000));
+            assert_eq!(node.stats().slowdown > 1, slows_down, "{count} members");
+        });
+    }
+}

@@ -5,11 +5,13 @@ use std::{fmt::Display, net::Ipv4Addr, sync::Arc};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{
-    Config, DataPlane, Endpoint, Host, Interface, Network, State, UpdateError, Vni, Workload,
+    AccessPolicy, AllowList, Config, DataPlane, Endpoint, Host, Interface, Network, Permission,
+    PortRange, Protocol, Service, State, UpdateError, Vni, Workload,
 };
 use swarm_client::system_error::Context as _;
 
 use crate::error::BenchError;
+use crate::load::server_address;
 use crate::testbed::{Side, Testbed, TestbedConfig, UnusedEntries, vni};
 
 /// Builds the testbed.
@@ -18,7 +20,7 @@ use crate::testbed::{Side, Testbed, TestbedConfig, UnusedEntries, vni};
 ///
 /// The kernel refused.
 pub(super) fn plain(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    build(config, UnusedEntries::default())
+    build(config, UnusedEntries::default(), 0)
 }
 
 /// Builds the testbed with 10 000 unused endpoints on the other node.
@@ -31,7 +33,7 @@ pub(super) fn many_forwarding_entries(config: &TestbedConfig) -> Result<Testbed,
         forwarding_entries: 10_000,
         networks: 0,
     };
-    build(config, unused)
+    build(config, unused, 0)
 }
 
 /// Builds the testbed with 255 unused networks.
@@ -44,10 +46,33 @@ pub(super) fn many_networks(config: &TestbedConfig) -> Result<Testbed, BenchErro
         forwarding_entries: 0,
         networks: 255,
     };
-    build(config, unused)
+    build(config, unused, 0)
 }
 
-fn build(config: &TestbedConfig, unused: UnusedEntries) -> Result<Testbed, BenchError> {
+/// Builds the testbed with a policy that allows the client's service on the port of the tests.
+///
+/// # Errors
+///
+/// The kernel refused.
+pub(super) fn one_allowed_client(config: &TestbedConfig) -> Result<Testbed, BenchError> {
+    build(config, UnusedEntries::default(), 1)
+}
+
+/// The same with 999 further allowed services, which have one endpoint each.
+///
+/// # Errors
+///
+/// The kernel refused.
+pub(super) fn many_allowed_clients(config: &TestbedConfig) -> Result<Testbed, BenchError> {
+    build(config, UnusedEntries::default(), 1000)
+}
+
+/// Without `allowed_clients` there is no policy.
+fn build(
+    config: &TestbedConfig,
+    unused: UnusedEntries,
+    allowed_clients: u16,
+) -> Result<Testbed, BenchError> {
     let sides = config.create_sides()?;
     let vnis = (0..=unused.networks)
         .map(vni)
@@ -70,6 +95,11 @@ fn build(config: &TestbedConfig, unused: UnusedEntries) -> Result<Testbed, Bench
         plane
             .update(|state| describe(state, [local, remote], &vnis, unused.forwarding_entries))
             .map_err(failure)?;
+        if allowed_clients > 0 {
+            plane
+                .update(|state| add_policy(state, [a, b], allowed_clients))
+                .map_err(failure)?;
+        }
         runtime.block_on(plane.sync()).check().map_err(failure)?;
 
         // The kernel keeps forwarding without it.
@@ -109,6 +139,43 @@ fn describe(
     let interface = Interface::new("0", local.container.addr.into());
     let workload = Workload::new(Arc::clone(&local.container.netns), [interface]);
     state.set_workload(local.node.addr.to_string(), workload)
+}
+
+fn add_policy(
+    state: &mut State,
+    [client, server]: [&Side; 2],
+    count: u16,
+) -> Result<(), UpdateError> {
+    let host = client.node.addr.to_string();
+    let ports = Some(PortRange::single(
+        Protocol::Tcp,
+        server_address(server.container.addr).port(),
+    ));
+    let mut clients = AllowList::default();
+
+    for number in 0..count {
+        let name = format!("client{number}");
+        let (id, addr) = match number {
+            0 => (&host, client.container.addr),
+            _ => (
+                &name,
+                Ipv4Addr::from_bits(FIRST_UNUSED.to_bits() + u32::from(number)),
+            ),
+        };
+
+        state.set_service(name.as_str(), Service::new(&name));
+        let endpoint = Endpoint::new(host.as_str(), Interface::new("0", addr.into()));
+        state.set_endpoint(id.as_str(), endpoint.member_of(name.as_str()))?;
+        clients.push(Permission { peer: name, ports });
+    }
+
+    // Only the server's node has this workload.
+    let id = server.node.addr.to_string();
+    let Some(mut workload) = state.workload(id.as_str()).cloned() else {
+        return Ok(());
+    };
+    workload.access = Some(AccessPolicy::default().allow_from(clients));
+    state.set_workload(id, workload)
 }
 
 fn failure(error: impl Display) -> BenchError {

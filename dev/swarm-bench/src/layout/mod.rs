@@ -72,6 +72,20 @@ impl Layout {
         )
         .optional(),
         Self::new(
+            "kernel_plane_policy",
+            "the server allows one service on one port",
+            kernel::one_allowed_client,
+            VS_KERNEL,
+        )
+        .optional(),
+        Self::new(
+            "kernel_plane_policy_1000",
+            "it allows 1 000 services",
+            kernel::many_allowed_clients,
+            VS_ONE_CLIENT,
+        )
+        .optional(),
+        Self::new(
             "user_plane",
             "user-space data plane on a veth pair",
             user::packet,
@@ -218,6 +232,7 @@ const VS_KERNEL: &[Baseline] = &[
     baseline("docker", "vs_docker"),
     baseline("kernel_plane", "vs_kernel_plane"),
 ];
+const VS_ONE_CLIENT: &[Baseline] = &[baseline("kernel_plane_policy", "vs_one_client")];
 const VS_USER: &[Baseline] = &[
     baseline("docker", "vs_docker"),
     baseline("user_plane", "vs_user_plane"),

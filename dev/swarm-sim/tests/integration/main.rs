@@ -4,6 +4,7 @@
 
 mod common;
 mod daemons;
+mod fixed_addresses;
 mod handovers;
 mod identity;
 mod large;

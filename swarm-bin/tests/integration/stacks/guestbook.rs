@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use super::{STARTS_TIMEOUT, add_machines, create_swarm, expect_no_containers, wait_for_services};
-use crate::machine::{Machine, Site};
+use crate::machine::{LIST_RULES, Machine, Site};
 
 #[test(root)]
 fn the_example_runs_with_dockerd() {
@@ -36,6 +36,7 @@ fn the_example_runs(engine: &str) {
     client.sh("curl -fsS -m 10 -d first http://192.168.99.3:8000");
     expect_entries(&client, "first");
 
+    the_proxy_cannot_reach_the_database(manager);
     a_failed_pull_keeps_the_old_tasks(manager);
     expect_entries(&client, "first");
 
@@ -53,6 +54,16 @@ fn the_example_runs(engine: &str) {
     deploy(manager, "2");
     expect_entries(&client, "first\nsecond");
     remove_stack(&nodes);
+}
+
+/// Not even if someone puts it into the database's network.
+fn the_proxy_cannot_reach_the_database(manager: &Machine) {
+    manager.sh("docker service update -q --network-add guestbook_back guestbook_proxy");
+    manager
+        .eventually("swarm-bin trace guestbook_proxy db:5432 | grep 'FAILED.*allow-from=app:5432'");
+    manager.sh("swarm-bin trace guestbook_app db:5432");
+    manager.sh("swarm-bin map guestbook_db | grep -E '^guestbook_proxy +guestbook_db +5432/tcp +0 +0 +[1-9]'");
+    manager.sh("docker service update -q --network-rm guestbook_back guestbook_proxy");
 }
 
 fn a_failed_pull_keeps_the_old_tasks(manager: &Machine) {
@@ -139,7 +150,7 @@ fn remove_stack(nodes: &[Machine]) {
 
     for node in nodes {
         expect_no_containers(node);
-        node.eventually("! nft --stateless list ruleset | grep -w 8000");
+        node.eventually(&format!("! {LIST_RULES} | grep -w 8000"));
     }
     manager.eventually_within(STARTS_TIMEOUT, "! docker network ls | grep guestbook");
     assert_eq!(manager.sh("docker secret ls -q"), "");

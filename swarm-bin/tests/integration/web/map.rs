@@ -1,0 +1,42 @@
+//! The map of connections in a browser.
+
+use super::browser::Browser;
+use crate::common::{Cluster, User};
+
+#[test(programs("chromium", "chromedriver", "curl", "docker", "nsenter"))]
+fn the_map_shows_allowed_and_denied_connections_and_suggests_labels() {
+    let cluster = Cluster::start(User::current(), 2);
+    cluster.create_swarm("worker");
+    cluster
+        .docker(0, "network create -d overlay app")
+        .expect_success();
+    for service in ["api", "guest", "db --label allow-from=api"] {
+        let create = format!(
+            "service create -q --network app --constraint node.role==manager --name {service} hello"
+        );
+        cluster.docker(0, &create).expect_success();
+    }
+    for (client, is_allowed) in [("api", true), ("guest", false)] {
+        let request = format!("swarm-bin enter {client} -- curl -fsS db:8080");
+        assert_eq!(
+            crate::handbook::execute(&cluster, "master", &request).succeeded,
+            is_allowed
+        );
+    }
+
+    let browser = Browser::open(cluster.description["web_url"].as_str().unwrap());
+    browser.click("nav a[href*='view=map']");
+    browser.wait_for_count(".connection-map path.good", 1);
+    browser.wait_for_count(".connection-map path.bad", 1);
+    browser.wait_for_text(".list .badge.bad", "1");
+    browser.wait_for_text(".list code", r#"allow-from: "api:8080/tcp""#);
+
+    // Selecting the first client hides the connections of the other one.
+    browser.click(".connection-map a.service");
+    browser.wait_for_count(".connection-map path.bad", 0);
+
+    browser.imitate_phone();
+    let width = browser.run("return document.documentElement.scrollWidth", &[]);
+    assert!(width.as_u64().unwrap() <= 390, "{width}");
+    assert_eq!(browser.errors(), Vec::<String>::new());
+}
