@@ -38,7 +38,7 @@ pub struct AccessPolicy {
     /// always reach each other, and a listed service may also send ICMP.
     pub allow_from: Option<AllowList<String>>,
 
-    /// The destinations outside of the overlay networks to which it may connect. The addresses of
+    /// The destinations outside the overlay networks to which it may connect. The addresses of
     /// the hosts are among those.
     pub allow_to: Option<AllowList<IpNet>>,
 

@@ -131,7 +131,7 @@ impl State {
         (needed + usage.reserved > usage.capacity).then_some(subnet.net)
     }
 
-    /// Whether a doubled subnet is inside of a pool, and neither a host nor another network uses it.
+    /// Whether a doubled subnet is inside a pool, and neither a host nor another network uses it.
     fn is_free_around(&self, doubled: IpNet) -> bool {
         let overlaps = |net: &IpNet| net.contains(&doubled) || doubled.contains(net);
         let mut pools = self.ipam.config().pools.iter();

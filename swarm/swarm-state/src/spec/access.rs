@@ -120,7 +120,7 @@ impl ServiceSpec {
     /// The label in which `docker stack deploy` stores the name of the stack.
     pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-    /// The name that a service of this one's stack has in the swarm; `None` outside of a stack.
+    /// The name that a service of this one's stack has in the swarm; `None` outside a stack.
     pub(crate) fn name_in_stack(&self, name: &str) -> Option<String> {
         Some(format!("{}_{name}", self.stack()?))
     }

@@ -7,6 +7,8 @@
 //! | an address of another endpoint in the network | dropped | dropped |
 //! | any other address | dropped | passes |
 //!
+//! A workload with an enforced `allow_to` may also send only to the addresses of endpoints.
+//!
 //! The MAC address must always be the workload's own. The user-space data plane reads frames before
 //! these chains run, so `overlay_core::Vtep` applies the same table to its networks.
 

@@ -8,8 +8,9 @@
 //!
 //! Every packet from the client is checked, not only the first one, so removing a permission ends
 //! its connections without a search of conntrack. A TCP server stops when its client does. Other
-//! servers may keep sending, so their replies are checked too. The rules look at the tuple with
-//! which the connection began, and so the same chains serve both directions.
+//! servers may keep sending, so their replies are checked too, as are all replies under
+//! `allow_to`. The rules look at the tuple with which the connection began, and so the same chains
+//! serve both directions.
 
 mod clients;
 mod destinations;
