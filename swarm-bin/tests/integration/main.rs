@@ -37,6 +37,7 @@ mod one_socket;
 mod overload;
 mod package;
 mod plugins;
+mod policies;
 mod readme;
 mod recovery;
 mod rejoining;

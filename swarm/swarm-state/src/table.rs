@@ -27,6 +27,8 @@ pub(crate) enum Key {
     FixedTaskAddresses,
     /// Services in a stack whose `allow-from` would mean a service with this name.
     Client(String),
+    /// Services in this network that have the label `allow-from`.
+    ProtectedIn(NetworkId),
     /// The network of a service, task, attachment or node.
     Network(NetworkId),
     /// A secret of a service.
@@ -386,14 +388,13 @@ impl Indexed for Service {
         if self.spec.labels.contains_key(FixedAddresses::TASKS_LABEL) {
             keys.push(Key::FixedTaskAddresses);
         }
-        for client in self
-            .spec
-            .access()
-            .allow_from
-            .iter()
-            .flat_map(|it| it.entries())
-        {
-            keys.extend(self.spec.name_in_stack(&client.peer).map(Key::Client));
+        if let Some(clients) = self.spec.access().allow_from {
+            for client in clients.entries() {
+                keys.extend(self.spec.name_in_stack(&client.peer).map(Key::Client));
+            }
+            for network in self.spec.task_networks() {
+                keys.extend(network.target.parse().ok().map(Key::ProtectedIn));
+            }
         }
 
         let networks = self.spec.task_networks().iter();

@@ -131,11 +131,6 @@ impl StateCheck {
         Ok(())
     }
 
-    /// The tasks whose processes have addresses.
-    pub(crate) fn address_users(&self) -> impl Iterator<Item = (NodeIndex, TaskId)> {
-        self.used_addresses.values().copied()
-    }
-
     pub(crate) fn task_ended(&mut self, task: TaskId) {
         self.used_addresses.retain(|_, (_, user)| *user != task);
     }

@@ -4,11 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use overlay_raft::Transmit;
 use swarm_state::leader::AddressHints;
-use swarm_state::{TaskId, object::TaskState};
 
 use super::World;
 use crate::message::Message;
-use crate::node::Node;
 use crate::node_index::MANAGER_PORT;
 use crate::{Mutation, NodeIndex};
 
@@ -113,45 +111,5 @@ impl World {
             managers: &managers,
         };
         Some(node.manager()?.address_book.lookup(to.node_id(), hints))
-    }
-}
-
-impl World {
-    /// A process on a node that is cut off cannot be stopped, yet its fixed address has to move. That is
-    /// safe once the task is orphaned and no other node that is up still sends anything to it.
-    pub(super) fn forget_isolated_tasks(&mut self) {
-        let Some(state) = self.state() else { return };
-        let is_known_to = |node: &Node, id: TaskId| {
-            let assignment = node.worker().and_then(|it| it.assignment());
-            let mut tasks = assignment
-                .into_iter()
-                .flat_map(|it| &it.services)
-                .flat_map(|it| &it.tasks);
-            tasks.any(|it| it.id == id)
-        };
-
-        let isolated = self.states.address_users().filter(|&(host, id)| {
-            let orphaned = state
-                .task(id)
-                .filter(|it| it.status.state == TaskState::Orphaned);
-            let Some(since) = orphaned.map(|it| it.status.timestamp) else {
-                return false;
-            };
-
-            let was_up = |node: &&Node| {
-                let known = state.node(node.index.node_id());
-                node.index != host
-                    && known.is_some_and(|it| it.may_be_running() && it.status.since <= since)
-            };
-            !self
-                .nodes
-                .iter()
-                .filter(was_up)
-                .any(|node| is_known_to(node, id))
-        });
-
-        for (_, task) in isolated.collect::<Vec<_>>() {
-            self.states.task_ended(task);
-        }
     }
 }

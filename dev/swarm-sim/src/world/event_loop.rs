@@ -176,7 +176,6 @@ impl World {
                 value,
             } => self.publish(node, network, task, phase, value),
             WorkerOutput::TaskStarted { task, networks } => {
-                self.forget_isolated_tasks();
                 let result = self.states.task_started(node, task, &networks);
                 self.check(result);
             }

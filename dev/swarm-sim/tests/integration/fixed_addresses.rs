@@ -1,36 +1,21 @@
-//! Replicas keep the addresses of `task-addresses` through faults, and no two are reached at one.
+//! Replicas keep their `task-addresses` through faults. Whenever a task starts, the simulator checks
+//! that no other process uses its address, on either side of a partition.
 
 use serde_json::json;
-use swarm_sim::{Failure, NodeIndex, World};
+use swarm_sim::{Failure, World};
 use swarm_state::{NetworkId, Operation, ServiceId, spec::UpdateOrder};
 
 use crate::common::{secs, with_managers};
 
 #[test]
-fn an_address_moves_out_of_a_partition_and_through_updates() -> Result<(), Failure> {
+fn an_address_is_not_reassigned_during_a_partition_or_an_update() -> Result<(), Failure> {
     for seed in 0..4 {
-        let mut world = World::new(with_managers(3, seed, 5));
-        world.start();
-        world.settle(secs(30))?;
-        create_service(&mut world);
-        world.settle(secs(30))?;
+        let mut world = start(seed)?;
 
-        // The tasks on the minority's side keep running, and their successors get the same addresses.
-        let minority = [world.leader().unwrap(), world.busiest().unwrap()];
-        world.partition(&minority);
-        world.run_for(secs(5))?;
-        world.run_until(secs(40), |world| {
-            let is_down = |node: &NodeIndex| {
-                !world
-                    .state()
-                    .unwrap()
-                    .node(node.node_id())
-                    .unwrap()
-                    .may_be_running()
-            };
-            minority.iter().all(is_down) && world.running("db") == 5
-        })?;
-        expect_addresses(&world);
+        // The minority's tasks keep running, so their replacements wait beyond every timeout.
+        world.partition(&[world.leader().unwrap(), world.busiest().unwrap()]);
+        world.run_for(secs(120))?;
+        assert_eq!(world.running("db"), 3, "seed {seed}");
 
         world.update_service("db", UpdateOrder::StopFirst);
         world.run_for(secs(seed))?;
@@ -39,6 +24,35 @@ fn an_address_moves_out_of_a_partition_and_through_updates() -> Result<(), Failu
         expect_addresses(&world);
     }
     Ok(())
+}
+
+#[test]
+fn an_address_moves_when_its_failed_node_returns_or_is_removed() -> Result<(), Failure> {
+    for returns in [true, false] {
+        let mut world = start(7)?;
+        let failed = world.busiest().unwrap();
+        world.power_off(failed);
+        world.run_for(secs(60))?;
+        assert_eq!(world.running("db"), 4);
+
+        if returns {
+            world.power_on(failed);
+        } else {
+            world.remove_node(failed);
+        }
+        world.run_until(secs(60), |world| world.running("db") == 5)?;
+        expect_addresses(&world);
+    }
+    Ok(())
+}
+
+fn start(seed: u64) -> Result<World, Failure> {
+    let mut world = World::new(with_managers(3, seed, 5));
+    world.start();
+    world.settle(secs(30))?;
+    create_service(&mut world);
+    world.settle(secs(30))?;
+    Ok(world)
 }
 
 fn create_service(world: &mut World) {

@@ -1,9 +1,13 @@
 //! Who has connected to whom: reads the kernel's counters, and adds them up by service.
 
+mod departures;
 mod ledger;
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
+use overlay_linux::nft::{Nft, NftError};
+
+pub(crate) use self::departures::Departures;
 pub use self::ledger::Connections;
 use self::ledger::{Edge, Ledger};
 use crate::{
@@ -27,35 +31,70 @@ impl ConnectionMap {
     /// The counters are read at least this often, so that none expires unseen.
     pub(crate) const READ_INTERVAL: Duration = Duration::from_secs(tally::TIMEOUT.as_secs() / 3);
 
-    /// Reads the counters of the host and of all workloads. It blocks.
+    /// Reads the counters of the host and of all workloads. Blocks the calling thread.
     pub(crate) fn read(&mut self, topology: &Topology) -> Vec<Increase> {
         let host = &topology.host_netns;
         let workloads = topology.namespaces.values().map(|it| &it.netns);
-        let mut before = std::mem::take(&mut self.counted);
-        let mut increases = Vec::new();
+        self.counted
+            .retain(|inode, _| *inode == host.inode() || topology.namespaces.contains_key(inode));
 
-        // One thread enters all namespaces, and ends afterwards.
+        // A single throwaway thread visits all namespaces, which is cheaper than one for each.
+        let mut increases = Vec::new();
         let read_all = || {
             for netns in workloads.chain([host]) {
-                let inode = netns.inode();
-                let before = before.remove(&inode).unwrap_or_default();
-                let counters = netns
-                    .enter()
-                    .ok()
-                    .and_then(|()| tally::read(netns == host).ok());
-
-                for (observation, &count) in counters.iter().flatten() {
-                    // A counter that has become smaller has expired and begun again.
-                    let known = before.get(observation).copied().unwrap_or(0);
-                    let increase = count.checked_sub(known).unwrap_or(count);
-                    increases.extend((increase > 0).then_some((inode, *observation, increase)));
+                if netns.enter().is_ok()
+                    && let Ok(mut nft) = Nft::open()
+                    && let Ok(counters) = tally::read(&mut nft, netns == host)
+                {
+                    increases.extend(self.advance(netns.inode(), counters));
                 }
-                self.counted.insert(inode, counters.unwrap_or(before));
             }
         };
         if let Err(error) = host.run(read_all) {
-            tracing::debug!(%error, "cannot read the counters of connections");
+            tracing::debug!(%error, "cannot read the connection counters");
         }
+        increases
+    }
+
+    /// Reads the host's counters one last time for what has departed, and then deletes those.
+    pub(crate) fn retire(
+        &mut self,
+        nft: &mut Nft,
+        departures: &Departures,
+        topology: &Topology,
+    ) -> Result<Vec<Increase>, NftError> {
+        let counters = tally::read(nft, true)?;
+        let mut stale: Vec<Observation> = counters.keys().copied().collect();
+        stale.retain(|it| departures.includes(it, topology));
+        if stale.is_empty() {
+            return Ok(Vec::new());
+        }
+        tally::delete(nft, &stale)?;
+
+        let host = topology.host_netns.inode();
+        let increases = self.advance(host, counters);
+        let counted = self.counted.entry(host).or_default();
+        for observation in &stale {
+            counted.remove(observation);
+        }
+        Ok(increases)
+    }
+
+    /// Stores a new reading of a namespace, and returns how it differs from the previous one.
+    fn advance(&mut self, inode: u64, counters: BTreeMap<Observation, u64>) -> Vec<Increase> {
+        let before = self.counted.entry(inode).or_default();
+
+        let mut increases = Vec::new();
+        for (observation, &count) in &counters {
+            // A counter that has shrunk must have expired and restarted from zero.
+            let known = before.get(observation).copied().unwrap_or(0);
+            let increase = count.checked_sub(known).unwrap_or(count);
+            if increase > 0 {
+                increases.push((inode, *observation, increase));
+            }
+        }
+
+        *before = counters;
         increases
     }
 
@@ -123,7 +162,7 @@ fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) 
             }
         }
         Path::Published => {
-            if let Some((server, _)) = state.peer_at_port(seen.port) {
+            if let Some(server) = state.last_peer_at_port(seen.port) {
                 edges.push(edge(
                     AccessRule::PublishFrom,
                     address(seen.client),

@@ -26,6 +26,10 @@ pub struct Endpoint {
     pub interface: Interface,
     /// The service that it is a member of.
     pub service: Option<ServiceId>,
+    /// Leaves the endpoint out of its service's DNS names and load balancers. It keeps its own names,
+    /// and access policies still treat it as a member.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub is_unlisted: bool,
     /// Its own DNS name; `None` means the workload's id. A name of the form `SERVICE.N.TEXT` is
     /// also found as `N.SERVICE`.
     pub name: Option<String>,
@@ -69,6 +73,7 @@ impl Endpoint {
             host: host.into(),
             interface,
             service: None,
+            is_unlisted: false,
             name: None,
             aliases: Vec::new(),
             hostnames: Vec::new(),

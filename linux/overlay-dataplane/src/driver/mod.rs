@@ -28,7 +28,7 @@ use std::{
 };
 
 use overlay_core::seal::Session;
-use overlay_linux::keeper::SocketKeeper;
+use overlay_linux::{keeper::SocketKeeper, nft::Nft};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     task::{JoinError, spawn_blocking},
@@ -41,7 +41,7 @@ use self::{
 };
 use crate::{
     Config, Connections, DataPlaneFailure, FailedObject, HostId, Report, State, Tunnel,
-    connections::ConnectionMap,
+    connections::{ConnectionMap, Departures},
     dns::DnsServers,
     health::{
         echo::EchoRequest, host::HostProblems, path_mtu, stats::Counters, tunnels::TunnelChecks,
@@ -161,6 +161,23 @@ impl Shared {
             }
         }
         map.totals()
+    }
+
+    /// Moves the counts of removed ports and workloads from the kernel to the totals.
+    fn retire_counters(&self, nft: &mut Nft, departures: &Departures, topology: &Topology) {
+        let mut map = self
+            .connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+
+        match map.retire(nft, departures, topology) {
+            Ok(increases) => {
+                for batch in increases.chunks(CONNECTIONS_PER_LOCK) {
+                    map.record(batch, &self.read_state(), topology);
+                }
+            }
+            Err(error) => tracing::debug!(%error, "leaving stale connection counters to expire"),
+        }
     }
 
     pub(crate) fn notify_described(&self) {
@@ -562,8 +579,17 @@ impl Passes {
         };
         let topology = Arc::clone(&desired.topology);
 
+        let applied = self.reconciler.applied();
+        let departures = applied.and_then(|before| Departures::between(before, &desired));
+
         self.routers.release_unused(&topology);
         let mut report = self.reconciler.sync(desired.clone());
+        if let Some(departures) = departures
+            && let Some(nft) = self.reconciler.host_socket()
+        {
+            shared.retire_counters(nft, &departures, &topology);
+        }
+
         self.routers.sync(&desired, &mut report);
         path_mtu::add_failures(&mut report, &topology);
         report.find_gateway_conflicts(&topology);

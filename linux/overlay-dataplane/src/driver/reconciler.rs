@@ -101,6 +101,16 @@ impl Reconciler {
         self.rules.are_unchanged()
     }
 
+    /// The state that the last pass applied.
+    pub(crate) fn applied(&self) -> Option<&DesiredState> {
+        self.last.as_ref().map(|last| &last.desired)
+    }
+
+    /// See [`HostRules::socket`].
+    pub(crate) const fn host_socket(&mut self) -> Option<&mut Nft> {
+        self.rules.socket()
+    }
+
     /// Changes what differs from the desired state.
     pub(crate) fn sync(&mut self, desired: DesiredState) -> Report {
         let last = self.last.take();

@@ -58,6 +58,11 @@ impl HostRules {
         std::mem::take(&mut self.has_repaired_ports)
     }
 
+    /// The only socket that may change the host's tables, once they have been applied.
+    pub(crate) const fn socket(&mut self) -> Option<&mut Nft> {
+        self.nft.as_mut()
+    }
+
     /// Whether no other program has changed rules since the last change.
     pub(crate) fn are_unchanged(&mut self) -> bool {
         let Some(nft) = &mut self.nft else {

@@ -18,6 +18,8 @@ pub(crate) struct IpFields {
     pub(crate) client: Field,
     /// Its destination, before DNAT.
     pub(crate) server: Field,
+    /// The address that answers the connection, which differs from `server` after DNAT.
+    pub(crate) backend: Field,
     pub(crate) address_type: Type,
 }
 
@@ -28,6 +30,7 @@ impl IpFields {
         destination: Field::IpDestination,
         client: Field::CtIpSource,
         server: Field::CtIpDestination,
+        backend: Field::CtReplyIpSource,
         address_type: Type::Ipv4,
     };
 
@@ -37,6 +40,7 @@ impl IpFields {
         destination: Field::Ip6Destination,
         client: Field::CtIp6Source,
         server: Field::CtIp6Destination,
+        backend: Field::CtReplyIp6Source,
         address_type: Type::Ipv6,
     };
 

@@ -500,6 +500,12 @@ impl LocalWorkload {
         self.access.allow_to.is_some() && !self.access.is_audit
     }
 
+    /// Whether the workload may send from addresses that belong to no endpoint. A confined one may
+    /// not, or it could forge an outside source and have a neighbour's reply carry its data there.
+    pub(crate) fn may_route(&self) -> bool {
+        !self.is_guarded && !self.is_confined()
+    }
+
     pub(crate) fn has_published_ports(&self) -> bool {
         self.ingress.is_some() || !self.host_ports.is_empty()
     }

@@ -180,11 +180,14 @@ impl State {
             && let Some(state) = self.services.get_mut(id)
         {
             state.members.insert(EndpointKey::new(&workload, &endpoint));
-            backend.service_id = id.to_string();
-            add_service(&mut backend, &state.service, &endpoint.interface.network);
 
-            if network.network.is_ingress() {
-                backend.ports.clone_from(&state.service.ports);
+            if !endpoint.is_unlisted {
+                backend.service_id = id.to_string();
+                add_service(&mut backend, &state.service, &endpoint.interface.network);
+
+                if network.network.is_ingress() {
+                    backend.ports.clone_from(&state.service.ports);
+                }
             }
         }
 

@@ -67,6 +67,8 @@ pub struct State {
     claims: Claims,
     /// The last owners of addresses that nobody has now.
     former_peers: BTreeMap<IpAddr, Peer>,
+    /// The last owners of host ports that have been closed.
+    former_host_ports: BTreeMap<PortKey, Peer>,
     gateway: GatewayAddresses,
     host_netns: Arc<NetNs>,
     /// Where an earlier data plane may have left the routers of virtual machines.
@@ -114,6 +116,7 @@ impl State {
             namespaces: BTreeMap::new(),
             claims: Claims::default(),
             former_peers: BTreeMap::new(),
+            former_host_ports: BTreeMap::new(),
             gateway,
             host_netns: Arc::new(host_netns),
             pins: None,

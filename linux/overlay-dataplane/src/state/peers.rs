@@ -59,6 +59,20 @@ impl State {
         })
     }
 
+    /// Who serves a published port, or served it last. A port is closed for a moment while its only
+    /// task is replaced, which must not lose the connections counted until then.
+    pub(crate) fn last_peer_at_port(&self, port: PortKey) -> Option<Peer> {
+        if let Some((peer, _)) = self.peer_at_port(port) {
+            return Some(peer);
+        }
+
+        let mut services = self.services();
+        match services.find(|(_, service)| service.ports.iter().any(|it| it.key() == port)) {
+            Some((id, _)) => Some(Peer::Service(id.clone())),
+            None => self.former_host_ports.get(&port).cloned(),
+        }
+    }
+
     /// Remembers the owner of an address that is given up. A short job can be gone before its
     /// connections are read.
     pub(super) fn remember_peer(&mut self, addr: IpAddr, peer: Peer) {
@@ -69,7 +83,14 @@ impl State {
     }
 
     pub(super) fn remember_workload(&mut self, id: &WorkloadId, removed: &AttachedWorkload) {
-        self.remember_peer(removed.bridge_addr.into(), peer_of(id, &removed.workload));
+        let peer = peer_of(id, &removed.workload);
+        for port in &removed.workload.host_ports {
+            if self.former_host_ports.len() >= MAX_FORMER_PEERS {
+                self.former_host_ports.pop_first();
+            }
+            self.former_host_ports.insert(port.key(), peer.clone());
+        }
+        self.remember_peer(removed.bridge_addr.into(), peer);
     }
 }
 

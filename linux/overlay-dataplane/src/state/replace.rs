@@ -66,6 +66,7 @@ impl State {
             namespaces: self.namespaces.clone(),
             claims: self.claims.clone(),
             former_peers: self.former_peers.clone(),
+            former_host_ports: self.former_host_ports.clone(),
             gateway: self.gateway.clone(),
             host_netns: Arc::clone(&self.host_netns),
             pins: self.pins.clone(),

@@ -285,7 +285,7 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
                     mac,
                     multicast::with_link_local(link.interface.ips(), mac),
                 );
-                if !workload.is_guarded {
+                if workload.may_route() {
                     table.routers.insert(port);
                 }
                 if workload.is_confined() {

@@ -88,6 +88,9 @@ pub enum Field {
     CtIp6Source,
     CtIp6Destination,
     CtDestinationPort,
+    /// The source of the connection's replies: its destination after DNAT.
+    CtReplyIpSource,
+    CtReplyIp6Source,
 }
 
 impl Field {
@@ -153,11 +156,13 @@ impl Field {
             Self::IpSource
             | Self::IpDestination
             | Self::ArpSenderIp
+            | Self::CtReplyIpSource
             | Self::CtIpSource
             | Self::CtIpDestination => Type::Ipv4,
             Self::Ip6Source
             | Self::Ip6Destination
             | Self::NeighbourTarget
+            | Self::CtReplyIp6Source
             | Self::CtIp6Source
             | Self::CtIp6Destination => Type::Ipv6,
             Self::TransportSource

@@ -56,6 +56,14 @@ pub(super) fn ct_original(key: u32, dest: u32) -> Instruction {
     })
 }
 
+/// Reads a part of the connection's reply tuple.
+pub(super) fn ct_reply(key: u32, dest: u32) -> Instruction {
+    plain("ct", |a| {
+        a.put_u32(NFTA_CT_KEY, key).put_u32(NFTA_CT_DREG, dest);
+        a.put_u8(NFTA_CT_DIRECTION, IP_CT_DIR_REPLY);
+    })
+}
+
 pub(super) fn ct_set(key: u32, source: u32) -> Instruction {
     plain("ct", |a| {
         a.put_u32(NFTA_CT_KEY, key).put_u32(NFTA_CT_SREG, source);

@@ -249,6 +249,7 @@ pub(crate) const NFT_CT_DST_IP: u32 = 20;
 pub(crate) const NFT_CT_SRC_IP6: u32 = 21;
 pub(crate) const NFT_CT_DST_IP6: u32 = 22;
 pub(crate) const IP_CT_DIR_ORIGINAL: u8 = 0;
+pub(crate) const IP_CT_DIR_REPLY: u8 = 1;
 
 pub(crate) const NFTA_CT_DREG: u16 = 1;
 pub(crate) const NFTA_CT_KEY: u16 = 2;

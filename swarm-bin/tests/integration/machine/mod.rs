@@ -291,7 +291,3 @@ fn a_machine_keeps_only_its_disk_in_a_reboot_and_shares_no_files() {
         assert!(!second.path(file).exists() && !Path::new(file).exists());
     }
 }
-
-/// Prints the rules of a machine without the counters of the map, which expire after three minutes.
-pub const LIST_RULES: &str =
-    "nft --stateless list ruleset | sed -E '/set (outgoing|published)/,/^\t}/d'";

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use test_harness::wait_until;
 
-use crate::machine::{LIST_RULES, Machine, Site};
+use crate::machine::{Machine, Site};
 
 /// A web server that answers with the variable `NAME` and the client's address.
 const SERVER: &str = "httpd -f -p 0.0.0.0:80 -h /var/lib/www";
@@ -128,7 +128,7 @@ impl Hosts {
             node.sh("ip netns attach host 1");
             node.eventually("ip netns list-id; test $(ip netns list-id | grep -c -v host) = 1");
             node.eventually("! ip -o link show type veth | grep -v ': eth1@'");
-            node.eventually(&format!("! {LIST_RULES} | grep -w -e 8080 -e 8081"));
+            node.eventually("! nft --stateless list ruleset | grep -w -e 8080 -e 8081");
         }
     }
 }

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use super::{STARTS_TIMEOUT, add_machines, create_swarm, expect_no_containers, wait_for_services};
-use crate::machine::{LIST_RULES, Machine, Site};
+use crate::machine::{Machine, Site};
 
 #[test(root)]
 fn the_example_runs_with_dockerd() {
@@ -150,7 +150,7 @@ fn remove_stack(nodes: &[Machine]) {
 
     for node in nodes {
         expect_no_containers(node);
-        node.eventually(&format!("! {LIST_RULES} | grep -w 8000"));
+        node.eventually("! nft --stateless list ruleset | grep -w 8000");
     }
     manager.eventually_within(STARTS_TIMEOUT, "! docker network ls | grep guestbook");
     assert_eq!(manager.sh("docker secret ls -q"), "");

@@ -138,6 +138,7 @@ impl State {
 
         self.check_new_id(node, id)?;
         let checked = self.check_attach(node, request)?;
+        self.check_outside_fixed_ranges(&request.addresses, None)?;
         self.recall_requested(checked.network, request)?;
         let leases = self
             .allocate_attachment(&checked)
@@ -149,6 +150,7 @@ impl State {
         let Some(mut interface) = network_attachment(id, checked.network, &leases) else {
             return Err(super::not_found(ObjectKind::Network, checked.network));
         };
+        self.bind_mac(&mut interface, &format!("{node}/{}", request.owner));
         interface.mac = request.mac.unwrap_or(interface.mac);
         interface.aliases = checked.dns_names;
 
@@ -323,7 +325,8 @@ impl State {
 
             let state = self.ipam.explain(addr).state;
             let is_free = matches!(state, AddressState::Free { network, .. } if network == key);
-            if is_free && !is_requested {
+            let is_reserved = self.check_outside_fixed_ranges(&[addr], None).is_err();
+            if is_free && !is_requested && !is_reserved {
                 wanted.push(addr);
             }
         }

@@ -9,9 +9,9 @@ use overlay_ipam::{AddressRequest, AddressState, Command as IpamCommand, Owner};
 use super::address::{network_key, task_networks, vip_owner};
 use super::invalid_argument;
 use crate::object::{Service, Task};
-use crate::spec::FixedAddresses;
+use crate::spec::{FixedAddresses, NodeState};
 use crate::table::Key;
-use crate::{NetworkId, RequestError, State};
+use crate::{NetworkId, RequestError, ServiceId, State};
 
 impl State {
     /// Checks the fixed addresses of a new or changed service against its networks and their users.
@@ -24,20 +24,9 @@ impl State {
         )?;
         self.check_networks(service, FixedAddresses::TASKS_LABEL, &fixed.of_slot(1))?;
 
-        let others = self.services.find(&Key::FixedTaskAddresses);
-        for other in others.filter(|it| it.id != service.id) {
-            let ranges = other.spec.fixed_addresses().task_ranges;
-            let mut wanted = fixed
-                .by_slot()
-                .map(|(_, addr)| addr)
-                .chain(fixed.virtual_ips.clone());
-            if let Some(addr) = wanted.find(|addr| is_in(&ranges, *addr)) {
-                let name = &other.spec.name;
-                return Err(invalid_argument(format!(
-                    "{addr} is among the task-addresses of service {name}"
-                )));
-            }
-        }
+        let mut wanted = fixed.virtual_ips.clone();
+        wanted.extend(fixed.by_slot().map(|(_, addr)| addr));
+        self.check_outside_fixed_ranges(&wanted, Some(service.id))?;
 
         for (slot, addr) in fixed.by_slot() {
             if fixed.virtual_ips.contains(&addr) || !self.can_become_address_of(service, slot, addr)
@@ -48,6 +37,49 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// Rejects addresses that are reserved for the replicas of any service but `except`.
+    pub(super) fn check_outside_fixed_ranges(
+        &self,
+        wanted: &[IpAddr],
+        except: Option<ServiceId>,
+    ) -> Result<(), RequestError> {
+        let services = self.services.find(&Key::FixedTaskAddresses);
+        for service in services.filter(|it| Some(it.id) != except) {
+            let ranges = service.spec.fixed_addresses().task_ranges;
+            if let Some(addr) = wanted.iter().find(|addr| is_in(&ranges, **addr)) {
+                let name = &service.spec.name;
+                return Err(invalid_argument(format!(
+                    "{addr} is among the task-addresses of service {name}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the operator what to do if a task is waiting for an address held on a node that is down.
+    pub(crate) fn fixed_address_obstacle(&self, task: &Task) -> Option<String> {
+        let fixed = self.service(task.service_id)?.spec.fixed_addresses();
+
+        fixed.of_slot(task.slot).into_iter().find_map(|addr| {
+            let node = self.node(self.task_holding(addr)?.node_id?)?;
+            let name = node.display_name();
+            (node.status.state == NodeState::Down).then(|| format!(
+                "{addr} may still be in use on {name}, which is down; bring the node back, or make sure that it is switched off and run \"docker node rm {name}\""
+            ))
+        })
+    }
+
+    fn task_holding(&self, addr: IpAddr) -> Option<&Task> {
+        let AddressState::Leased {
+            owner: Owner::Task(key),
+            ..
+        } = self.ipam.explain(addr).state
+        else {
+            return None;
+        };
+        self.tasks.get(&key.to_string().parse().ok()?)
     }
 
     /// Each address needs a network of the service, which has only one of each IP version.
@@ -79,24 +111,15 @@ impl State {
             return false;
         }
 
-        let state = self.ipam.explain(addr).state;
-        let AddressState::Leased {
-            owner: Owner::Task(key),
-            ..
-        } = state
-        else {
-            return matches!(
-                state,
+        match self.task_holding(addr) {
+            Some(task) => {
+                !task.should_run() || (task.service_id == service.id && task.slot == slot)
+            }
+            None => matches!(
+                self.ipam.explain(addr).state,
                 AddressState::Free { .. } | AddressState::Quarantined { .. }
-            );
-        };
-
-        let task = key
-            .to_string()
-            .parse()
-            .ok()
-            .and_then(|id| self.tasks.get(&id));
-        task.is_some_and(|it| !it.should_run() || (it.service_id == service.id && it.slot == slot))
+            ),
+        }
     }
 
     /// The network of a service that contains an address. The ingress network does not count.

@@ -110,13 +110,19 @@ impl State {
     }
 
     fn add_spare(&mut self, node: NodeId, id: TaskId, network: NetworkId) {
+        // The allocator avoids the ranges of `task-addresses` only when it picks an address itself.
+        let mut addrs = self.last_free_addresses(network);
+        addrs.retain(|addr| self.check_outside_fixed_ranges(&[*addr], None).is_ok());
+
         let leases = self.acquire(vec![AddressRequest {
-            addrs: self.last_free_addresses(network),
+            addrs,
             ..request(network, &task_owner(id))
         }]);
-        let Some(interface) = network_attachment(id, network, &leases.unwrap_or_default()) else {
+        let Some(mut interface) = network_attachment(id, network, &leases.unwrap_or_default())
+        else {
             return;
         };
+        self.bind_mac(&mut interface, id.as_str());
 
         let spare = Attachment {
             id,

@@ -49,7 +49,6 @@ impl State {
         };
         self.allocate_and_store(service, spec)?;
 
-        self.touch_policies_naming(&spec.name);
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
         Ok(ReplyValue::Done)
     }
@@ -241,6 +240,7 @@ impl State {
         let before = self.services.share(&id);
         self.services.insert(id, service);
         let versions: Vec<_> = before.into_iter().chain(self.services.share(&id)).collect();
+        self.touch_policies_naming(&spec.name);
         self.update_dormant(&versions);
         self.update_attachment_names(&versions);
         Ok(())

@@ -339,6 +339,9 @@ impl State {
         match available.and_then(|()| self.acquire(requests)) {
             Ok(leases) => {
                 task.networks = attachments(networks, &leases);
+                for interface in &mut task.networks {
+                    self.bind_mac(interface, service.id.as_str());
+                }
                 task.status = status(self.now, TaskState::Pending, "pending task scheduling");
             }
             Err(error) => {

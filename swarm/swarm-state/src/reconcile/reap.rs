@@ -96,35 +96,30 @@ pub(super) fn plan_without_service(plan: &mut PlanBuilder<'_>, service: ServiceI
     }
 }
 
-/// Ends tasks on nodes that have been down for a day. Their addresses are released.
+/// Orphans the tasks of nodes that have been down for a day, which releases their addresses.
 ///
-/// A fixed address cannot wait that long, because the task's successor needs it. Its quarantine ends
-/// when all nodes that are up have stopped sending to the old task.
+/// Tasks with a fixed address are exempt. A node that is down may only be partitioned, and the
+/// replacement task would take over the address immediately. No timeout can rule that out, so the
+/// address stays taken until the node reports that the task has stopped, or is removed.
 pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
     let state = plan.state;
-    let mut fixed_ranges = None;
-
-    for node in state.nodes().values().filter(|node| is_down(node)) {
-        let is_overdue = plan.now >= orphaned_at(node);
-        let fixed_ranges = fixed_ranges.get_or_insert_with(|| state.fixed_task_ranges());
-        if !is_overdue && fixed_ranges.is_empty() {
+    for node in state.nodes().values() {
+        if !is_down(node) || plan.now < orphaned_at(node) {
             continue;
         }
 
-        let unfinished = state.tasks_on(node.id).filter(|task| !task.has_ended());
-        for task in unfinished.filter(|task| !task.should_run()) {
-            let message = if is_overdue {
-                "node has been down for too long"
-            } else if task.has_address_in(fixed_ranges) {
-                "node is down, and another task needs the address"
-            } else {
+        for task in state.tasks_on(node.id) {
+            if task.has_ended()
+                || task.should_run()
+                || task.has_address_in(&state.fixed_task_ranges())
+            {
                 continue;
-            };
+            }
 
             plan.push(PlanStep::SetStatus {
                 task: task.id,
                 state: Some(TaskState::Orphaned),
-                message: message.to_owned(),
+                message: "node has been down for too long".to_owned(),
                 err: String::new(),
             });
         }

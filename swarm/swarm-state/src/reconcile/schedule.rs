@@ -29,6 +29,16 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
         if task.status.state == TaskState::New {
             if can_allocate(state, task, plan.now) {
                 plan.schedule(task, PlanStep::Allocate { task: task.id });
+            } else if let Some(err) = state.fixed_address_obstacle(task)
+                && err != task.status.err
+            {
+                let step = PlanStep::SetStatus {
+                    task: task.id,
+                    state: None,
+                    message: task.status.message.clone(),
+                    err,
+                };
+                plan.schedule(task, step);
             }
             continue;
         }

@@ -1,6 +1,9 @@
 //! The labels of access policies.
 
+use std::{collections::BTreeSet, time::Duration};
+
 use serde_json::{Value, json};
+use swarm_state::object::NetworkAttachment;
 use swarm_state::{Operation, ServiceId, assignment};
 
 use crate::support::{World, web};
@@ -133,6 +136,68 @@ fn the_members_of_a_removed_service_keep_its_policy() {
 
     world.create_service(service("db", &json!({"attachable": "true"}), &["net"]));
     assert_eq!(world.state.attachments()[&member].former_access, None);
+}
+
+#[test]
+fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
+    let mut world = World::new(1);
+    let in_stack = |stack| json!({"com.docker.stack.namespace": stack});
+    let mut labels = in_stack("shop");
+    labels["allow-from"] = json!("api, edge_proxy");
+
+    let db = world.create_service(service("shop_db", &labels, &[]));
+    world.create_service(service("api", &json!({}), &[]));
+    for (name, stack) in [
+        ("shop_api", "shop"),
+        ("edge_proxy", "edge"),
+        ("shop_edge_proxy", "shop_edge"),
+    ] {
+        world.create_service(service(name, &in_stack(stack), &[]));
+    }
+
+    let db = world.state.service(db).unwrap();
+    let clients = world.state.access_of(db).allow_from.unwrap();
+    assert_eq!(clients.to_string(), "shop_api, edge_proxy");
+
+    // A suggested label must never allow a different service than the one that was observed.
+    let names =
+        ["shop_api", "api", "shop_edge_proxy"].map(|it| world.state.name_for_policy(&db.spec, it));
+    assert_eq!(names, [Some("api"), None, Some("shop_edge_proxy")]);
+}
+
+#[test]
+fn a_reused_address_has_a_new_mac_address_where_policies_rely_on_it() {
+    for (labels, distinct) in [(json!({}), 1), (json!({"allow-from": "api"}), 3)] {
+        let mut world = World::new(1);
+        let ipam = json!({"Config": [{"Subnet": "10.5.0.0/24"}]});
+        world.create_network(json!({"Name": "net", "Attachable": true, "IPAM": ipam}));
+        world.create_service(service("db", &labels, &["net"]));
+
+        let mut macs = BTreeSet::new();
+        for name in ["api", "intruder"] {
+            let id = world.create_service(service(
+                name,
+                &json!({"task-addresses": "10.5.0.99"}),
+                &["net"],
+            ));
+            world.settle();
+            macs.insert(world.running(id)[0].networks[0].mac);
+
+            // No node acknowledges the release, so the quarantine simply expires.
+            world.ok(Operation::RemoveService { id });
+            world.run_for(Duration::from_secs(3600));
+        }
+
+        let mut request = world.attach_request("container", "net");
+        request.addresses.push([10, 5, 0, 99].into());
+        macs.insert(world.attach(world.nodes[0], request).unwrap().interface.mac);
+
+        assert_eq!(macs.len(), distinct, "{labels}");
+        assert!(
+            macs.iter()
+                .all(|mac| NetworkAttachment::is_generated_mac(*mac, [10, 5, 0, 99].into()))
+        );
+    }
 }
 
 fn service(name: &str, labels: &Value, networks: &[&str]) -> Value {

@@ -74,7 +74,7 @@ fn a_new_range_replaces_the_tasks() {
 }
 
 #[test]
-fn an_address_leaves_a_failed_node_only_when_all_others_have_let_go_of_it() {
+fn an_address_leaves_a_silent_node_only_when_that_node_is_removed() {
     let mut world = world();
     let db = world.create_service(service(
         "db",
@@ -85,6 +85,19 @@ fn an_address_leaves_a_failed_node_only_when_all_others_have_let_go_of_it() {
 
     let failed = world.nodes[2];
     world.set_node(failed, NodeState::Down);
+    converge(&mut world);
+    world.run_for(Duration::from_secs(3 * 24 * 3600));
+    assert_eq!(world.running(db).len(), 2);
+
+    let waiting = world.state.tasks_of(db).find(|it| it.node_id.is_none());
+    let error = &waiting.unwrap().status.err;
+    assert!(error.contains("docker node rm"), "{error}");
+
+    // After the removal, the remaining nodes still have to forget the old task.
+    world.ok(Operation::RemoveNode {
+        id: failed,
+        force: false,
+    });
     world.settle();
     world.acknowledge_by(&[world.nodes[0]]);
     world.settle();
@@ -169,10 +182,26 @@ fn addresses_that_cannot_be_had_are_refused_with_the_reason() {
     }
 }
 
+#[test]
+fn an_attachment_cannot_take_the_address_of_a_missing_replica() {
+    let mut world = world();
+    world.create_service(service("db", 0, &json!({"task-addresses": "10.5.0.11"})));
+
+    let mut request = world.attach_request("squatter", "net");
+    request.addresses.push([10, 5, 0, 11].into());
+    let error = world
+        .attach(world.nodes[0], request)
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("task-addresses of service db"), "{error}");
+}
+
 fn world() -> World {
     let mut world = World::new(3);
     let subnets = json!([{"Subnet": "10.5.0.0/27"}, {"Subnet": "fd00:5::/64"}]);
-    world.create_network(json!({"Name": "net", "EnableIPv6": true, "IPAM": {"Config": subnets}}));
+    world.create_network(json!({
+        "Name": "net", "Attachable": true, "EnableIPv6": true, "IPAM": {"Config": subnets},
+    }));
     world
 }
 

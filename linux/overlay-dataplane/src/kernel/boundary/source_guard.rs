@@ -7,7 +7,7 @@
 //! | an address of another endpoint in the network | dropped | dropped |
 //! | any other address | dropped | passes |
 //!
-//! A workload with an enforced `allow_to` may also send only to the addresses of endpoints.
+//! A workload with an enforced `allow_to` is always guarded, and may send only to the addresses of endpoints.
 //!
 //! The MAC address must always be the workload's own. The user-space data plane reads frames before
 //! these chains run, so `overlay_core::Vtep` applies the same table to its networks.
@@ -83,7 +83,7 @@ impl SourceGuards {
                         .chain([mac.link_local().into()])
                         .collect(),
                     pass: Statement::Transmit(tunnel.into()),
-                    may_route_in: (!workload.is_guarded).then_some(vni),
+                    may_route_in: workload.may_route().then_some(vni),
                     confined_to: workload.is_confined().then_some(vni),
                     mesh_replies: Vec::new(),
                     host_replies: Vec::new(),

@@ -99,8 +99,6 @@ struct Guest<'a> {
     overlay_link: &'a LinkName,
     /// The address at which its DNS server listens in the router.
     dns_addr: Ipv4Addr,
-    /// Whether it limits its clients. The filter sees only the packets that the router routes.
-    is_protected: bool,
 }
 
 fn has_ipv6(addresses: &[IpNet]) -> bool {

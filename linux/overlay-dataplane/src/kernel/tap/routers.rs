@@ -14,7 +14,7 @@ use overlay_linux::{
 
 use super::{
     Guest, LocalTap, Pins, jail, pins, routing,
-    rules::{self, LinkIndexes},
+    rules::{self, LinkIndexes, LinkSenders},
 };
 use crate::{
     DataPlaneFailure, FailedObject, Report, WorkloadId,
@@ -41,6 +41,7 @@ struct AppliedRouter {
     workload: LocalWorkload,
     network: OverlayNetwork,
     ipv6_neighbours: BTreeSet<IpAddr>,
+    senders: Option<LinkSenders>,
 }
 
 impl Routers {
@@ -117,9 +118,12 @@ impl Routers {
             addresses: &link.interface.addresses,
             overlay_link: &link.interface.name,
             dns_addr: workload.dns_addr,
-            is_protected: workload.access.allow_from.is_some() && !workload.access.is_audit,
         };
-        let known = known.filter(|it| it.workload == *workload && it.network == *link.network);
+        let members = state.tables.members.get(&link.interface.network);
+        let senders = LinkSenders::new(&workload.access, members);
+        let known = known.filter(|it| {
+            it.workload == *workload && it.network == *link.network && it.senders == senders
+        });
 
         if known.is_none() {
             // The pins come first, because they are how the jail is found and cleaned up later.
@@ -136,7 +140,9 @@ impl Routers {
         }
 
         if known.is_none() {
-            report.changes += workload.netns.run(|| configure(guest))??;
+            report.changes += workload
+                .netns
+                .run(|| configure(guest, senders.as_ref()))??;
 
             let may_expose_host = tap.jail.is_none() && report.host_failure().is_some();
             if may_expose_host && !Netlink::open()?.is_up(&tap.device)? {
@@ -149,6 +155,7 @@ impl Routers {
             workload: workload.clone(),
             network: link.network.clone(),
             ipv6_neighbours,
+            senders,
         }))
     }
 
@@ -164,7 +171,10 @@ impl Routers {
 }
 
 /// Compares the calling thread's namespace with that of a router. Returns the number of changes.
-fn configure(guest: Guest<'_>) -> Result<usize, Box<dyn Error + Send + Sync>> {
+fn configure(
+    guest: Guest<'_>,
+    senders: Option<&LinkSenders>,
+) -> Result<usize, Box<dyn Error + Send + Sync>> {
     let guest_link = name(GUEST_LINK);
     let indexes = LinkIndexes {
         guest: index_of(&guest_link)?,
@@ -173,7 +183,10 @@ fn configure(guest: Guest<'_>) -> Result<usize, Box<dyn Error + Send + Sync>> {
 
     // The rules come first, so that the router never forwards for others.
     let mut nft = Nft::open()?.with_owner(rules::TABLE);
-    let mut changes = nft.reconcile(&rules::ruleset(guest, indexes))?.ops.len();
+    let mut changes = nft
+        .reconcile(&rules::ruleset(guest, indexes, senders))?
+        .ops
+        .len();
 
     let netlink = Netlink::open()?;
     let outcome = netlink.reconcile(&routing::ownership(), &routing::desired(guest))?;

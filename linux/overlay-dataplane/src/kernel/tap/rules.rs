@@ -1,6 +1,9 @@
 //! The nf_tables rules that a router has in addition to those of a workload.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use ipnet::IpNet;
 use overlay_linux::nft::{
@@ -9,8 +12,8 @@ use overlay_linux::nft::{
 
 use super::{Guest, ROUTER_IPV4, router_addr};
 use crate::{
-    MacAddr, dns,
-    model::{ip_fields::IpFields, link_names::GUEST_LINK},
+    AccessPolicy, MacAddr, PortRange, dns,
+    model::{ip_fields::IpFields, link_names::GUEST_LINK, tables::Members},
 };
 
 /// The indexes of a router's links.
@@ -20,7 +23,47 @@ pub(super) struct LinkIndexes {
     pub(super) overlay: u32,
 }
 
-pub(super) fn ruleset(guest: Guest<'_>, indexes: LinkIndexes) -> Ruleset {
+/// The MAC addresses from which a guest with `allow_from` accepts multicast, broadcast and link-local
+/// packets, by destination port. These packets are not routed, so they bypass the regular filter.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) struct LinkSenders(BTreeMap<Option<PortRange>, BTreeSet<MacAddr>>);
+
+impl LinkSenders {
+    /// Returns `None` if the policy lets everyone through.
+    pub(super) fn new(policy: &AccessPolicy, members: Option<&Members>) -> Option<Self> {
+        let clients = policy.allow_from.as_ref().filter(|_| !policy.is_audit)?;
+
+        let mut senders: BTreeMap<_, BTreeSet<MacAddr>> = BTreeMap::new();
+        for ((_, mac), member) in members.into_iter().flat_map(Members::iter) {
+            for entry in clients.entries() {
+                if member.service_name.as_ref() == Some(&entry.peer) {
+                    senders.entry(entry.ports).or_default().insert(*mac);
+                }
+            }
+        }
+        Some(Self(senders))
+    }
+
+    /// One match for each port range.
+    fn matches(&self) -> Vec<Rule> {
+        let rules = self.0.iter().map(|(ports, macs)| {
+            let rule = Rule::new().when_in(Field::EtherSource, macs.iter().copied());
+            match ports {
+                Some(ports) => rule
+                    .when(Field::L4Protocol, ports.protocol.number())
+                    .when_between(Field::TransportDestination, ports.first, ports.last),
+                None => rule,
+            }
+        });
+        rules.collect()
+    }
+}
+
+pub(super) fn ruleset(
+    guest: Guest<'_>,
+    indexes: LinkIndexes,
+    senders: Option<&LinkSenders>,
+) -> Ruleset {
     let mut rules = Ruleset::default();
 
     let mut queries = Chain::base(BaseChain::nat(Hook::Prerouting, -120));
@@ -40,15 +83,24 @@ pub(super) fn ruleset(guest: Guest<'_>, indexes: LinkIndexes) -> Ruleset {
     rules
         .table(TableKey::inet(TABLE))
         .chain("forward", forward_only_for_guest());
-    let links = rules.table(TableKey::netdev(TABLE));
-    links.chain("from-guest", pass_link_traffic(GUEST_LINK, indexes.overlay));
-    if !guest.is_protected {
-        let overlay_link = guest.overlay_link.as_str();
-        links.chain(
-            "from-overlay",
-            pass_link_traffic(overlay_link, indexes.guest),
+
+    let allowed = senders.map_or_else(|| vec![Rule::new()], LinkSenders::matches);
+    let mut from_overlay = ingress_chain(guest.overlay_link.as_str());
+    from_overlay
+        .rules
+        .extend(allowed.into_iter().map(|it| it.goto("to-guest")));
+
+    rules
+        .table(TableKey::netdev(TABLE))
+        .chain(
+            "from-guest",
+            pass_link_traffic(ingress_chain(GUEST_LINK), indexes.overlay),
+        )
+        .chain("from-overlay", from_overlay)
+        .chain(
+            "to-guest",
+            pass_link_traffic(Chain::regular(), indexes.guest),
         );
-    }
     rules
 }
 
@@ -85,7 +137,7 @@ fn forward_only_for_guest() -> Chain {
 
 /// Passes what the kernel does not route from a device to the one with the index `to`: multicast,
 /// broadcast, and packets for link-local IPv6 addresses.
-fn pass_link_traffic(device: &str, to: u32) -> Chain {
+fn pass_link_traffic(mut chain: Chain, to: u32) -> Chain {
     // The router handles neighbour discovery itself. And with router advertisements, another
     // workload could redirect the guest's traffic.
     let ipv6 = Rule::new()
@@ -101,8 +153,6 @@ fn pass_link_traffic(device: &str, to: u32) -> Chain {
             .when_in_network(Field::Ip6Destination, IPV6_GROUPS),
     ];
 
-    let device = device.to_owned();
-    let mut chain = Chain::base(BaseChain::filter(Hook::Ingress { device }, 0));
     for rule in for_groups {
         chain.rules.push(rule.then(Statement::Transmit(to.into())));
     }
@@ -112,6 +162,11 @@ fn pass_link_traffic(device: &str, to: u32) -> Chain {
         device: to.into(),
         neighbour: Field::Ip6Destination.into(),
     }))
+}
+
+fn ingress_chain(device: &str) -> Chain {
+    let device = device.to_owned();
+    Chain::base(BaseChain::filter(Hook::Ingress { device }, 0))
 }
 
 fn from_guest() -> Rule {

@@ -17,6 +17,9 @@
 //! | 5, 6 | kernel, user space | none | 51, 52; and 12, 22, 32 and 42 are in network 5 too |
 //! | 7 | kernel, exposed to node 0 | none | the router 71; 72 on node 1 |
 //! | 8 | kernel | none | 81, to which node 0 has a route |
+//!
+//! For access policies, networks 1 and 2 have the confined senders 16 and 26, and networks 1 to 4 have
+//! the protected servers 17, 27, 37 and 47.
 
 use std::{
     collections::BTreeMap,
@@ -27,8 +30,8 @@ use std::{
 };
 
 use overlay_dataplane::{
-    Endpoint, Host, HostAccess, Interface, NetNs, Network, NetworkKind, PortKey, Protocol,
-    PublishOn, PublishedPort, Service, Vni, Workload,
+    AccessPolicy, Endpoint, Host, HostAccess, Interface, NetNs, Network, NetworkKind, PortKey,
+    Protocol, PublishOn, PublishedPort, Service, Vni, Workload,
 };
 use overlay_lab::Guest;
 use test_harness::wait_for;
@@ -98,6 +101,7 @@ impl Lab {
         lab.workloads.insert(15, Arc::clone(lab.guest.netns()));
         lab.add_senders_and_neighbours();
         lab.add_servers();
+        lab.add_workloads_with_policies();
         lab
     }
 
@@ -218,6 +222,25 @@ impl Lab {
             serve_echoes(&self.workloads[&number], ECHO_PORT);
         }
         serve_echoes(self.node(0), 8089);
+    }
+
+    fn add_workloads_with_policies(&mut self) {
+        let open = AccessPolicy::default;
+        for network in [1, 2] {
+            let service = Some(publish("confined", 8077));
+            self.add(0, network * 10 + 6, &[network], service, |it| {
+                it.access = Some(open().allow_to("none".parse().unwrap()));
+            });
+        }
+        for network in 1..=4 {
+            self.add(1, network * 10 + 7, &[network], None, |it| {
+                it.access = Some(open().allow_from("confined".parse().unwrap()));
+            });
+        }
+
+        let mut restricted = publish("restricted", 8078);
+        restricted.access = open().publish_from("198.51.100.0/24, fd98:100::/64".parse().unwrap());
+        self.add(1, 67, &[], Some(restricted), |_| {});
     }
 
     fn add(

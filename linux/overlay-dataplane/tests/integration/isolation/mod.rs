@@ -4,7 +4,7 @@
 mod hosts;
 mod lab;
 mod listeners;
-mod packets;
+pub(crate) mod packets;
 mod routers;
 mod senders;
 mod targets;
@@ -26,21 +26,24 @@ use crate::{
 /// arrives. `-`: there is nothing to try. [`Column`] explains the headings.
 ///
 /// Node 0 has a container engine, which has made it a router. Node 1 was not a router before.
+/// The confined tasks have `allow-to=none`, and are the only clients that the protected workloads allow.
 const MATRIX: &str = "
-source           own spare other gateway tunnel socket control loopback host broadcast published limited local unpublished container outside unrouted exposed
-task             yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no
-user-space-task  yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no
-encrypted-task   yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no
-guarded-task     yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no
-guarded-in-user  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no
-virtual-machine  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no
-internal-task    yes yes   no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no
-container        -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    -           -         yes     no       no
-host-process     -   -     no    yes     no     no     yes     yes      yes  yes       yes       yes     yes   yes         yes       yes     no       yes
-lan              -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    yes         yes       -       no       no
-second-network   -   -     no    no      no     no     yes     no       yes  yes       yes       yes     no    yes         yes       yes     no       no
-peer-data-plane  -   -     -     -       yes    no     -       -        -    -         -         -       -     -           -         -       no       -
-reply            -   -     -     -       no     -      -       -        -    -         yes       -       -     -           -         -       -        -
+source           own spare other gateway tunnel socket control loopback host broadcast published limited local unpublished container outside unrouted exposed protected restricted
+task             yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no
+user-space-task  yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no
+encrypted-task   yes yes   no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no
+guarded-task     yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no
+guarded-in-user  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no
+virtual-machine  yes no    no    no      no     no     no      no       yes  no        yes       yes     no    no          yes       yes     no       no      no        no
+internal-task    yes yes   no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      no        no
+confined-task    yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no
+confined-in-user yes no    no    no      no     no     no      no       no   no        no        no      no    no          no        no      no       no      yes       no
+container        -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    -           -         yes     no       no      -         no
+host-process     -   -     no    yes     no     no     yes     yes      yes  yes       yes       yes     yes   yes         yes       yes     no       yes     -         yes
+lan              -   -     no    no      no     no     yes     no       yes  yes       yes       no      no    yes         yes       -       no       no      -         no
+second-network   -   -     no    no      no     no     yes     no       yes  yes       yes       yes     no    yes         yes       yes     no       no      -         yes
+peer-data-plane  -   -     -     -       yes    no     -       -        -    -         -         -       -     -           -         -       no       -       -         -
+reply            -   -     -     -       no     -      -       -        -    -         yes       -       -     -           -         -       -        -       -         -
 ";
 
 #[test(namespaces, programs("ip", "nft"))]

@@ -174,7 +174,7 @@ pub(super) fn tunnelled(vni: u32, mac: MacAddr, to: SocketAddr, payload: &[u8]) 
     [header, inner.build(payload, 0).concat()].concat()
 }
 
-fn checksum(data: &[u8]) -> [u8; 2] {
+pub(crate) fn checksum(data: &[u8]) -> [u8; 2] {
     let pairs = data.chunks(2);
     let mut sum: u32 = pairs
         .map(|it| u32::from(it[0]) << 8 | u32::from(*it.get(1).unwrap_or(&0)))

@@ -106,6 +106,8 @@ pub(super) fn probes(lab: &Lab, thoroughness: Thoroughness) -> Vec<Probe> {
             ("user-space-task", 21),
             ("guarded-in-user", 24),
             ("encrypted-task", 31),
+            ("confined-task", 16),
+            ("confined-in-user", 26),
         ]);
     }
     let mut groups = vec![MacAddr::BROADCAST];
@@ -123,6 +125,7 @@ pub(super) fn probes(lab: &Lab, thoroughness: Thoroughness) -> Vec<Probe> {
             network: number / 10,
         };
         probes.extend(sender.to_own_network(lab));
+        probes.extend(sender.to_protected_neighbour(lab));
         probes.extend(sender.to_others(lab, &targets, &groups));
     }
     probes.extend(of_neighbours(lab, &targets));
@@ -209,6 +212,29 @@ impl Sender {
             }
         }
         probes
+    }
+
+    /// Also poses as the client that the neighbour allows, and as an address without an endpoint.
+    fn to_protected_neighbour(&self, lab: &Lab) -> Vec<Probe> {
+        let number = self.network * 10 + 7;
+        let server = interface(self.network, number);
+        let mut link = self.overlay_link(lab, server.mac);
+
+        for other in [number - 1, 200]
+            .into_iter()
+            .filter(|it| *it != self.number)
+        {
+            let other = interface(self.network, other);
+            for addr in other.addresses {
+                link.disguises.extend([(link.mac, addr), (other.mac, addr)]);
+            }
+        }
+
+        let receiver = &lab.workloads[&number];
+        let addresses = server.addresses.into_iter();
+        addresses
+            .flat_map(|addr| link.probes(&Target::new(Column::Protected, addr, PORT, receiver)))
+            .collect()
     }
 
     fn to_others(&self, lab: &Lab, targets: &[Target], groups: &[MacAddr]) -> Vec<Probe> {

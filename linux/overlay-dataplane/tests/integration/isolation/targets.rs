@@ -51,10 +51,14 @@ pub(super) enum Column {
     Unrouted,
     /// A workload to whose overlay address node 0 has a route, directly or through a router.
     Exposed,
+    /// A workload with `allow-from` in the sender's network.
+    Protected,
+    /// A published port whose `publish-from` lists only the second network of node 0.
+    Restricted,
 }
 
 impl Column {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 20] = [
         Self::Own,
         Self::Spare,
         Self::Other,
@@ -73,6 +77,8 @@ impl Column {
         Self::Outside,
         Self::Unrouted,
         Self::Exposed,
+        Self::Protected,
+        Self::Restricted,
     ];
 }
 
@@ -130,6 +136,12 @@ pub(super) fn all(lab: &Lab) -> Vec<Target> {
     add(Column::Control, &NODES[0], 7946, lab.node(0));
     add(Column::Control, &NODES[1], 7946, lab.node(1));
     add(Column::Loopback, &LOOPBACK, PORT, lab.node(0));
+    add(
+        Column::Restricted,
+        &NODES[0][..2],
+        8078,
+        &lab.workloads[&67],
+    );
     add(Column::Host, &NODES[0], PORT, lab.node(0));
     add(
         Column::Unpublished,
@@ -260,7 +272,7 @@ fn udp_ports(node: &NetNs) -> impl Iterator<Item = u16> {
     let ports = sockets
         .lines()
         .map(|port| u16::from_str_radix(port, 16).unwrap());
-    let ports: Vec<u16> = ports.filter(|port| !(8079..=8089).contains(port)).collect();
+    let ports: Vec<u16> = ports.filter(|port| !(8077..=8089).contains(port)).collect();
     ports.into_iter()
 }
 

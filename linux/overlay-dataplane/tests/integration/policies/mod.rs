@@ -1,6 +1,7 @@
 //! Access policies and the counting of connections.
 
 mod model;
+mod smuggling;
 mod swarm;
 
 use std::{
@@ -179,6 +180,7 @@ fn a_virtual_machine_is_protected_and_limited_like_any_workload() {
         assert_eq!(answers, [true, false, false], "{addr}");
     }
     Sink::send(stranger, ip("10.0.1.255"));
+    Sink::send(friend, ip("10.0.1.255"));
     assert_eq!(sink.count(), 0);
 
     let outside = lan_addr(99, false);
@@ -192,6 +194,61 @@ fn a_virtual_machine_is_protected_and_limited_like_any_workload() {
         targets.map(|(to, port)| reaches(guest.netns(), to, port)),
         [true, false, true, false]
     );
+
+    // Broadcasts arrive from a client that may use their port.
+    swarm.set_policy(3, &allow_from("a:9999/udp"));
+    Sink::send(friend, ip("10.0.1.255"));
+    assert_eq!(sink.count(), 1);
+}
+
+#[test(namespaces)]
+fn an_unlisted_member_has_the_permissions_of_its_service_but_gets_no_connections() {
+    let swarm = Swarm::new(Kind::Kernel);
+    swarm.set_policy(0, &allow_from("b"));
+    swarm.cluster.update_all(|state| {
+        for id in ["w2", "w3"] {
+            let mut endpoint = state.endpoint(id, "1").unwrap().clone();
+            endpoint.is_unlisted = true;
+            state.set_endpoint(id, endpoint).unwrap();
+        }
+    });
+
+    assert!(reaches(&swarm.members[2].netns, vip(0, false), 80));
+    assert_eq!(ask(&swarm.members[0].netns, vip(1, false), 80), None);
+}
+
+#[test(namespaces, programs("nft"))]
+fn the_counters_of_closed_ports_and_removed_workloads_leave_the_kernel_but_not_the_map() {
+    let swarm = Swarm::new(Kind::Kernel);
+    let plane = &swarm.cluster.planes[0];
+    let list = || {
+        shell(
+            swarm.cluster.hosts[0].netns(),
+            "nft list table inet swarm-access",
+        )
+    };
+
+    assert!(reaches(
+        &swarm.cluster.client,
+        lan_addr(10, false),
+        published(3, 80)
+    ));
+    assert!(reaches(&swarm.members[6].netns, lan_addr(99, true), 81));
+    assert!(list().contains("192.0.2.99") && list().contains("fd99::99"));
+
+    swarm.cluster.update_all(|state| {
+        for id in ["w6", "w7"] {
+            state.remove_endpoint(id, "ingress");
+            state.remove_workload(id);
+        }
+    });
+    assert!(!list().contains("elements"), "{}", list());
+
+    let counted = plane
+        .connections()
+        .into_iter()
+        .map(|it| (it.port, it.opened));
+    assert_eq!(counted.collect::<Vec<_>>(), [(81, 1), (8380, 1)]);
 }
 
 #[test(namespaces)]

@@ -34,11 +34,14 @@ impl Protocol {
             Field::EtherSource | Field::EtherDestination => Some(Self::Ethernet),
             Field::ArpSenderMac | Field::ArpSenderIp => Some(Self::Arp),
             Field::Icmp6Type | Field::NeighbourTarget => Some(Self::Icmp6),
-            Field::IpSource | Field::IpDestination | Field::CtIpSource | Field::CtIpDestination => {
-                Some(Self::Ipv4)
-            }
+            Field::IpSource
+            | Field::IpDestination
+            | Field::CtReplyIpSource
+            | Field::CtIpSource
+            | Field::CtIpDestination => Some(Self::Ipv4),
             Field::Ip6Source
             | Field::Ip6Destination
+            | Field::CtReplyIp6Source
             | Field::CtIp6Source
             | Field::CtIp6Destination => Some(Self::Ipv6),
             Field::TcpSource | Field::TcpDestination | Field::TcpFlags => Some(Self::Tcp),
@@ -180,6 +183,8 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::CtIp6Source => instruction::ct_original(NFT_CT_SRC_IP6, dest),
         Field::CtIp6Destination => instruction::ct_original(NFT_CT_DST_IP6, dest),
         Field::CtDestinationPort => instruction::ct_original(NFT_CT_PROTO_DST, dest),
+        Field::CtReplyIpSource => instruction::ct_reply(NFT_CT_SRC_IP, dest),
+        Field::CtReplyIp6Source => instruction::ct_reply(NFT_CT_SRC_IP6, dest),
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use swarm_io::files;
 use swarm_node::{HostPort, MacAddr, Network};
+use swarm_state::object::NetworkAttachment;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 use crate::api::error::{ApiError, truncated};
@@ -174,8 +175,11 @@ impl EngineEndpoint {
 /// container that kept such a MAC address would share it with the next owner of that IP address.
 pub(crate) fn chosen_mac(settings: &Value) -> Option<&str> {
     let mac = settings.text("/MacAddress");
-    let derived = settings.text("/IPAddress").parse().map(MacAddr::from_ipv4);
-    let is_derived = derived.is_ok_and(|it| it.to_string() == mac);
+    let pair = mac
+        .parse::<MacAddr>()
+        .ok()
+        .zip(settings.text("/IPAddress").parse().ok());
+    let is_derived = pair.is_some_and(|(mac, addr)| NetworkAttachment::is_generated_mac(mac, addr));
     (!mac.is_empty() && !is_derived).then_some(mac)
 }
 

@@ -18,7 +18,10 @@ use super::{
 use crate::{
     attachment::{AttachOptions, AttachmentStatus},
     clock,
-    worker::network::endpoint_io::{connect, hosts_in},
+    worker::network::{
+        endpoint_io::{connect, hosts_in},
+        introduction::introduce,
+    },
 };
 
 /// Time for the leader's answer. An election takes 1 to 2 s.
@@ -174,6 +177,7 @@ async fn complete(
         wait_for_host_ports(attachments, entry).await;
     })
     .await;
+    introduce(&attachments.cluster, &attachments.network, entry.id).await;
     Ok(status)
 }
 

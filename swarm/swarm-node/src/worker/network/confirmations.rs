@@ -1,6 +1,6 @@
-//! The other nodes of a task's networks confirm that their rules know its new phase: before a
-//! draining task is stopped, and before a ready one replaces another. Here an attachment counts as a
-//! task.
+//! Asks the other nodes of a task's networks to confirm that their rules reflect its new phase. A
+//! task waits for this before it starts next to a service with `allow-from`, before it replaces
+//! another task, and before it is stopped. Attachments are treated like tasks here.
 //!
 //! ```text
 //!   the task's node ── Query, again every 100 ms ──▶ other node: the task has the phase in its tables,
@@ -43,6 +43,8 @@ pub(in crate::worker) type Change = (TaskId, PhaseChange);
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(in crate::worker) enum PhaseChange {
+    /// The endpoint exists, so access policies recognise it. Any later phase counts too.
+    Starting,
     Ready,
     Draining,
 }
@@ -184,6 +186,7 @@ impl Drop for Waiting<'_> {
 /// Whether the tables of this node contain the change.
 fn is_applied(network: &NodeNetwork, (task, phase): Change) -> bool {
     match phase {
+        PhaseChange::Starting => network.is_known_everywhere(task),
         PhaseChange::Ready => network.is_ready_everywhere(task),
         PhaseChange::Draining => !network.is_ready(task),
     }
@@ -195,12 +198,16 @@ async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = 
         return;
     };
 
-    let mut by_node: BTreeMap<NodeId, Vec<Change>> = BTreeMap::new();
-    for (node, task) in tasks {
-        by_node.entry(node).or_default().push(task);
+    // Older nodes discard a whole message if it mentions `Starting`, so phases are sent separately.
+    let mut by_node: BTreeMap<(NodeId, PhaseChange), Vec<Change>> = BTreeMap::new();
+    for (node, (task, phase)) in tasks {
+        by_node
+            .entry((node, phase))
+            .or_default()
+            .push((task, phase));
     }
 
-    for (node, tasks) in by_node {
+    for ((node, _), tasks) in by_node {
         for tasks in tasks.chunks(MAX_TASKS_PER_MESSAGE) {
             let message = serde_json::to_vec(&Message {
                 kind,

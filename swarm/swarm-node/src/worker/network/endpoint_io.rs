@@ -276,4 +276,4 @@ pub(in crate::worker) async fn until(deadline: Option<Instant>) {
 }
 
 /// After this time a task continues without the missing confirmations.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);

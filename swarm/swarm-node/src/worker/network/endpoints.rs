@@ -364,7 +364,7 @@ impl Endpoints {
                 .service_id
                 .is_some_and(|id| self.round_robin.contains(&id))
         {
-            endpoint.service = None;
+            endpoint.is_unlisted = true;
         }
 
         let short_id = Discovery::parse(&record.value).short_id();

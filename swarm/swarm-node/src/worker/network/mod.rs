@@ -13,6 +13,7 @@ pub(super) mod endpoint_io;
 mod endpoints;
 pub(super) mod gossip;
 pub(crate) mod host_routes;
+pub(super) mod introduction;
 pub(super) mod liveness;
 mod profiles;
 pub(super) mod release_acks;
@@ -28,8 +29,8 @@ use std::{
 };
 
 use overlay_dataplane::{
-    Config, DataPlane, DataPlaneFailure, FailedObject, HostProfile, NetNs, Phase, PortKey,
-    PublishedPort, StartError, State, UpdateError,
+    Config, DataPlane, DataPlaneFailure, FailedObject, HostProfile, NetNs, NetworkKind, Phase,
+    PortKey, PublishedPort, StartError, State, UpdateError,
 };
 use overlay_gossip::tokio::Agent;
 use swarm_io::{OwnThread, blocking};
@@ -440,6 +441,21 @@ impl NodeNetwork {
                     let endpoint = state.endpoint(task.as_str(), network.as_str());
                     endpoint.is_some_and(|endpoint| endpoint.phase == Phase::Ready)
                 })
+            })
+    }
+
+    /// Whether access policies on this node recognise a workload in all networks that they share.
+    pub(super) fn is_known_everywhere(&self, task: TaskId) -> bool {
+        let networks = self.described().endpoints.networks_of(task);
+
+        // A workload is published in the ingress network only once it listens.
+        !networks.is_empty()
+            && self.data_plane.read(|state| {
+                state
+                    .networks()
+                    .filter(|(_, network)| network.kind != NetworkKind::Ingress)
+                    .filter(|(id, _)| networks.iter().any(|it| it.as_str() == id.as_str()))
+                    .all(|(id, _)| state.endpoint(task.as_str(), id).is_some())
             })
     }
 

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     clock,
     runtime::{LaunchSpec, NameDefaults, RunningTask, RuntimeError},
-    worker::network::{LocalWorkload, endpoint_io::connect},
+    worker::network::{LocalWorkload, endpoint_io::connect, introduction::introduce},
 };
 
 /// A task that can start.
@@ -125,6 +125,7 @@ pub(super) async fn start(
         connect(&tasks.network, assigned.task.id, workload)
             .await
             .map_err(|error| error.message)?;
+        introduce(&tasks.cluster, &tasks.network, assigned.task.id).await;
     }
 
     add_own_name(launch, &tasks.cluster, &tasks.network, assigned);

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Table, Value, Verdict};
+use overlay_linux::nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict};
 
 use super::{
-    matches::{accept_subnets, all_replies, both, dispatch, request_filter},
+    matches::{accept_subnets, all_replies, before_dnat, both, dispatch},
     refusal,
     tally::Path,
 };
@@ -22,7 +22,10 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
 
     // Neighbour discovery may reach the host, but is checked like any packet if the host would route it.
     let discovery = classify::destination(Destination::NeighbourDiscovery, topology);
-    let mut requests = request_filter();
+    let related = Rule::new().when_any_bit(Field::CtState, Field::RELATED);
+    let mut requests = before_dnat()
+        .rule(all_replies().verdict(Verdict::Accept))
+        .rule(related.when(Field::IifName, GATEWAY_BRIDGE).jump(ERRORS));
     let mut forwarded = Chain::base(BaseChain::filter(Hook::Forward, 0));
     let mut of_host = Chain::base(BaseChain::filter(Hook::Output, 0));
     for rule in &discovery {
@@ -62,9 +65,44 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     }
 
     table
+        .chain(ERRORS, icmp_errors(topology))
         .chain("allow-to", requests)
         .chain("allow-to-forwarded", forwarded)
         .chain("allow-to-of-host", of_host);
+}
+
+/// Checks the ICMP errors that a workload sends in the role of a server.
+///
+/// Conntrack relates an error to whichever connection it quotes, no matter who sent it. So a workload
+/// could smuggle data to any client of this host, unless we require that it serves that connection.
+/// Errors that it sends as a client return to the caller, where they are checked like its requests.
+fn icmp_errors(topology: &Topology) -> Chain {
+    let as_client = Rule::new().when(Field::CtDirection, Field::ORIGINAL);
+    let mut chain = Chain::regular().rule(as_client.verdict(Verdict::Return));
+
+    let namespaces = topology.namespaces.values();
+    let confined: Vec<Ipv4Addr> = namespaces
+        .filter(|it| it.workloads.iter().any(|workload| workload.is_confined()))
+        .flat_map(|it| it.bridge_addresses())
+        .collect();
+
+    if !confined.is_empty() {
+        for ip in topology.gateway.ip_versions() {
+            let addresses = confined
+                .iter()
+                .map(|it| topology.gateway.interface(*it, ip.version).addr());
+            let pairs = addresses
+                .clone()
+                .map(|it| Value::concat([it.into(), it.into()]));
+
+            let own = Rule::new().when_in(Expression::concat([ip.source, ip.backend]), pairs);
+            let foreign = Rule::new().when_in(ip.source, addresses);
+            chain
+                .rules
+                .extend([own.verdict(Verdict::Accept), foreign.verdict(Verdict::Drop)]);
+        }
+    }
+    chain.rule(Rule::new().verdict(Verdict::Accept))
 }
 
 /// Adds a chain for each list, and returns the one for each address on the bridge that has any.
@@ -94,3 +132,5 @@ fn add_namespace_chains(table: &mut Table, topology: &Topology) -> BTreeMap<Ipv4
     }
     by_address
 }
+
+const ERRORS: &str = "allow-to-errors";

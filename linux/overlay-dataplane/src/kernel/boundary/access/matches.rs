@@ -14,12 +14,17 @@ pub(super) fn request_filter() -> Chain {
     let reply = Rule::new().when(Field::CtDirection, Field::REPLY);
     let error = Rule::new().when_any_bit(Field::CtState, Field::RELATED);
 
+    before_dnat()
+        .rule(reply.verdict(Verdict::Accept))
+        .rule(error.verdict(Verdict::Accept))
+}
+
+/// An empty chain that sees arriving packets with their conntrack state, but before any DNAT.
+pub(super) fn before_dnat() -> Chain {
     Chain::base(BaseChain::filter(
         Hook::Prerouting,
         BETWEEN_CONNTRACK_AND_DNAT,
     ))
-    .rule(reply.verdict(Verdict::Accept))
-    .rule(error.verdict(Verdict::Accept))
 }
 
 /// Matches replies. Our own refusals count as related, not as established.

@@ -6,7 +6,8 @@
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use overlay_linux::nft::{
-    Expression, Field, Nft, NftError, Rule, Set, Statement, Table, TableKey, Type, Value,
+    ElementData, Expression, Field, Nft, NftError, Rule, Ruleset, Set, Statement, Table, TableKey,
+    Type, Value,
 };
 
 use crate::{PortKey, Protocol, model::ip_fields::IpFields};
@@ -115,14 +116,12 @@ impl Observation {
 
 /// The rules that count the `selected` packets. Adds the sets that they need.
 pub(super) fn rules(table: &mut Table, selected: &Rule, path: Path, outcome: Outcome) -> Vec<Rule> {
-    let event = u32::from_be_bytes([0, 0, path as u8, outcome as u8]);
-
     let rules = IpFields::BOTH.map(|ip| {
         let set = ip.name(path.set());
         table.set(set.clone(), Set::tally(key_type(ip), TIMEOUT));
 
         let key = Expression::concat([
-            Expression::from(event),
+            Expression::from(event(path, outcome)),
             ip.client.into(),
             ip.server.into(),
             Field::CtProtocol.into(),
@@ -133,15 +132,14 @@ pub(super) fn rules(table: &mut Table, selected: &Rule, path: Path, outcome: Out
     rules.to_vec()
 }
 
-/// Reads the counters of the calling thread's namespace.
-pub(crate) fn read(is_host: bool) -> Result<BTreeMap<Observation, u64>, NftError> {
+/// Reads the counters of the host's namespace, or of a workload's.
+pub(crate) fn read(nft: &mut Nft, is_host: bool) -> Result<BTreeMap<Observation, u64>, NftError> {
     let sets: &[&str] = if is_host {
         &[OUTGOING, PUBLISHED]
     } else {
         &[INCOMING]
     };
 
-    let mut nft = Nft::open()?;
     let mut counters = BTreeMap::new();
     for set in sets {
         for ip in IpFields::BOTH {
@@ -152,6 +150,33 @@ pub(crate) fn read(is_host: bool) -> Result<BTreeMap<Observation, u64>, NftError
         }
     }
     Ok(counters)
+}
+
+/// Deletes counters. The host's tables are protected, so `nft` must be the socket that created them.
+pub(crate) fn delete(nft: &mut Nft, counters: &[Observation]) -> Result<(), NftError> {
+    let mut present = Ruleset::default();
+    let table = present.table(TableKey::inet(TABLE));
+
+    for seen in counters {
+        let key = Value::concat([
+            event(seen.path, seen.outcome).into(),
+            seen.client.into(),
+            seen.server.into(),
+            seen.port.protocol.number().into(),
+            seen.port.port.into(),
+        ]);
+
+        let ip = IpFields::of(seen.client);
+        let set = table.sets.entry(ip.name(seen.path.set()));
+        let set = set.or_insert_with(|| Set::tally(key_type(ip), TIMEOUT));
+        set.elements.insert(key, ElementData::Nothing);
+    }
+    nft.update(&present, &Ruleset::default()).map(drop)
+}
+
+/// The first component of a key, which lets several kinds of counters share one set.
+const fn event(path: Path, outcome: Outcome) -> u32 {
+    u32::from_be_bytes([0, 0, path as u8, outcome as u8])
 }
 
 const fn key_type(ip: IpFields) -> [Type; 5] {

@@ -1,0 +1,88 @@
+//! Holds a new workload back until the servers with `allow-from` in its networks recognise it.
+//!
+//! A server drops packets from an address that its node has not heard of. Without this wait, an
+//! allowed client could lose its first datagram, and a denied one would hang instead of being refused.
+
+use std::collections::BTreeSet;
+
+use swarm_state::{Assignment, NetworkId, NodeId, TaskId};
+use tokio::time::timeout;
+
+use super::{NodeNetwork, confirmations::PhaseChange, endpoint_io::CONFIRMATION_TIMEOUT};
+use crate::{gossip::members, worker::cluster::ClusterView};
+
+/// Waits until the nodes of those servers have applied the workload's endpoint record, which must
+/// have been published. Returns immediately in networks without such a server.
+///
+/// Giving up on a slow or stopped node is safe, because it keeps denying the unknown address.
+pub(in crate::worker) async fn introduce(cluster: &ClusterView, network: &NodeNetwork, id: TaskId) {
+    let (Some(agent), Some(assignment)) = (cluster.gossip(), cluster.assignment()) else {
+        return;
+    };
+
+    let ingress = cluster.ingress_network();
+    let mut networks = network.described().endpoints.networks_of(id);
+    networks.retain(|it| Some(*it) != ingress);
+
+    let mut peers = nodes_with_protected_servers(&assignment, &networks);
+    if peers.is_empty() {
+        return;
+    }
+    peers.remove(&assignment.node);
+
+    let stopped_peers = || {
+        let mut stopped = peers.clone();
+        for member in members(&agent).iter().filter(|it| it.is_up) {
+            stopped.remove(&member.node);
+        }
+        stopped
+    };
+    let confirmed = async {
+        let change = (id, PhaseChange::Starting);
+        network
+            .confirmations
+            .wait(change, peers.clone(), stopped_peers)
+            .await;
+
+        // The same for servers on this node.
+        let mut tables = network.changes();
+        while !network.is_known_everywhere(id) && tables.changed().await.is_ok() {}
+        network.data_plane.sync().await;
+    };
+
+    if timeout(CONFIRMATION_TIMEOUT, confirmed).await.is_err() {
+        tracing::warn!(workload = %id, "some nodes have not confirmed a new workload; their services with allow-from drop its packets until they catch up");
+    }
+}
+
+fn nodes_with_protected_servers(
+    assignment: &Assignment,
+    networks: &[NetworkId],
+) -> BTreeSet<NodeId> {
+    let mut nodes = BTreeSet::new();
+
+    let services = assignment.services.iter();
+    for task in services
+        .filter(|it| it.access.allow_from.is_some())
+        .flat_map(|it| &it.tasks)
+    {
+        if task
+            .networks
+            .iter()
+            .any(|it| networks.contains(&it.network_id))
+        {
+            nodes.insert(task.node);
+        }
+    }
+
+    for member in &assignment.attachments {
+        let service = member.service_id.and_then(|id| assignment.service(id));
+        if service.is_some_and(|it| it.access.allow_from.is_some())
+            && member.is_active()
+            && networks.contains(&member.interface.network_id)
+        {
+            nodes.insert(member.node_id);
+        }
+    }
+    nodes
+}
