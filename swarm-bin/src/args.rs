@@ -30,10 +30,9 @@ pub fn main() -> ExitCode {
     swarm_node::runtime::run_helper_process();
     signals::unblock_all();
 
-    Cli::parse_or_exit().run().unwrap_or_else(|error| {
-        out::stderr_line(error);
-        ExitCode::FAILURE
-    })
+    Cli::parse_or_exit()
+        .run()
+        .unwrap_or_else(|error| error.report())
 }
 
 /// The definition of the command line, from which man pages and shell completions are generated.

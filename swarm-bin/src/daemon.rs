@@ -17,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::listeners::{ListenConfig, ListenError, RemoveOnDrop};
 use crate::logging::LogArgs;
+use crate::systemd::Systemd;
 use crate::web::{WebArgs, WebError};
 
 /// Runs a node and serves its Engine API
@@ -35,8 +36,8 @@ Images such as nginx need dockerd or `podman system service`, run by root. `--en
 at /run/docker.sock, /var/run/docker.sock or /run/podman/podman.sock, also if it starts later. Without an engine, only
 the built-in images run: `hello`, and `host://` for programs of this computer.
 
-SIGTERM ends the daemon. Its tasks and their network keep running; the next daemon with the same data directory takes
-them over.")]
+SIGTERM stops only the daemon: its tasks and their network keep running, and the next daemon takes them over.
+On SIGPWR, or when systemd shuts down the host, the daemon first drains its tasks and stops them.")]
 pub(crate) struct DaemonArgs {
     /// Directory for the node's identity, Raft log and tasks; one node per directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/swarm-bin")]
@@ -87,10 +88,7 @@ pub(crate) enum DaemonError {
     Listen(#[from] ListenError),
     #[error("cannot write {path}: {source}")]
     Pidfile { path: String, source: io::Error },
-    #[error(
-        "{0}; {stop}use another directory with --data-dir DIR",
-        stop = if matches!(.0, StartError::DataDirInUse { .. }) { "stop that daemon, or " } else { "" }
-    )]
+    #[error("{0}{advice}", advice = start_advice(.0))]
     Start(#[from] StartError),
     #[error("{0}")]
     System(#[from] SystemError),
@@ -98,8 +96,17 @@ pub(crate) enum DaemonError {
     Web(#[from] WebError),
 }
 
+/// What is being stopped.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Stop {
+    /// Only this process. The next daemon takes over the tasks.
+    Daemon,
+    /// The whole host, and so the tasks as well.
+    Host,
+}
+
 impl DaemonArgs {
-    /// Runs until SIGTERM or SIGINT.
+    /// Runs until SIGTERM, SIGINT or SIGPWR.
     ///
     /// # Errors
     ///
@@ -116,13 +123,13 @@ impl DaemonArgs {
         }
 
         if let Err(error) = raise_file_limit() {
-            tracing::warn!(%error, "cannot raise the limit of open files");
+            tracing::warn!(%error, "cannot raise the open-file limit");
         }
 
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(WORKER_THREADS)
             .max_blocking_threads(MAX_BLOCKING_THREADS)
-            // Longer than the pause between the periodic checks, which then find their threads.
+            // Outlast the interval of the periodic checks, so that they reuse their threads.
             .thread_keep_alive(Duration::from_secs(3))
             .thread_name("swarm")
             .enable_all()
@@ -135,15 +142,9 @@ impl DaemonArgs {
     }
 
     async fn run_node(self, listen: &ListenConfig) -> Result<(), DaemonError> {
-        // Before the node starts, so that a signal during the start also leads to a clean shutdown.
-        let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
-        let mut interrupt = signal(SignalKind::interrupt()).context("handle SIGINT")?;
-        let shutdown = async move {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
-        };
+        // Install the handlers first, so that a signal during startup also leads to a clean exit.
+        let systemd = Systemd::from_environment().context("open systemd's notification socket")?;
+        let stop_request = stop_request(&systemd).context("install the signal handlers")?;
 
         let mut engine = EngineConfig::new(&self.data_dir);
         engine.engine = self.engine;
@@ -163,21 +164,41 @@ impl DaemonArgs {
             tracing::warn!(%error, "the containers of the previous daemon are left as they are");
         }
 
-        // A node shuts down when one of its tasks fails. Exit then, so that we are restarted.
-        let watched = node.clone();
-        let shutdown = async move {
+        // The API stays up during an evacuation, because runtimes still need it to detach containers.
+        let mut stop = Stop::Daemon;
+        let shutdown = async {
             tokio::select! {
-                () = shutdown => {}
-                () = watched.failed() => {}
+                requested = stop_request => stop = requested,
+                // The node is unusable after a panic, so exit and let the service manager restart us.
+                () = node.failed() => {}
+            }
+            if stop == Stop::Host {
+                tracing::info!("the host is shutting down; draining and stopping its tasks");
+                tokio::select! {
+                    () = node.evacuate() => {}
+                    never = systemd.extend_stop_timeout() => match never {},
+                }
             }
         };
 
         // The socket and the pidfile exist only while the node has the lock of its data directory.
-        let result = serve(&node, listen, self.web, self.pidfile.as_deref(), shutdown).await;
+        let result = serve(
+            &node,
+            &systemd,
+            listen,
+            self.web,
+            self.pidfile.as_deref(),
+            shutdown,
+        )
+        .await;
         let failure = node.failure();
         node.shutdown().await;
         runtime.flush().await;
-        tracing::info!(node = %name, "stopped; the tasks keep running");
+
+        match stop {
+            Stop::Daemon => tracing::info!(node = %name, "stopped; the tasks keep running"),
+            Stop::Host => tracing::info!(node = %name, "stopped; the host can power off"),
+        }
         match failure {
             Some(failure) => Err(DaemonError::Node(failure)),
             None => result,
@@ -185,13 +206,45 @@ impl DaemonArgs {
     }
 }
 
+/// Installs the signal handlers immediately, and returns a future that waits for the first signal.
+fn stop_request(systemd: &Systemd) -> io::Result<impl Future<Output = Stop>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut power = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
+
+    Ok(async move {
+        let is_host_stopping = tokio::select! {
+            biased;
+            _ = power.recv() => true,
+            _ = terminate.recv() => systemd.is_host_stopping().await,
+            _ = interrupt.recv() => false,
+        };
+        if is_host_stopping {
+            Stop::Host
+        } else {
+            Stop::Daemon
+        }
+    })
+}
+
+const fn start_advice(error: &StartError) -> &'static str {
+    if matches!(error, StartError::Version { .. }) {
+        ""
+    } else if matches!(error, StartError::DataDirInUse { .. }) {
+        "; stop that daemon, or use another directory with --data-dir DIR"
+    } else {
+        "; use another directory with --data-dir DIR"
+    }
+}
+
 /// Serves the Engine API until `shutdown` completes, then removes the socket and the pidfile.
 async fn serve(
     node: &RawNode,
+    systemd: &Systemd,
     listen: &ListenConfig,
     web: WebArgs,
     pidfile: Option<&Path>,
-    shutdown: impl Future<Output = ()> + Send + 'static,
+    shutdown: impl Future<Output = ()>,
 ) -> Result<(), DaemonError> {
     let web = web.bind(node).await?;
     let (listeners, _socket_files) = listen.open().await?;
@@ -210,6 +263,7 @@ async fn serve(
     tokio::select! {
         result = swarm_docker::serve_all(node.clone(), listeners, shutdown) => result.map_err(DaemonError::Api),
         () = page => Ok(()),
+        never = systemd.report_health(node) => match never {},
     }
 }
 
@@ -223,7 +277,7 @@ fn write_pidfile(path: &Path) -> Result<RemoveOnDrop, DaemonError> {
     }
 }
 
-/// Each task and each relayed connection needs several files. Tasks get the usual limit again.
+/// Every task and relayed connection needs several descriptors. Tasks start with the usual soft limit.
 fn raise_file_limit() -> io::Result<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?)

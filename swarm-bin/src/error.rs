@@ -1,15 +1,19 @@
 //! The errors of all commands.
 
+use std::process::ExitCode;
+
 use swarm_client::api::ApiError;
 use swarm_client::cli::ClientError;
 use swarm_client::connection_args::ConnectionArgsError;
+use swarm_client::out;
 use swarm_client::system_error::SystemError;
 use swarm_demo::DemoError;
-use swarm_node::unstable::ReadLogError;
+use swarm_node::unstable::{ReadLogError, StartError};
 use swarm_plugins::InstallError;
 
 use crate::daemon::DaemonError;
 use crate::enter::EnterError;
+use crate::logging;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +34,22 @@ pub(crate) enum CommandError {
     RaftLog(#[from] ReadLogError),
     #[error("swarm-bin plugins: {0}")]
     Plugins(#[from] InstallError),
+}
+
+impl CommandError {
+    /// Prints the error and returns the exit status for it.
+    pub(crate) fn report(&self) -> ExitCode {
+        out::stderr_line(format!("{}{self}", logging::error_prefix()));
+
+        // As with a wrong option, status 2 tells systemd that another start would not help.
+        if matches!(
+            self,
+            Self::Daemon(DaemonError::Start(StartError::Version { .. }))
+        ) {
+            return ExitCode::from(2);
+        }
+        ExitCode::FAILURE
+    }
 }
 
 impl From<ApiError> for CommandError {

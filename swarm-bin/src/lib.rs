@@ -27,6 +27,7 @@ mod interrupt;
 mod listeners;
 mod logging;
 mod raft_log;
+mod systemd;
 mod web;
 
 pub use args::{command, main};

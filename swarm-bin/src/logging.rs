@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::ValueEnum;
 use swarm_client::api::with_own_commands;
 use swarm_client::escape;
-use tracing::Subscriber;
+use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt;
@@ -37,22 +37,34 @@ enum LogFormat {
 /// or from specifications can neither forge an event nor control the reader's terminal.
 ///
 /// The formatter passes a whole event to each `write`, with the line break at its end.
-struct EscapingWriter<W>(W);
+struct EscapingWriter<W> {
+    output: W,
+    prefix: &'static str,
+}
+
+/// Creates the writer for each event.
+struct Destination<F> {
+    output: F,
+    is_journal: bool,
+}
 
 impl LogArgs {
     /// Sends all `tracing` events of this process to standard error. Call it once.
     pub(crate) fn init(self) {
-        self.subscriber(io::stderr).init();
+        self.subscriber(io::stderr, is_journal()).init();
     }
 
     fn subscriber<W: Write + 'static>(
         self,
         output: impl Fn() -> W + Send + Sync + 'static,
+        is_journal: bool,
     ) -> impl Subscriber + Send + Sync {
         let layer = fmt::layer()
             .with_ansi(false)
-            .with_writer(move || EscapingWriter(output()));
+            .with_writer(Destination { output, is_journal });
         let layer = match self.log_format {
+            // The journal adds its own timestamp.
+            LogFormat::Text if is_journal => layer.without_time().boxed(),
             LogFormat::Text => layer.boxed(),
             LogFormat::Json => layer.json().flatten_event(true).boxed(),
         };
@@ -60,22 +72,75 @@ impl LogArgs {
     }
 }
 
+impl<W: Write, F: Fn() -> W> fmt::MakeWriter<'_> for Destination<F> {
+    type Writer = EscapingWriter<W>;
+
+    fn make_writer(&self) -> Self::Writer {
+        EscapingWriter {
+            output: (self.output)(),
+            prefix: "",
+        }
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self::Writer {
+        let prefix = if self.is_journal {
+            priority(*event.level())
+        } else {
+            ""
+        };
+        EscapingWriter {
+            output: (self.output)(),
+            prefix,
+        }
+    }
+}
+
 impl<W: Write> Write for EscapingWriter<W> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = with_own_commands(&String::from_utf8_lossy(event));
         let mut line = escape::single_line(text.strip_suffix('\n').unwrap_or(&text));
+        line.insert_str(0, self.prefix);
         line.push('\n');
 
-        self.0.write_all(line.as_bytes())?;
+        self.output.write_all(line.as_bytes())?;
         Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.output.flush()
     }
 }
 
-/// Refuses a misspelt level, which [`Targets`] would take for the name of a module.
+/// What to put before a fatal error on standard error, so that the journal files it as one.
+pub(crate) fn error_prefix() -> &'static str {
+    if is_journal() {
+        priority(Level::ERROR)
+    } else {
+        ""
+    }
+}
+
+/// Whether standard error goes to the journal. `JOURNAL_STREAM` is inherited across redirections, so the
+/// device and inode in it have to match.
+fn is_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
+        return false;
+    };
+    nix::sys::stat::fstat(io::stderr())
+        .is_ok_and(|it| stream == format!("{}:{}", it.st_dev, it.st_ino))
+}
+
+/// The prefix from which the journal takes a line's priority; see `sd-daemon(3)`.
+fn priority(level: Level) -> &'static str {
+    match level {
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        _ => "<7>",
+    }
+}
+
+/// Rejects a misspelt level, which [`Targets`] would take for the name of a module.
 fn parse_log_level(text: &str) -> Result<Targets, String> {
     for part in text.split(',') {
         if !part.contains('=') && part.parse::<LevelFilter>().is_err() {
@@ -88,7 +153,6 @@ fn parse_log_level(text: &str) -> Result<Targets, String> {
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
-    use tracing::Level;
 
     use super::*;
 
@@ -104,7 +168,7 @@ mod tests {
         for format in ["text", "json"] {
             let (reader, writer) = io::pipe().unwrap();
             let args = CommandLine::parse_from(["x", "--log-format", format]).log;
-            let subscriber = args.subscriber(move || writer.try_clone().unwrap());
+            let subscriber = args.subscriber(move || writer.try_clone().unwrap(), false);
             tracing::subscriber::with_default(subscriber, || {
                 let _span = tracing::info_span!("session", node = %hostile).entered();
                 tracing::warn!(error = %hostile, "{hostile}");

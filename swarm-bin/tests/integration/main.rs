@@ -45,9 +45,11 @@ mod remote;
 mod role_changes;
 mod runtimes;
 mod stacks;
+mod system_service;
 mod task_records;
 mod tutorial;
 mod upgrade;
+mod versions;
 mod web;
 
 fn main() -> std::process::ExitCode {

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use rustls::{ClientConfig, ServerConfig};
-use swarm_state::NodeId;
+use swarm_state::{NodeId, Version};
 
 use crate::{
     addresses::NodeAddresses,
@@ -72,6 +72,7 @@ impl Credentials {
         let greeting = Greeting {
             epoch: self.epoch.proven(),
             addr: self.addresses.manager_addr(),
+            version: Version::current(),
         };
         let opening = Opening {
             hello: hello.clone(),
@@ -87,6 +88,7 @@ impl Credentials {
         self.epoch.learn(welcome.epoch).await;
 
         match welcome.refusal {
+            Some(Refusal::Version(error)) => Err(DialError::Version(error)),
             Some(Refusal::Duplicate) => Err(DialError::Duplicate { addr }),
             None if welcome.epoch.epoch == self.epoch.epoch() => Ok(connection),
             Some(Refusal::Replaced) | None => Err(DialError::FormerManager { addr }),

@@ -23,13 +23,14 @@ use nix::{
 
 use crate::{
     catalog::{self, Catalog, Program},
+    etc,
     launch::{LaunchSpec, TaskFile},
     memory_files,
     task_dir::TaskDir,
     user::User,
 };
 
-/// The usual soft limit of open files. Some programs take much longer with a larger one.
+/// The usual soft limit of open files. A larger one slows down programs that close every descriptor.
 const SOFT_FILE_LIMIT: u64 = 1024;
 /// As in Docker's containers.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -58,7 +59,7 @@ fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, i
         .resolve(&launch)
         .map_err(|error| io::Error::other(error.to_string()))?;
 
-    // The path is in the node's /proc, which the next step covers.
+    // Read the files now, because their path is in the host's /proc, which the task's own will hide.
     let files: Vec<TaskFile> = match files {
         Some(path) => memory_files::parse(&fs::read(path)?)?,
         None => Vec::new(),
@@ -66,10 +67,14 @@ fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, i
 
     sethostname(&launch.hostname)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
-    mount_files(dir)?;
+
+    let scratch = dir.path().canonicalize()?.join("files");
+    fs::create_dir_all(&scratch)?;
+    mount_files(dir, &scratch)?;
+
     if !launch.host_network {
-        // As in Docker's containers, every user may use low ports and ping. Fails where /proc/sys
-        // is read-only.
+        // As in Docker's containers, every user may use low ports and ping. This is best effort,
+        // because /proc/sys may be read-only.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
     }
@@ -80,11 +85,7 @@ fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, i
         None => dir.create_work_dir(user)?,
     };
 
-    if !files.is_empty() {
-        let scratch = dir.path().canonicalize()?.join("files");
-        fs::create_dir_all(&scratch)?;
-        memory_files::install(&files, &scratch)?;
-    }
+    memory_files::install(&files, &scratch)?;
 
     // The task's user may not be allowed to execute the daemon's binary, so the built-in program
     // starts as the daemon's user and drops its privileges itself.
@@ -113,26 +114,18 @@ pub(crate) fn reset_process() -> io::Result<()> {
 }
 
 /// Mounts `/proc` and the task's files in `/etc`.
-fn mount_files(dir: &TaskDir) -> io::Result<()> {
+fn mount_files(dir: &TaskDir, scratch: &Path) -> io::Result<()> {
     let none = None::<&Path>;
 
     // Otherwise the following mounts would propagate to the host.
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
 
-    // Fails in some containers, where parts of /proc are masked. The program then sees the
-    // processes of the host.
+    // This fails in containers that mask parts of /proc. The task then sees the host's processes.
     let options = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let _ = mount(Some("proc"), "/proc", Some("proc"), options, none);
 
-    for name in ["resolv.conf", "hosts", "hostname"] {
-        let target = Path::new("/etc").join(name);
-        if target.exists() {
-            let source = dir.path().join(name);
-            mount(Some(&source), &target, none, MsFlags::MS_BIND, none)
-                .map_err(|error| io::Error::other(format!("bind {}: {error}", target.display())))?;
-        }
-    }
-    Ok(())
+    etc::mount(dir.path(), scratch)
+        .map_err(|error| io::Error::other(format!("cannot set up /etc: {error}")))
 }
 
 pub(crate) fn command(

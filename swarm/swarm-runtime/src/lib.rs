@@ -25,6 +25,7 @@
 mod catalog;
 mod cleanup;
 mod engine;
+mod etc;
 mod functions;
 mod hello;
 mod helper_process;

@@ -112,25 +112,38 @@ fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>)
 
 /// Replaces a directory by one in memory with the same entries.
 fn cover(dir: &Path, scratch: &Path) -> io::Result<()> {
+    cover_with(dir, scratch, || {
+        fs::read_dir(dir)?.try_for_each(|entry| mirror(&entry?, scratch))
+    })
+}
+
+/// Makes a directory entry appear in `target` as well.
+pub(crate) fn mirror(entry: &fs::DirEntry, target: &Path) -> io::Result<()> {
+    let copy = target.join(entry.file_name());
+    let copied = if entry.file_type()?.is_symlink() {
+        fs::read_link(entry.path()).and_then(|target| symlink(target, copy))
+    } else {
+        overlay_linux::mount::bind(&entry.path(), &copy)
+    };
+
+    match copied {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()), // deleted meanwhile
+        result => result,
+    }
+}
+
+/// Mounts a tmpfs at `scratch`, lets `fill` populate it, and moves it over `dir`.
+pub(crate) fn cover_with(
+    dir: &Path,
+    scratch: &Path,
+    fill: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), scratch, Some("tmpfs"), flags, NONE)?;
 
     // One of the entries may contain `scratch`, which must not be copied into itself.
     mount(NONE, scratch, NONE, MsFlags::MS_UNBINDABLE, NONE)?;
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let copy = scratch.join(entry.file_name());
-        let copied = if entry.file_type()?.is_symlink() {
-            fs::read_link(entry.path()).and_then(|target| symlink(target, copy))
-        } else {
-            overlay_linux::mount::bind(&entry.path(), &copy)
-        };
-
-        match copied {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {} // deleted meanwhile
-            result => result?,
-        }
-    }
+    fill()?;
     mount(NONE, scratch, NONE, MsFlags::MS_PRIVATE, NONE)?;
 
     let original = dir.metadata()?;

@@ -5,6 +5,7 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io,
+    net::IpAddr,
     os::fd::{AsFd, AsRawFd},
     path::PathBuf,
     process::Stdio,
@@ -28,6 +29,7 @@ use tokio::{
 
 use crate::{
     catalog::Catalog,
+    etc,
     launch::LaunchSpec,
     log_file::{self, LogIndex},
     logs::{LogOptions, LogReader},
@@ -367,6 +369,15 @@ impl TaskRuntime for ProcessRuntime {
             output.map_err(system_error("health check"))
         }
         .boxed()
+    }
+
+    fn set_dns_servers<'a>(
+        &'a self,
+        task: &'a str,
+        servers: Vec<IpAddr>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        let dir = self.dir(task);
+        blocking(move || etc::set_dns_servers(dir.path(), &servers)).boxed()
     }
 
     fn past_exit<'a>(&'a self, task: &'a str) -> BoxFuture<'a, Option<TaskExit>> {

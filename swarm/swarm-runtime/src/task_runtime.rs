@@ -1,4 +1,4 @@
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{fmt, io, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::future::{BoxFuture, FutureExt, pending, ready};
 use overlay_linux::netns::NetNs;
@@ -208,6 +208,16 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
             output: "the runtime of this node cannot run health checks".to_owned(),
         };
         ready(Ok(output)).boxed()
+    }
+
+    /// Replaces the DNS servers in the `resolv.conf` of a running task. The node calls this for tasks in
+    /// the host's network, which query the host's servers directly.
+    fn set_dns_servers<'a>(
+        &'a self,
+        _task: &'a str,
+        _servers: Vec<IpAddr>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        ready(Ok(())).boxed()
     }
 
     /// The recorded end of the task, also under an earlier daemon. `None`: it never ran here, still

@@ -50,6 +50,7 @@ mod stored_tasks;
 mod table;
 mod time;
 mod usage;
+mod version;
 pub mod worker;
 
 pub use assignment::{
@@ -71,6 +72,7 @@ pub use state::State;
 pub use table::Table;
 pub use time::{Timestamp, TimestampError};
 pub use usage::SubnetUsage;
+pub use version::{InstalledVersion, Version, VersionError};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -11,6 +11,7 @@
 //! It listens on another port than 53, so that a program of the workload can listen at
 //! `0.0.0.0:53`. DNAT rules change the port.
 
+mod host;
 mod origin;
 mod pending;
 mod port_rules;
@@ -36,7 +37,10 @@ pub(crate) use self::origin::{Origin, Upstream};
 pub(crate) use self::port_rules::{add_port_rules, redirect_queries};
 pub use self::resolv_conf::{host_servers, resolv_conf};
 pub(crate) use self::stats::QueryCounters;
-use self::{pending::PendingQueries, upstream::Upstreams};
+use self::{
+    pending::PendingQueries,
+    upstream::{External, Upstreams},
+};
 use crate::{Config, NetNs, Workload};
 
 /// The default address of the DNS server inside of each workload. It is the same as Docker's.
@@ -78,6 +82,7 @@ pub(crate) struct DnsServers {
     running: BTreeMap<ServerId, RunningServer>,
     keeper: SocketKeeper,
     pending: PendingQueries,
+    host_servers: watch::Sender<Vec<IpAddr>>,
 }
 
 #[derive(Debug)]
@@ -101,7 +106,13 @@ impl DnsServers {
             running: BTreeMap::new(),
             keeper: keeper.clone(),
             pending: PendingQueries::claim(keeper),
+            host_servers: watch::Sender::default(),
         }
+    }
+
+    /// The background task that passes changes of the host's DNS servers on to the running servers.
+    pub(crate) fn follow_host(&self) -> impl Future<Output = ()> + use<> {
+        host::follow(self.host_servers.clone())
     }
 
     /// Runs a server in `tasks` for each of these clients, and stops all others. A server that has
@@ -120,11 +131,12 @@ impl DnsServers {
 
         for (id, client) in clients {
             if let Some(server) = self.running.get_mut(&id) {
-                server.set_client(client, config);
+                server.set_client(client, config, &self.host_servers);
                 continue;
             }
 
-            let (upstreams, receiver) = watch::channel(client.upstreams(config).into());
+            let (upstreams, receiver) =
+                watch::channel(client.upstreams(config, &self.host_servers).into());
             let netns = Arc::clone(&client.netns);
             let pending = self.pending.clone();
             let task = server::start(
@@ -147,34 +159,47 @@ impl DnsServers {
 }
 
 impl RunningServer {
-    fn set_client(&mut self, client: DnsClient, config: &Config) {
+    fn set_client(
+        &mut self,
+        client: DnsClient,
+        config: &Config,
+        host: &watch::Sender<Vec<IpAddr>>,
+    ) {
         if client != self.client {
-            self.upstreams.send_replace(client.upstreams(config).into());
+            self.upstreams
+                .send_replace(client.upstreams(config, host).into());
             self.client = client;
         }
     }
 }
 
 impl DnsClient {
-    fn upstreams(&self, config: &Config) -> Upstreams {
+    fn upstreams(&self, config: &Config, host: &watch::Sender<Vec<IpAddr>>) -> Upstreams {
         let in_namespace = self.namespace_servers.iter().copied();
         Upstreams {
             netns: Arc::clone(&self.netns),
             in_namespace: in_namespace.map(Upstream::of_other_network).collect(),
-            external: self.external_servers(config),
+            external: self.external_servers(config, host),
         }
     }
 
-    fn external_servers(&self, config: &Config) -> Vec<Upstream> {
+    fn external_servers(&self, config: &Config, host: &watch::Sender<Vec<IpAddr>>) -> External {
         if let Some(own) = &self.upstream_servers {
-            return own.clone();
+            return External::Own(own.clone());
         }
 
-        let of_host = config.dns_servers.clone().unwrap_or_else(host_servers);
-        let servers = of_host
-            .into_iter()
-            .filter(|it| !self.own_addresses.contains(it));
-        servers.map(|it| Upstream::new(it, Origin::Host)).collect()
+        let servers = if let Some(configured) = &config.dns_servers {
+            watch::channel(configured.clone()).1
+        } else {
+            // A new workload must not have to wait for the next poll.
+            let current = host_servers();
+            if !current.is_empty() || host.is_closed() {
+                host.send_replace(current);
+            }
+            host.subscribe()
+        };
+        let except = self.own_addresses.clone();
+        External::Host { servers, except }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads the host's `/etc/resolv.conf`, and writes that of a workload.
 
-use std::{fs, net::IpAddr};
+use std::{fs, io, net::IpAddr};
 
 use super::SERVER_ADDR;
 
@@ -23,7 +23,10 @@ pub fn resolv_conf(search: &[String], options: &[String]) -> String {
     let mut search = search.to_vec();
     if search.is_empty() {
         // Of several such lines, the last one counts.
-        let domains = host_settings("search").pop().unwrap_or_default();
+        let domains = host_settings("search")
+            .unwrap_or_default()
+            .pop()
+            .unwrap_or_default();
         search = domains
             .split_ascii_whitespace()
             .map(str::to_owned)
@@ -46,19 +49,30 @@ pub fn resolv_conf(search: &[String], options: &[String]) -> String {
 /// The DNS servers in the host's `/etc/resolv.conf`. Like the C library, it uses the first three.
 #[must_use]
 pub fn host_servers() -> Vec<IpAddr> {
-    host_settings("nameserver")
+    read_host_servers().unwrap_or_default()
+}
+
+/// Like [`host_servers`], but distinguishes a file that cannot be read from one that lists no server.
+pub(super) fn read_host_servers() -> io::Result<Vec<IpAddr>> {
+    let lines = host_settings("nameserver")?;
+
+    // A comment may follow the address.
+    let servers = lines
         .iter()
-        .filter_map(|server| server.parse().ok())
-        .take(3)
-        .collect()
+        .filter_map(|line| line.split([' ', '\t', '#', ';']).next()?.parse().ok());
+    Ok(servers.take(3).collect())
 }
 
 /// The values of a keyword in the host's `/etc/resolv.conf`.
-fn host_settings(keyword: &str) -> Vec<String> {
-    let text = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+fn host_settings(keyword: &str) -> io::Result<Vec<String>> {
+    let bytes = match fs::read("/etc/resolv.conf") {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        result => result?,
+    };
 
-    text.lines()
-        .filter_map(|line| line.trim().strip_prefix(keyword)?.strip_prefix([' ', '\t']))
-        .map(|value| value.trim().to_owned())
-        .collect()
+    let text = String::from_utf8_lossy(&bytes);
+    let values = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix(keyword)?.strip_prefix([' ', '\t']));
+    Ok(values.map(|value| value.trim().to_owned()).collect())
 }

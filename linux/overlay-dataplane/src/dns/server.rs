@@ -337,12 +337,13 @@ impl Server {
         }
 
         let answer = upstreams.forward(query, packet, udp).await;
-        self.counters
-            .count(if upstreams.external.is_empty() && answer.is_none() {
+        self.counters.count(
+            if answer.is_none() && upstreams.external.current().is_empty() {
                 Outcome::NoUpstream
             } else {
                 Outcome::of_upstream(answer.as_ref().and_then(|it| query.code_in(it)))
-            });
+            },
+        );
         answer.unwrap_or_else(|| query.empty_reply(ResponseCode::ServFail))
     }
 }

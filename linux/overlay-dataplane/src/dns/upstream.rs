@@ -1,7 +1,12 @@
 //! Forwards queries to the upstream servers. Each server gets the query a little later than the one
 //! before, or as soon as that has failed; the first usable answer counts.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use overlay_lb::swarm::dns::{Query, ResponseCode};
@@ -9,10 +14,11 @@ use overlay_linux::netns::NetNs;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream, UdpSocket},
+    sync::watch,
     time::{sleep, timeout},
 };
 
-use super::origin::Upstream;
+use super::origin::{Origin, Upstream};
 
 /// Delay of each server after the one before.
 const UPSTREAM_STAGGER: Duration = Duration::from_millis(100);
@@ -28,7 +34,31 @@ pub(super) struct Upstreams {
     /// The servers of the namespace's other networks, which are reachable only from inside it.
     pub(super) in_namespace: Vec<Upstream>,
     /// The servers for all other names.
-    pub(super) external: Vec<Upstream>,
+    pub(super) external: External,
+}
+
+/// Where a workload's external servers come from.
+#[derive(Debug)]
+pub(super) enum External {
+    Own(Vec<Upstream>),
+    /// The host's current servers, except for the workload itself.
+    Host {
+        servers: watch::Receiver<Vec<IpAddr>>,
+        except: Vec<IpAddr>,
+    },
+}
+
+impl External {
+    pub(super) fn current(&self) -> Vec<Upstream> {
+        match self {
+            Self::Own(servers) => servers.clone(),
+            Self::Host { servers, except } => {
+                let servers = servers.borrow();
+                let others = servers.iter().filter(|it| !except.contains(it));
+                others.map(|it| Upstream::new(*it, Origin::Host)).collect()
+            }
+        }
+    }
 }
 
 impl Upstreams {
@@ -44,7 +74,7 @@ impl Upstreams {
             return local;
         }
 
-        let external = ask(&self.external, &self.netns, query, packet, udp).await;
+        let external = ask(&self.external.current(), &self.netns, query, packet, udp).await;
         let code = external.as_ref().and_then(|it| query.code_in(it));
         if code.is_some_and(is_final) {
             external

@@ -319,6 +319,8 @@ impl Driver<'_> {
 
     /// Starts the tasks that are not running.
     fn start_tasks(&mut self) {
+        self.tasks
+            .ensure("host DNS servers", || self.dns_servers.follow_host());
         self.tasks.ensure("health checks", || {
             health_checks::run(Arc::clone(&self.shared))
         });

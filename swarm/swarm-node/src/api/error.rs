@@ -96,6 +96,7 @@ impl Error {
     pub(super) fn from_start(error: StartError) -> Self {
         let kind = match error {
             StartError::DataDir { .. } => ErrorKind::Internal,
+            StartError::Version { .. } => ErrorKind::FailedPrecondition,
             StartError::DataDirInUse { .. } => ErrorKind::DataDirInUse,
         };
         Self::new(kind, error.to_string())

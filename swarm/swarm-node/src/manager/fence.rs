@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use swarm_state::{NodeId, Version, VersionError};
+
 use super::raft_member::ManagerCore;
 use crate::{
     diagnosis::findings::{Cause, Finding},
@@ -72,6 +74,9 @@ pub(super) async fn welcome(
     let mut refusal = None;
     if manager.is_replaced() {
         refusal = Some(Refusal::Replaced);
+    } else if let Err(error) = check_version(manager, node, greeting.version, hello.required_role())
+    {
+        refusal = Some(Refusal::Version(error));
     } else if hello.required_role() == Some(CertRole::Manager) {
         if manager.is_duplicate(node, greeting.addr).await {
             refusal = Some(Refusal::Duplicate);
@@ -85,6 +90,31 @@ pub(super) async fn welcome(
         manager.read(|state| ProvenEpoch::new(newest, state.cluster().map(|it| &it.root_ca)));
     let is_sent = connection.send(&Welcome { epoch, refusal }).await.is_ok();
     is_sent && refusal.is_none()
+}
+
+/// Checks that a node with this version may open a connection that requires `role`.
+pub(super) fn check_version(
+    manager: &ManagerCore,
+    node: NodeId,
+    version: Version,
+    role: Option<CertRole>,
+) -> Result<(), VersionError> {
+    let own = Version::current();
+    version.check_member(own)?;
+
+    // Connections between managers must not depend on the state: it may be stale, and they are the only
+    // way to update it.
+    if version == own || role == Some(CertRole::Manager) {
+        return Ok(());
+    }
+
+    // Workers also talk to each other, so one that is ahead of us must not meet one that is behind.
+    manager.read(|state| {
+        let others = state.nodes().values().filter(|other| other.id != node);
+        others
+            .filter_map(|other| other.running_version())
+            .try_for_each(|other| version.check_member(other.version))
+    })
 }
 
 fn is_credible(manager: &ManagerCore, greeting: &Greeting) -> bool {

@@ -382,8 +382,12 @@ async fn issue(
         ));
     };
 
-    // Signing comes first, so that a bad request adds no node.
     let id = new_node_id(&request);
+    if let Err(error) = fence::check_version(manager, id, request.version, None) {
+        return refuse(&error.to_string());
+    }
+
+    // Signing comes first, so that a bad request adds no node.
     let cert_role = CertRole::from(role);
     let issued = match sign(manager, id, cert_role, &request.csr_pem) {
         Ok(issued) => issued,

@@ -108,6 +108,7 @@ fn resolve_now(
 
     let addresses = host.addresses(options, default_port)?;
     Ok(StateFile {
+        installed: swarm_state::InstalledVersion::current(crate::clock::now()),
         addresses,
         interface: host.interface_with(addresses.control.local),
         data_path_interface: host.interface_with(addresses.data_path.local),

@@ -27,6 +27,14 @@ pub enum StartError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// The data directory belongs to a version that is too old or too new. It is unchanged.
+    #[error("cannot use the data directory {}: {source}", .path.display())]
+    Version {
+        /// The directory.
+        path: PathBuf,
+        /// The two versions.
+        source: swarm_state::VersionError,
+    },
     /// Another node, of this or another process, uses the data directory.
     #[error("another node uses the data directory {}", .path.display())]
     DataDirInUse {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ipnet::{IpNet, Ipv4Net};
-use swarm_state::{RequestError, RequestErrorKind, spec::Availability};
+use swarm_state::{RequestError, RequestErrorKind, Version, spec::Availability};
 use tokio::{net::lookup_host, time::sleep};
 
 use super::{
@@ -299,6 +299,7 @@ impl Enrollment<'_> {
             token: self.token.to_string(),
             availability: self.availability,
             networks: Box::new(networks),
+            version: Version::current(),
         };
         let target = target(&state.addresses, &location);
         let issued = enrollment::request_certificate(target, &ca_pem, &self.key.key, request).await;

@@ -20,6 +20,7 @@ use super::{
     Inner, Membership, RawNode,
     data_dir::{DataDirLock, Stage, StartError},
     errors::{closed, unavailable},
+    state_file::check_version,
 };
 use crate::{config::NodeConfig, worker::attachments::CallOrder};
 
@@ -46,6 +47,10 @@ impl RawNode {
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
         let stage = watch::Sender::new(Stage::Running);
         let data_dir = DataDirLock::acquire(&config.data_dir, stage.subscribe()).await?;
+        if let Err(source) = check_version(&config.data_dir).await {
+            let path = config.data_dir;
+            return Err(StartError::Version { path, source });
+        }
 
         let reading = config.clone();
         let gateway = files::with(&config.data_dir, move |_| reading.configured_gateway()).await;

@@ -26,6 +26,8 @@ mod follow;
 mod former_managers;
 #[cfg(feature = "unstable")]
 mod gateway;
+#[cfg(feature = "unstable")]
+mod host_service;
 mod join;
 mod launch;
 mod leave;

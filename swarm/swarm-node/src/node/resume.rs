@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use swarm_state::{InstalledVersion, Version};
 use tokio::time::sleep;
 
 use super::{
@@ -12,6 +13,7 @@ use super::{
     managing,
     state_file::{StateFile, load_identity},
 };
+use crate::clock;
 
 impl RawNode {
     /// Resumes the stored membership. If that fails, it keeps trying in the background, because the
@@ -75,6 +77,12 @@ impl RawNode {
         let Some(mut state) = StateFile::load(data_dir).await? else {
             return Ok(None);
         };
+
+        // Record an upgrade before writing anything that the previous version could misread.
+        if state.installed.version != Version::current() {
+            state.installed = InstalledVersion::current(clock::now());
+            state.save(data_dir).await?;
+        }
 
         if let Ok(Some(moved)) = advertise::replace_lost(&state).await {
             tracing::warn!(

@@ -9,7 +9,9 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_io::files;
-use swarm_state::{RequestError, leader::Move, object::Epoch};
+use swarm_state::{
+    InstalledVersion, RequestError, Version, VersionError, leader::Move, object::Epoch,
+};
 
 use super::errors::{already_in_swarm, internal};
 use crate::{
@@ -28,6 +30,9 @@ use crate::{
 /// vote in the Raft group: if it exists, the node continues its membership.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct StateFile {
+    /// The version that used the data directory last.
+    #[serde(default = "InstalledVersion::unstated")]
+    pub(super) installed: InstalledVersion,
     pub(super) addresses: NodeAddresses,
     /// The interface that had the local address of the control plane when the node joined. If the
     /// host loses the address, the node takes the interface's new one.
@@ -55,7 +60,13 @@ pub(super) struct StateFile {
 impl StateFile {
     /// Returns `None` if the node is in no swarm.
     pub(super) async fn load(data_dir: &Path) -> Result<Option<Self>, RequestError> {
-        files::load(&path(data_dir)).await.map_err(internal)
+        let state: Option<Self> = files::load(&path(data_dir)).await.map_err(internal)?;
+        if let Some(state) = &state {
+            Version::current()
+                .check_files(state.installed.version)
+                .map_err(internal)?;
+        }
+        Ok(state)
     }
 
     /// The file of a node that is known to be in a swarm.
@@ -110,6 +121,7 @@ impl StateFile {
     pub(super) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
         WorkerConfig {
             node: node.clone(),
+            installed: self.installed,
             addresses: self.addresses,
             moved: self.moved_from.map(|from| Move {
                 from,
@@ -117,6 +129,22 @@ impl StateFile {
             }),
             swarm_networks: self.swarm_networks.clone(),
         }
+    }
+}
+
+/// Checks that this version may use the data directory.
+pub(super) async fn check_version(data_dir: &Path) -> Result<(), VersionError> {
+    /// The only part of the state file that every version is sure to understand.
+    #[derive(Deserialize)]
+    struct Stamp {
+        #[serde(default = "InstalledVersion::unstated")]
+        installed: InstalledVersion,
+    }
+
+    match files::load(&path(data_dir)).await {
+        Ok(Some(Stamp { installed })) => Version::current().check_files(installed.version),
+        // A file that cannot be loaded is reported, and checked again, when the node resumes.
+        Ok(None) | Err(_) => Ok(()),
     }
 }
 

@@ -244,6 +244,9 @@ pub enum DialError {
     /// The server reaches a manager with this node's identity at another address.
     #[error("{addr} knows another manager with the identity of this one")]
     Duplicate { addr: SocketAddr },
+    /// The server does not accept this node's version.
+    #[error(transparent)]
+    Version(swarm_state::VersionError),
     /// The server name is not a valid DNS name.
     #[error("{name:?} is not a valid server name")]
     Name { name: String },

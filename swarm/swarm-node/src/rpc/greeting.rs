@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
+use swarm_state::{Version, VersionError};
 
 use super::messages::Hello;
 use crate::epoch::ProvenEpoch;
@@ -26,6 +27,8 @@ pub(crate) struct Greeting {
     pub(crate) epoch: ProvenEpoch,
     /// The advertised address, at which the node listens if it is a manager.
     pub(crate) addr: SocketAddr,
+    #[serde(default = "Version::unstated")]
+    pub(crate) version: Version,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -42,4 +45,6 @@ pub(crate) enum Refusal {
     Replaced,
     /// A manager with the client's identity answers at another address.
     Duplicate,
+    /// The client is too old or too new for this swarm.
+    Version(VersionError),
 }

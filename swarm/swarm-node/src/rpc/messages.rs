@@ -7,7 +7,7 @@ use std::{
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use swarm_state::{ClusterId, NodeId, object::HostNetworks, spec::Availability};
+use swarm_state::{ClusterId, NodeId, Version, object::HostNetworks, spec::Availability};
 
 use crate::security::{CertRole, PeerIdentity, RoleError};
 
@@ -93,6 +93,9 @@ pub struct IssueRequest {
     /// swarm.
     #[serde(default)]
     pub networks: Box<HostNetworks>,
+    /// The version of the node.
+    #[serde(default = "Version::unstated")]
+    pub version: Version,
 }
 
 impl fmt::Debug for IssueRequest {

@@ -34,6 +34,8 @@ mod listener;
 pub(crate) mod logs;
 pub mod messages;
 pub(crate) mod questions;
+#[cfg(test)]
+mod samples;
 pub(crate) mod session;
 
 pub use connection::{Connection, DialError};

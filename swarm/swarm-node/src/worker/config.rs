@@ -1,7 +1,7 @@
 //! The settings of a worker.
 
 use ipnet::IpNet;
-use swarm_state::{Assignment, leader::Move};
+use swarm_state::{Assignment, InstalledVersion, leader::Move};
 
 use crate::{addresses::NodeAddresses, config::NodeConfig};
 
@@ -9,6 +9,7 @@ use crate::{addresses::NodeAddresses, config::NodeConfig};
 #[derive(Clone, Debug)]
 pub(crate) struct WorkerConfig {
     pub(crate) node: NodeConfig,
+    pub(crate) installed: InstalledVersion,
     pub(crate) addresses: NodeAddresses,
     /// The last change of the advertised address.
     pub(crate) moved: Option<Move>,

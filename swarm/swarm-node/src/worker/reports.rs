@@ -22,6 +22,8 @@ pub(super) struct Reports {
     /// The node uses no address that was released up to this release sequence.
     pub(super) release_seq: watch::Sender<u64>,
     pub(super) restart: RestartNotice,
+    /// Whether the host is shutting down, which is part of the node's description.
+    pub(super) is_shutting_down: watch::Sender<bool>,
 }
 
 /// Tells the leader that the daemon will start again, so that it does not replace the tasks.

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    net::IpAddr,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -23,12 +24,14 @@ use super::{
     images::{ImageRequest, Images},
     monitor, name_probe,
     options::{self, Options},
+    own_mounts::EtcDir,
     recovery,
     shared::{Shared, lock, saved_socket},
     start, supervisor, sweep,
     task::Task,
 };
 use crate::{
+    etc,
     launch::LaunchSpec,
     logs::{LogOptions, LogReader},
     name_defaults::NameDefaults,
@@ -295,6 +298,22 @@ impl TaskRuntime for EngineRuntime {
             let client = self.shared.require_engine().await?.client;
             let output = exec::exec(&client, &task, command, timeout).await;
             output.map_err(engine_error("run the health check"))
+        }
+        .boxed()
+    }
+
+    fn set_dns_servers<'a>(
+        &'a self,
+        task: &'a str,
+        servers: Vec<IpAddr>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        async move {
+            let Some(container) = self.container(task).await else {
+                return self.processes.set_dns_servers(task, servers).await;
+            };
+
+            let dir = EtcDir::new(container.dir.path()).path();
+            blocking(move || etc::set_dns_servers(&dir, &servers)).await
         }
         .boxed()
     }

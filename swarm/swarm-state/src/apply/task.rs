@@ -141,7 +141,7 @@ impl State {
 
         // A task of a global service has its node from the beginning.
         let is_for_other_node = task.node_id.is_some_and(|preset| preset != node);
-        if is_for_other_node || !target.is_schedulable() {
+        if is_for_other_node || !target.accepts_tasks() {
             return false;
         }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::spec::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState};
-use crate::{NetworkId, NodeId, Timestamp};
+use crate::{InstalledVersion, NetworkId, NodeId, Timestamp};
 
 /// A node of the cluster. Its name in the gossip is its id.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -39,6 +39,20 @@ pub struct Node {
 impl Node {
     /// Whether the scheduler can assign tasks to it.
     pub fn is_schedulable(&self) -> bool {
+        self.accepts_tasks() && !self.description.is_shutting_down
+    }
+
+    /// The version that the node runs, or `None` unless it is ready. A node that is down may come back
+    /// with any version.
+    pub fn running_version(&self) -> Option<InstalledVersion> {
+        let installed = self.description.installed;
+        (self.status.state == NodeState::Ready)
+            .then(|| installed.unwrap_or_else(InstalledVersion::unstated))
+    }
+
+    /// Whether a committed assignment to this node takes effect. Managers of all versions must agree on
+    /// that, so new conditions belong in [`Self::is_schedulable`], which only the leader evaluates.
+    pub(crate) fn accepts_tasks(&self) -> bool {
         self.status.state == NodeState::Ready
             && self.spec.availability == Availability::Active
             && !self.description.has_no_runtime
@@ -72,7 +86,9 @@ impl Node {
 
     /// Whether its tasks must be replaced on other nodes.
     pub fn evicts_tasks(&self) -> bool {
-        self.status.state == NodeState::Down || self.spec.availability == Availability::Drain
+        self.status.state == NodeState::Down
+            || self.spec.availability == Availability::Drain
+            || self.description.is_shutting_down
     }
 
     /// Its host name; its id, if the host name is not known.

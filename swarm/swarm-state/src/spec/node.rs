@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::keyword::keywords;
 use super::lenient::nullable;
 use super::{Extra, Labels, Platform, ResourceLimits};
+use crate::InstalledVersion;
 
 /// The body of `POST /nodes/{id}/update`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -56,6 +57,13 @@ pub struct NodeDescription {
     /// such field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub supports_reservations: bool,
+    /// The version of the node's formats and protocols. Docker has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub installed: Option<InstalledVersion>,
+    /// Whether the node's host is shutting down. This drains the node, but unlike the availability
+    /// `drain`, it ends when the node registers again after its next boot. Docker has no such field.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_shutting_down: bool,
     /// Its trust in certificates, and the issuer of its own certificate.
     #[serde(
         rename = "TLSInfo",

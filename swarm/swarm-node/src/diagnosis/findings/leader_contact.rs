@@ -31,6 +31,8 @@ pub(crate) enum SessionFailure {
     NotLeader,
     /// One side does not accept the certificate of the other; with the reason.
     Certificate(String),
+    /// The manager does not accept this node's version; with the reason.
+    Version(String),
 }
 
 #[derive(Debug)]
@@ -88,6 +90,17 @@ fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> F
         .values()
         .any(|failure| matches!(failure, SessionFailure::Certificate(_)));
 
+    if failures
+        .values()
+        .any(|it| matches!(it, SessionFailure::Version(_)))
+    {
+        return Finding::new(
+            Cause::IncompatibleVersion,
+            format!("this node has no leader, because its version is rejected ({details})"),
+            "Upgrade the oldest nodes until all are within one minor version of each other",
+        );
+    }
+
     if !is_valid {
         return Finding::new(
             Cause::RejectedCertificate,
@@ -132,7 +145,9 @@ fn describe(failures: &BTreeMap<SocketAddr, SessionFailure>) -> String {
     for (manager, failure) in failures {
         let reason = match failure {
             SessionFailure::NotLeader => "does not lead",
-            SessionFailure::Unreachable(reason) | SessionFailure::Certificate(reason) => reason,
+            SessionFailure::Unreachable(reason)
+            | SessionFailure::Certificate(reason)
+            | SessionFailure::Version(reason) => reason,
         };
         parts.push(format!("manager {manager}: {reason}"));
     }

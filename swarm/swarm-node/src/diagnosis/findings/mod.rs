@@ -71,6 +71,10 @@ pub enum Cause {
     NoLeader,
     /// The node and the managers do not accept each other's certificates.
     RejectedCertificate,
+    /// The node is too old or too new for its swarm.
+    IncompatibleVersion,
+    /// The nodes run different versions.
+    MixedVersions,
     /// The file system of the data directory is full.
     FullDisk,
     /// The file system of the data directory is read-only.
@@ -111,6 +115,9 @@ pub enum Cause {
     UnencryptedIngress,
     /// The access policy of a service names a service that does not exist.
     UnknownClient,
+    /// A node with a newer version reported a cause that this version does not have.
+    #[serde(other)]
+    Other,
 }
 
 /// Converts a finding of the data plane.

@@ -15,7 +15,7 @@ use overlay_raft::{Snapshot, SoleMember, StateMachine as _};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use swarm_io::files;
-use swarm_state::{NodeId, RequestError, Timestamp, object::Cluster};
+use swarm_state::{NodeId, RequestError, Timestamp, Version, object::Cluster};
 
 use super::{
     force_new_cluster::{in_next_epoch, sole_member, with_addresses},
@@ -102,6 +102,10 @@ impl RawNode {
         check_hostname(&self.inner.config.hostname)?;
 
         let (header, snapshot) = parse(backup)?;
+        Version::current()
+            .check_files(header.membership.installed.version)
+            .map_err(|error| invalid_argument(format!("cannot restore the backup: {error}")))?;
+
         let config = &self.inner.config;
         let on_this_host = if advertise_addr.is_empty() {
             advertise::on_this_host(&header.membership).await?

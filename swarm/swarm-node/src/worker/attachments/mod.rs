@@ -37,7 +37,7 @@ pub(crate) use self::{
     attach::{LEADER_TIMEOUT, attach},
     detach::{detach, detach_all},
     order::CallOrder,
-    readiness::{check, set_ready, wait_until_drained},
+    readiness::{check, drain_all, set_ready, wait_until_drained},
     records::Records,
     status::statuses,
     table::Attachments,

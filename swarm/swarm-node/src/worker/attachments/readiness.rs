@@ -70,6 +70,21 @@ pub(crate) async fn wait_until_drained(
     }
 }
 
+/// Takes all attachments out of the load balancers, and waits until the other hosts have confirmed that.
+pub(crate) async fn drain_all(attachments: &Attachments) {
+    let entries = attachments.all();
+    for entry in &entries {
+        entry.state.send_modify(|state| state.is_evacuated = true);
+    }
+
+    for entry in &entries {
+        let mut states = entry.state.subscribe();
+        let _ = states
+            .wait_for(|it| it.is_drained || it.is_removed || it.status.is_none())
+            .await;
+    }
+}
+
 /// Names the hosts that have not confirmed that an attachment is draining.
 fn unconfirmed_hosts(attachments: &Attachments, id: TaskId) -> String {
     let missing = attachments

@@ -75,6 +75,8 @@ pub(super) struct EntryState {
     /// Whether it receives no connections because it does not listen.
     pub(super) is_held_back: bool,
     pub(super) is_removed: bool,
+    /// Overrides the owner's readiness while the host shuts down. It is not saved.
+    pub(super) is_evacuated: bool,
     /// The DNS servers that were found on the bridges that its namespace is also in.
     pub(super) bridge_dns_servers: Vec<IpAddr>,
 }
@@ -272,7 +274,7 @@ impl Entry {
 
 impl EntryState {
     pub(super) fn is_ready(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| status.is_ready)
+        !self.is_evacuated && self.status.as_ref().is_some_and(|status| status.is_ready)
     }
 }
 

@@ -127,6 +127,14 @@ impl NodeNetwork {
         self.is_enabled.send_replace(true);
     }
 
+    /// Waits for a turn on the gossip thread, and for a pass of the data plane unless that is paused.
+    pub(crate) async fn prove_progress(&self) {
+        self.gossip_thread.run(async {}).await;
+        if self.is_enabled() {
+            self.data_plane.sync().await;
+        }
+    }
+
     pub(crate) fn is_enabled(&self) -> bool {
         *self.is_enabled.borrow()
     }

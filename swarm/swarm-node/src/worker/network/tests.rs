@@ -169,6 +169,7 @@ impl Swarm {
         let node = NodeId::from_random([1; 16]);
         let addr = MappedAddr::own([192, 0, 2, 1].into());
         let config = WorkerConfig {
+            installed: swarm_state::InstalledVersion::unstated(),
             moved: None,
             node: NodeConfig::new(dir.path()),
             addresses: NodeAddresses {

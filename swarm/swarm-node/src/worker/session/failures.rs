@@ -11,6 +11,9 @@ use crate::{
 
 impl From<&DialError> for SessionFailure {
     fn from(error: &DialError) -> Self {
+        if let DialError::Version(error) = error {
+            return Self::Version(error.to_string());
+        }
         if let DialError::Unanswered { source, .. } = error {
             return source.into();
         }

@@ -127,11 +127,13 @@ impl Session {
 
             let authority_changed = self.managers.authority_changed(); // before the certificate is used
             let engine_changed = self.network.config.node.engine_changed();
+            let mut shutdown = self.reports.is_shutting_down.subscribe();
             let end = tokio::select! {
                 end = self.connect(manager) => end,
                 () = self.manager_lost() => WorkerInput::Closed,
                 () = authority_changed => WorkerInput::DescriptionChanged,
                 () = engine_changed => WorkerInput::DescriptionChanged,
+                Ok(()) = shutdown.changed() => WorkerInput::DescriptionChanged,
             };
 
             self.machine().handle_input(clock::instant(), end);
@@ -470,6 +472,8 @@ impl Session {
                 let tls_info = Some(self.managers.credentials().identity.tls_info());
                 let description = NodeDescription {
                     tls_info,
+                    installed: Some(self.network.config.installed),
+                    is_shutting_down: *self.reports.is_shutting_down.borrow(),
                     ..self.network.config.node.description()
                 };
                 WorkerMessage::Register {

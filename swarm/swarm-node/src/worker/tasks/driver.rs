@@ -14,6 +14,7 @@ use super::{
     Tasks,
     errors::report_errors,
     health::{HealthChange, HealthMonitor, HealthStatus},
+    name_resolution::{follow_host_servers, queries_host_servers},
     start::{self, Prepared},
 };
 use crate::{
@@ -32,10 +33,14 @@ pub(super) async fn drive(
     adopted: Option<AdoptedTask>,
 ) -> TaskId {
     let mut gossip = tasks.cluster.gossip.subscribe();
-    let past_exit = match adopted {
+    let mut past_exit = match adopted {
         Some(_) => None,
         None => tasks.runtime.past_exit(id.as_str()).await,
     };
+    if past_exit.is_some() && tasks.was_interrupted(id).await {
+        past_exit = None;
+    }
+
     let task = assigned.borrow_and_update().clone();
     let mut driver = Driver::new(tasks, id, task, adopted, past_exit);
 
@@ -70,6 +75,7 @@ pub(super) async fn drive(
                 Event::Assigned(assigned.borrow_and_update().clone().map(Box::new))
             }
             Ok(()) = gossip.changed(), if !driver.has_gossip => Event::NodeNetwork,
+            never = complete(&mut driver.dns_updates) => match never {},
             never = complete(&mut driver.errors), if is_running => {
                 match never {}
             }
@@ -97,6 +103,7 @@ struct Driver {
     health: Option<Pending<Event>>,
     ports: Option<PortWatcher>,
     errors: Option<Pending<Infallible>>,
+    dns_updates: Option<Pending<Infallible>>,
     /// The last report.
     status: TaskStatus,
 }
@@ -145,6 +152,7 @@ impl Driver {
             health: None,
             ports: None,
             errors: None,
+            dns_updates: None,
             status: TaskStatus::default(),
             tasks,
         };
@@ -268,6 +276,11 @@ impl Driver {
         self.exit = Some(Box::pin(async move { runtime.wait(id.as_str()).await }));
         self.host_ports.clone_from(&launch.host_ports);
         self.ports = self.port_watcher();
+
+        if queries_host_servers(launch) {
+            let runtime = Arc::clone(&self.tasks.runtime);
+            self.dns_updates = Some(Box::pin(follow_host_servers(runtime, id)));
+        }
 
         if let Some(check) = launch.health_check.clone() {
             let status = if was_healthy {

@@ -5,6 +5,7 @@
 mod deleted_tasks;
 mod driver;
 mod errors;
+mod evacuation;
 mod files;
 pub(crate) mod health;
 mod host_ports;
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 
 pub(super) use swarm_runtime::RuntimeError as AdoptError;
 
+pub(crate) use self::evacuation::stop_unsupervised;
 pub(crate) use self::health::HealthChanges;
 use self::health::{HealthStatus, HealthTable, TaskHealth};
 pub(super) use self::logs::output;
@@ -60,6 +62,8 @@ pub(super) struct Tasks {
     network: Arc<NodeNetwork>,
     reports: Arc<Reports>,
     health: HealthTable,
+    /// Set when the host shuts down. From then on no task may run, whatever the assignment says.
+    must_stop: watch::Sender<bool>,
     unreachable: watch::Receiver<BTreeMap<TaskId, Unreachable>>,
 }
 
@@ -134,6 +138,7 @@ impl Adopted {
             network: Arc::clone(&worker.network),
             reports: Arc::clone(&worker.reports),
             health: HealthTable::new(health_changes),
+            must_stop: watch::Sender::new(false),
             unreachable: diagnostics.unreachable_tasks.subscribe(),
         });
 
@@ -223,6 +228,7 @@ pub(super) async fn remove_leftovers(config: &NodeConfig) {
 /// Only a node with a runtime may do this: without the records, nobody could stop the tasks.
 async fn remove_task_dir(config: &NodeConfig) {
     let _ = swarm_io::files::remove(&config.data_dir.join("tasks")).await;
+    let _ = swarm_io::files::remove(&evacuation::interrupted_file(config)).await;
 }
 
 /// What the node adds to a task's `/etc/hosts`, and its `/etc/resolv.conf`; `None` if no such task is

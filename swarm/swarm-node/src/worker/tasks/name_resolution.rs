@@ -1,11 +1,13 @@
 //! Applies the engine's defaults to the `/etc/resolv.conf` and `/etc/hosts` of a task.
 
-use std::net::IpAddr;
+use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 
 use overlay_dataplane::dns;
+use swarm_io::{blocking, tick};
+use swarm_state::TaskId;
 
 use crate::{
-    runtime::{LaunchSpec, NameDefaults},
+    runtime::{LaunchSpec, NameDefaults, TaskRuntime},
     worker::network::NodeNetwork,
 };
 
@@ -26,8 +28,8 @@ pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> L
         launch.resolv_conf = override_settings(&launch.resolv_conf, &servers, &search, &options);
     } else {
         launch.resolv_conf = dns::resolv_conf(&search, &options);
-        launch.default_dns_servers = defaults.servers;
     }
+    launch.default_dns_servers = defaults.servers;
 
     replace_host_gateway(&mut launch.hosts, &defaults.host_gateway);
     launch
@@ -41,6 +43,36 @@ pub(super) fn resolve_host_gateway(launch: &mut LaunchSpec, network: &NodeNetwor
     let address = gateway.unwrap_or(network.config.addresses.data_path.local);
     replace_host_gateway(&mut launch.hosts, &[address]);
 }
+
+/// Whether the task's `resolv.conf` lists the host's DNS servers instead of ours or its own.
+pub(super) fn queries_host_servers(launch: &LaunchSpec) -> bool {
+    let spec = launch.spec.container_spec.as_ref();
+    let own = spec.and_then(|it| it.dns_config.as_ref());
+    launch.host_network
+        && launch.default_dns_servers.is_empty()
+        && own.is_none_or(|it| it.nameservers.is_empty())
+}
+
+/// Copies each change of the host's DNS servers into the `resolv.conf` of such a task.
+pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: TaskId) -> Infallible {
+    let mut applied = Vec::new();
+    loop {
+        // The host's file is briefly empty while it is being rewritten.
+        let servers = blocking(dns::host_servers).await;
+        if !servers.is_empty() && servers != applied {
+            match runtime
+                .set_dns_servers(task.as_str(), servers.clone())
+                .await
+            {
+                Ok(()) => applied = servers,
+                Err(error) => tracing::warn!(%task, %error, "cannot update the task's resolv.conf"),
+            }
+        }
+        tick(HOST_CHECK_INTERVAL).await;
+    }
+}
+
+const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 fn own_or(own: Vec<String>, default: Vec<String>) -> Vec<String> {
     if own.is_empty() { default } else { own }

@@ -1,6 +1,7 @@
 //! Connects [`LocalTasks`], which decides which tasks of this node get a driver, with the runtime.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -8,7 +9,8 @@ use std::{
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use swarm_io::Spawner;
 use swarm_state::{
-    AssignedTask, TaskId,
+    AssignedTask, Assignment, TaskId,
+    object::TaskState,
     worker::{AssignmentSource, EarlierTasks, LocalTasks},
 };
 use tokio::sync::watch;
@@ -23,6 +25,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
         ..
     } = adopted;
     let mut assignments = tasks.cluster.assignment.subscribe();
+    let mut must_stop = tasks.must_stop.subscribe();
     let ended = tasks.runtime.ended().await;
     let mut local = LocalTasks::new(EarlierTasks {
         adopted: adopted.keys().copied().collect(),
@@ -48,7 +51,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                 };
 
                 for (id, sender) in &senders {
-                    send_if_changed(sender, assignment.task(*id));
+                    send_if_changed(sender, desired(&tasks, &assignment, *id).as_deref());
                 }
 
                 let mut new = BTreeSet::new();
@@ -58,12 +61,14 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                     statuses.len() != before
                 });
                 for id in new {
-                    let (sender, assigned) = watch::channel(assignment.task(id).cloned());
+                    let task = desired(&tasks, &assignment, id).map(Cow::into_owned);
+                    let (sender, assigned) = watch::channel(task);
                     senders.insert(id, sender);
                     let driver = drive(Arc::clone(&tasks), id, assigned, adopted.remove(&id));
                     drivers.push(spawner.spawn("task driver", driver));
                 }
             }
+            Ok(()) = must_stop.changed() => assignments.mark_changed(),
             Some(finished) = drivers.next() => {
                 if let Some(id) = finished {
                     senders.remove(&id);
@@ -76,6 +81,19 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
             tasks.runtime.remove(id.as_str()).await;
         }
     }
+}
+
+/// The task as it was assigned, except that it must stop once the host is shutting down.
+fn desired<'a>(
+    tasks: &Tasks,
+    assignment: &'a Assignment,
+    id: TaskId,
+) -> Option<Cow<'a, AssignedTask>> {
+    let mut assigned = Cow::Borrowed(assignment.task(id)?);
+    if *tasks.must_stop.borrow() && assigned.task.should_run() {
+        assigned.to_mut().task.desired_state = TaskState::Shutdown;
+    }
+    Some(assigned)
 }
 
 fn send_if_changed(sender: &watch::Sender<Option<AssignedTask>>, next: Option<&AssignedTask>) {

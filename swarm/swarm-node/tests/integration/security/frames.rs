@@ -51,12 +51,14 @@ fn the_first_frame_has_explicit_tags() {
     let request = IssueRequest {
         csr_pem: "C".into(),
         token: "T".into(),
+        version: swarm_state::Version::unstated(),
         ..IssueRequest::default()
     };
     let hello = Hello::IssueCertificate(request);
     let expected = concat!(
         r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active","#,
-        r#""networks":{"addresses":[],"gateway":null,"attached":[],"routed":[]}}"#,
+        r#""networks":{"addresses":[],"gateway":null,"attached":[],"routed":[]},"#,
+        r#""version":{"release":[0,2,0],"oldest":[0,2,0]}}"#,
     );
     assert_eq!(json(&hello), expected);
     assert!(

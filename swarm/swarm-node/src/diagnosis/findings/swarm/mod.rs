@@ -5,6 +5,7 @@ mod ingress;
 mod nodes;
 mod policies;
 mod services;
+mod versions;
 
 use std::collections::BTreeSet;
 
@@ -24,6 +25,7 @@ pub(crate) fn examine(state: &State, clock: Timestamp, running: &BTreeSet<NodeId
     findings.extend(route_conflicts(state));
     findings.extend(policies::unknown_clients(state));
     findings.extend(certificate_authority::examine(state));
+    findings.extend(versions::examine(state, clock));
 
     let specs = state.services().values().map(|service| &service.spec);
     findings.extend(unencrypted_ingress(state, specs));

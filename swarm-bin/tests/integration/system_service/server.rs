@@ -1,0 +1,83 @@
+//! A [`Machine`] that boots the real systemd with the package's unit.
+
+use std::rc::Rc;
+
+use crate::machine::{Machine, Site};
+
+pub struct Server {
+    /// Shares `/etc` and `/var` with the booted system, and outlives its shutdown.
+    pub machine: Machine,
+    cgroup: String,
+}
+
+impl Server {
+    pub fn new(site: &Rc<Site>, name: &str) -> Self {
+        let machine = site.add_machine(name, &[]);
+        let unit = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../contrib/debian/swarm-bin.service"
+        );
+        machine.write(
+            "/root/swarm-bin.service",
+            &std::fs::read_to_string(unit).unwrap(),
+        );
+        machine.write("/root/power.sh", include_str!("power.sh"));
+        machine.run(include_str!("install.sh")).expect_success();
+
+        // The new group is below the test's own, so the test's resource limits still apply.
+        let cgroup = machine.sh(
+            "mkdir /run/cgroup; unshare --cgroup mount -t cgroup2 cgroup2 /run/cgroup
+             group=$(mktemp -d /run/cgroup/systemd-test.XXXXXX); chmod 755 $group; echo $group",
+        );
+        let server = Self { machine, cgroup };
+        server.power_on();
+        server
+    }
+
+    pub fn power_on(&self) {
+        let Self { machine, cgroup } = self;
+        machine.eventually(&format!("find {cgroup} -mindepth 1 -type d -delete"));
+        machine.start(
+            "power",
+            &format!("CGROUP={cgroup} sh /root/power.sh on {}", machine.addr),
+        );
+        self.eventually("systemctl is-active swarm-bin");
+    }
+
+    /// Starts `poweroff` or `reboot`, and waits until systemd has exited.
+    pub fn shut_down(&self, how: &str) {
+        // The shutdown can kill `systemctl` before it exits.
+        let command =
+            format!("systemctl start --no-block --job-mode=replace-irreversibly {how}.target");
+        self.machine.run(&inside(&command));
+        self.machine
+            .eventually("test ! -e /proc/$(cat /run/power.started)");
+    }
+
+    pub fn sh(&self, script: &str) -> String {
+        self.machine.sh(&inside(script))
+    }
+
+    #[track_caller]
+    pub fn eventually(&self, script: &str) -> String {
+        self.machine.eventually(&inside(script))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // The machine checks its logs for panics, and prints them if the test has failed.
+        self.machine
+            .run("journalctl --directory /var/log/journal > /var/log/journal.log");
+        self.machine.run(&format!(
+            "kill -KILL $(cat /root/init.pid) || true
+             for attempt in $(seq 100); do find {} -type d -delete && break; sleep 0.1; done",
+            self.cgroup
+        ));
+    }
+}
+
+fn inside(script: &str) -> String {
+    let quoted = script.replace('\'', r"'\''");
+    format!("nsenter -t \"$(cat /root/init.pid)\" -a sh -ec '{quoted}'")
+}

@@ -1,0 +1,68 @@
+//! The messages, Raft entries and snapshots of released versions must keep their meaning.
+
+use std::fs;
+
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+use swarm_state::{Command, State};
+
+use super::{
+    control::{ControlReply, ControlRequest},
+    greeting::{Opening, Welcome},
+    logs::LogRequest,
+    messages::{IssueReply, Location},
+    session::{LeaderMessage, WorkerMessage},
+};
+
+#[test]
+fn the_messages_of_version_0_2_lose_no_field() {
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/fixtures/0.2/messages.txt"
+    );
+    let samples = fs::read_to_string(path).unwrap();
+    assert!(samples.lines().count() > 50);
+
+    for line in samples.lines() {
+        let (kind, json) = line.split_once(' ').unwrap();
+        let written = match kind {
+            "Command" => rewrite::<Command>(json),
+            "ControlReply" => rewrite::<ControlReply>(json),
+            "ControlRequest" => rewrite::<ControlRequest>(json),
+            "IssueReply" => rewrite::<IssueReply>(json),
+            "LeaderMessage" => rewrite::<LeaderMessage>(json),
+            "Location" => rewrite::<Location>(json),
+            "LogRequest" => rewrite::<LogRequest>(json),
+            "Opening" => rewrite::<Opening>(json),
+            "State" => State::from_json(json.as_bytes()).unwrap().to_json(),
+            "Welcome" => rewrite::<Welcome>(json),
+            "WorkerMessage" => rewrite::<WorkerMessage>(json),
+            _ => panic!("unknown kind of sample: {kind}"),
+        };
+
+        let written = serde_json::from_slice(&written).unwrap();
+        assert_contains(kind, &written, &serde_json::from_str(json).unwrap());
+    }
+}
+
+fn rewrite<T: DeserializeOwned + Serialize>(json: &str) -> Vec<u8> {
+    let message: T = serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"));
+    serde_json::to_vec(&message).unwrap()
+}
+
+/// New fields are fine, but an older node must still find every field that it would have written.
+fn assert_contains(path: &str, written: &Value, sample: &Value) {
+    match (written, sample) {
+        (Value::Object(_), Value::Object(fields)) => {
+            for (name, field) in fields {
+                assert_contains(&format!("{path}.{name}"), &written[name], field);
+            }
+        }
+        (Value::Array(written), Value::Array(items)) if written.len() == items.len() => {
+            for (written, item) in written.iter().zip(items) {
+                assert_contains(path, written, item);
+            }
+        }
+        _ => assert_eq!(written, sample, "{path}"),
+    }
+}

@@ -1,0 +1,171 @@
+//! Stops the workloads of a host that is about to power off.
+//!
+//! The node announces the shutdown, and the leader moves its tasks as it would for a drained node. The
+//! host cannot wait for a leader, though, so the node soon stops whatever is left on its own. Either way
+//! the tasks go through their usual drain, which only needs gossip.
+
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+
+use futures_util::future::join_all;
+use swarm_io::files;
+use swarm_state::{
+    TaskId,
+    object::{Task, TaskState},
+    spec::TaskSpec,
+};
+use tokio::time::{sleep, timeout};
+
+use super::Tasks;
+use crate::{
+    config::NodeConfig,
+    worker::{Worker, attachments},
+};
+
+impl Worker {
+    /// Drains all workloads and stops the tasks. Every step has a timeout.
+    pub(crate) async fn evacuate(&self) {
+        self.reports.is_shutting_down.send_replace(true);
+
+        let drain = timeout(DRAIN_TIMEOUT, attachments::drain_all(&self.attachments));
+        let (drained, ()) = tokio::join!(drain, self.stop_tasks());
+        if drained.is_err() {
+            tracing::warn!("some nodes may still send connections to this node's attachments");
+        }
+    }
+
+    async fn stop_tasks(&self) {
+        let Some(tasks) = &self.tasks else { return };
+
+        // Letting the leader go first gives the replacement of a `start-first` task a chance to start.
+        wait_until(LEADER_TIMEOUT, || {
+            !self.has_session() || !self.assigned_tasks().iter().any(|it| it.task.should_run())
+        })
+        .await;
+
+        let running = self.started_tasks();
+        let interrupted = running.iter().map(|task| task.id).collect();
+        record_interrupted(&self.network.config.node, interrupted).await;
+        tasks.must_stop.send_replace(true);
+
+        let longest = running.iter().map(|task| grace_period(&task.spec)).max();
+        let limit = longest.unwrap_or_default().saturating_add(STOP_MARGIN);
+        wait_until(limit, || self.started_tasks().is_empty()).await;
+
+        // Replacements wait for these tasks to end. Without our reports, they would start only when the
+        // leader notices that this host is gone.
+        wait_until(REPORT_TIMEOUT, || {
+            !self.has_session() || self.assigned_tasks().is_empty()
+        })
+        .await;
+    }
+
+    /// The tasks that have a process or are about to get one.
+    fn started_tasks(&self) -> Vec<Task> {
+        let started = TaskState::Starting..=TaskState::Running;
+        let tasks = self.assigned_tasks().into_iter().map(|it| it.task);
+        tasks
+            .filter(|task| started.contains(&task.status.state))
+            .collect()
+    }
+}
+
+impl Tasks {
+    /// Whether the task was stopped because the host shut down.
+    pub(super) async fn was_interrupted(&self, task: TaskId) -> bool {
+        load_interrupted(&self.network.config.node)
+            .await
+            .contains(&task)
+    }
+}
+
+/// Stops the tasks that no worker looks after, for example on a manager that is still locked.
+pub(crate) async fn stop_unsupervised(config: &NodeConfig) {
+    let Some(runtime) = &config.runtime else {
+        return;
+    };
+    let Ok(Ok(running)) = timeout(STOP_MARGIN, runtime.adopt()).await else {
+        tracing::warn!("cannot list the running tasks, so some may not be stopped gracefully");
+        return;
+    };
+
+    let ids = running
+        .iter()
+        .filter_map(|it| it.launch.task.parse().ok())
+        .collect();
+    record_interrupted(config, ids).await;
+
+    let mut stops = Vec::new();
+    for task in &running {
+        let spec = &task.launch.spec;
+        let signal = spec
+            .container_spec
+            .as_ref()
+            .map_or("", |it| it.stop_signal.as_str());
+        let grace = grace_period(spec);
+        let stop = runtime.stop(&task.launch.task, signal, grace);
+        stops.push(timeout(grace.saturating_add(STOP_MARGIN), stop));
+    }
+    join_all(stops).await;
+}
+
+/// Most processes exit with status 0 on their stop signal. If no leader hears about the shutdown, the next
+/// daemon would report them as complete, so a job would count as done and an `on-failure` service would
+/// stay down. This record tells it to disregard their exit status.
+async fn record_interrupted(config: &NodeConfig, mut tasks: BTreeSet<TaskId>) {
+    let Some(runtime) = config.runtime.as_ref().filter(|_| !tasks.is_empty()) else {
+        return;
+    };
+
+    let save = async {
+        // An earlier entry matters for as long as the runtime has that task's exit status.
+        for earlier in load_interrupted(config).await {
+            if runtime.past_exit(earlier.as_str()).await.is_some() {
+                tasks.insert(earlier);
+            }
+        }
+        files::save(&interrupted_file(config), &tasks).await
+    };
+    if !matches!(timeout(SAVE_TIMEOUT, save).await, Ok(Ok(()))) {
+        tracing::warn!(
+            "cannot record the interrupted tasks; after the next boot they may count as complete"
+        );
+    }
+}
+
+async fn load_interrupted(config: &NodeConfig) -> BTreeSet<TaskId> {
+    match files::load(&interrupted_file(config)).await {
+        Ok(tasks) => tasks.unwrap_or_default(),
+        Err(error) => {
+            tracing::warn!(%error, "tasks that a shutdown interrupted may count as complete");
+            BTreeSet::new()
+        }
+    }
+}
+
+pub(super) fn interrupted_file(config: &NodeConfig) -> PathBuf {
+    config.data_dir.join("interrupted-tasks.json")
+}
+
+fn grace_period(spec: &TaskSpec) -> Duration {
+    let container = spec.container_spec.clone().unwrap_or_default();
+    container.stop_grace_period().duration()
+}
+
+async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
+    let poll = async {
+        while !is_done() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(limit, poll).await;
+}
+
+/// How long the leader has to stop the tasks before the node does.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long attachments wait for the other nodes. Tasks have the same limit.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Covers the drain and a slow container engine, so that only a stuck task runs into the timeout.
+const STOP_MARGIN: Duration = Duration::from_secs(20);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);

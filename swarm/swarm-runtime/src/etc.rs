@@ -1,0 +1,83 @@
+//! A task's own `resolv.conf`, `hosts` and `hostname`.
+//!
+//! Bind-mounting them over the host's files is not enough for a process task. When the host replaces such
+//! a file by a rename, as DHCP clients and editors do, Linux detaches the mounts on it in every namespace.
+//! So the task gets an `/etc` in memory, whose other entries lead to those of the host. An overlay file
+//! system would hide mounts below `/etc`, and does not support changes to its lower layer.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    net::IpAddr,
+    os::unix::fs::symlink,
+    path::Path,
+};
+
+use overlay_linux::mount::bind;
+
+use crate::memory_files::{cover_with, mirror};
+
+/// Replaces `/etc` in this process's mount namespace. `scratch` is an empty directory.
+pub(crate) fn mount(task_dir: &Path, scratch: &Path) -> io::Result<()> {
+    let etc = Path::new("/etc");
+    if !etc.is_dir() {
+        return Ok(());
+    }
+
+    cover_with(etc, scratch, || {
+        // A daemon that itself runs as a task already has an entry with this name.
+        let mut host_etc = String::from(".host");
+        while etc.join(&host_etc).exists() {
+            host_etc.push('_');
+        }
+        bind(etc, &scratch.join(&host_etc))?;
+
+        for entry in fs::read_dir(etc)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            if OWN_FILES.iter().any(|own| name == *own) {
+                continue;
+            }
+
+            // Unlike a mount, a link still finds `passwd` or `ld.so.cache` after the host has replaced it.
+            if entry.file_type()?.is_file() {
+                symlink(Path::new(&host_etc).join(&name), scratch.join(&name))?;
+            } else {
+                mirror(&entry, scratch)?;
+            }
+        }
+
+        for name in OWN_FILES {
+            bind(&task_dir.join(name), &scratch.join(name))?;
+        }
+        Ok(())
+    })
+}
+
+/// Replaces the `nameserver` lines of the `resolv.conf` in `dir`, and keeps all others.
+pub(crate) fn set_dns_servers(dir: &Path, servers: &[IpAddr]) -> io::Result<()> {
+    // The file is bind-mounted, so it must be changed in place. The task may have written to it, too.
+    let path = dir.join("resolv.conf");
+    let old = io::read_to_string(io::Read::take(File::open(&path)?, MAX_RESOLV_CONF_LEN))?;
+
+    let (listed, others): (Vec<_>, Vec<_>) =
+        old.lines().partition(|it| it.starts_with("nameserver"));
+    let listed = listed
+        .iter()
+        .filter_map(|line| line.split_whitespace().nth(1)?.parse::<IpAddr>().ok());
+    if listed.eq(servers.iter().copied()) {
+        return Ok(());
+    }
+
+    let mut lines = Vec::from_iter(servers.iter().map(|it| format!("nameserver {it}")));
+    lines.extend(others.into_iter().map(str::to_owned));
+    let new = lines.join("\n") + "\n";
+
+    // Truncate last, so that a resolver never sees an empty file.
+    let mut file = File::options().write(true).open(path)?;
+    file.write_all(new.as_bytes())?;
+    file.set_len(new.len() as u64)
+}
+
+const OWN_FILES: [&str; 3] = ["resolv.conf", "hosts", "hostname"];
+const MAX_RESOLV_CONF_LEN: u64 = 64 << 10;
