@@ -15,15 +15,16 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId,
+    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId, NetworkId,
     ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings,
     driver::{
-        self, Request, Shared,
+        self, ProbeRequest, Request, Shared,
         lock::{LockError, NamespaceLock},
     },
     health::{
         cluster_view::{ClusterView, DefaultView},
         echo::EchoRequest,
+        samples::TunnelProbe,
     },
     kernel::{host, netlink, tap::Pins, tunnel_traffic::TunnelTraffic, underlay},
     model::gateway::GatewayAddresses,
@@ -228,7 +229,30 @@ impl DataPlane {
             reply,
         };
 
-        let requests = self.shared.echo_requests.borrow().clone()?;
+        let requests = self.shared.probe_requests.borrow().clone()?;
+        requests.send(ProbeRequest::Echo(request)).ok()?;
+        answer.await.ok()
+    }
+
+    /// Sends 128 packets that look like a network's traffic to another host, and returns which of them
+    /// were lost. They cover TCP and UDP, small and full size, and 32 outer source ports, and never
+    /// reach a workload. Only the direction from this host is tested, which takes about half a second.
+    ///
+    /// Returns `None` if either host lacks the network, or if the other one does not report within a few
+    /// seconds because it is unreachable, overloaded or runs an older version.
+    pub async fn probe_tunnel(
+        &self,
+        host: impl Into<HostId>,
+        network: impl Into<NetworkId>,
+    ) -> Option<TunnelProbe> {
+        let (reply, answer) = oneshot::channel();
+        let request = ProbeRequest::Survey {
+            host: host.into(),
+            network: network.into(),
+            reply,
+        };
+
+        let requests = self.shared.probe_requests.borrow().clone()?;
         requests.send(request).ok()?;
         answer.await.ok()
     }

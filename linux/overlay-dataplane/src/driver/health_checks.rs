@@ -42,10 +42,22 @@ async fn check_tunnels(shared: &Shared) {
     loop {
         sleep(tunnels::ROUND).await;
 
-        let tunnels = shared.tunnels_by_host();
-        shared
-            .tunnel_checks
-            .send_modify(|checks| checks.round(&tunnels));
+        let mut checks = shared.tunnel_checks.borrow().clone();
+        checks.round(&shared.tunnels_by_host());
+
+        let topology = shared.topology.borrow().clone();
+        if let Some(topology) = topology.filter(|_| checks.needs_evidence()) {
+            let collecting = spawn_blocking(move || {
+                checks.collect_evidence(&topology);
+                checks
+            });
+            checks = match collecting.await.map_err(|error| error.try_into_panic()) {
+                Ok(checks) => checks,
+                Err(Ok(panic)) => resume_unwind(panic),
+                Err(Err(_cancelled)) => return,
+            };
+        }
+        shared.tunnel_checks.send_replace(checks);
     }
 }
 

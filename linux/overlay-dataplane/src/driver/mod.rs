@@ -15,6 +15,7 @@ mod kernel_changes;
 pub(crate) mod lock;
 mod probes;
 pub(crate) mod reconciler;
+mod sampling;
 mod tasks;
 
 use std::{
@@ -40,11 +41,16 @@ use self::{
     kernel_changes::KernelChanges, lock::NamespaceLock, reconciler::Reconciler, tasks::Tasks,
 };
 use crate::{
-    Config, Connections, DataPlaneFailure, FailedObject, HostId, Report, State, Tunnel,
+    Config, Connections, DataPlaneFailure, FailedObject, HostId, NetworkId, Report, State, Tunnel,
     connections::{ConnectionMap, Departures},
     dns::DnsServers,
     health::{
-        echo::EchoRequest, host::HostProblems, path_mtu, stats::Counters, tunnels::TunnelChecks,
+        echo::EchoRequest,
+        host::HostProblems,
+        path_mtu,
+        samples::{PeerStatus, TunnelProbe},
+        stats::Counters,
+        tunnels::TunnelChecks,
     },
     kernel::{
         stale_flows::StaleFlows,
@@ -68,10 +74,10 @@ pub(crate) struct Shared {
     pub(crate) changed: Notify,
     /// The topology of the last pass.
     pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
-    /// `None` or closed while the socket for echoes is not open.
-    pub(crate) echo_requests: watch::Sender<Option<mpsc::UnboundedSender<EchoRequest>>>,
+    /// `None` or closed while the probe socket is not open.
+    pub(crate) probe_requests: watch::Sender<Option<mpsc::UnboundedSender<ProbeRequest>>>,
     /// What the probes show, by VTEP.
-    tunnels: Mutex<BTreeMap<IpAddr, Tunnel>>,
+    tunnels: Mutex<BTreeMap<IpAddr, (Tunnel, PeerStatus)>>,
     pub(crate) host_problems: watch::Sender<Arc<HostProblems>>,
     pub(crate) tunnel_checks: watch::Sender<TunnelChecks>,
     pub(crate) seal_session: Mutex<SealSession>,
@@ -92,6 +98,17 @@ pub(crate) enum Request {
     Stop,
 }
 
+/// A probe that a caller has asked for. Its reply channel is dropped if there is no result.
+#[derive(Debug)]
+pub(crate) enum ProbeRequest {
+    Echo(EchoRequest),
+    Survey {
+        host: HostId,
+        network: NetworkId,
+        reply: oneshot::Sender<TunnelProbe>,
+    },
+}
+
 impl Shared {
     pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
         let keeper_failure = KeeperFailure::default();
@@ -102,7 +119,7 @@ impl Shared {
             is_described: AtomicBool::new(false),
             changed: Notify::new(),
             topology: watch::Sender::new(None),
-            echo_requests: watch::Sender::new(None),
+            probe_requests: watch::Sender::new(None),
             tunnels: Mutex::default(),
             host_problems: watch::Sender::default(),
             tunnel_checks: watch::Sender::default(),
@@ -124,7 +141,7 @@ impl Shared {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn tunnels(&self) -> MutexGuard<'_, BTreeMap<IpAddr, Tunnel>> {
+    pub(crate) fn tunnels(&self) -> MutexGuard<'_, BTreeMap<IpAddr, (Tunnel, PeerStatus)>> {
         self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -137,8 +154,8 @@ impl Shared {
         let observed = self.tunnels();
         let mut tunnels = BTreeMap::new();
         for (host, peer) in topology.peers.iter().filter(|(_, peer)| !peer.is_down) {
-            let tunnel = observed.get(&peer.vtep).copied().unwrap_or_default();
-            tunnels.insert(host.clone(), tunnel);
+            let (tunnel, status) = observed.get(&peer.vtep).copied().unwrap_or_default();
+            tunnels.insert(host.clone(), tunnel.with_samples(status));
         }
         tunnels
     }

@@ -1,5 +1,4 @@
-//! Connects [`Discovery`] to its socket, the clock and the description. [`Echoes`] use the same
-//! socket.
+//! Connects [`Discovery`], [`Sampler`] and [`Echoes`] to their shared socket, the clock and the topology.
 
 use std::{
     collections::BTreeSet,
@@ -18,11 +17,13 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::Shared;
+use super::{ProbeRequest, Shared, sampling::HostEnvironment};
 use crate::{
+    TunnelState,
     health::{
         echo::Echoes,
         path_mtu::{Discovery, Message, Output},
+        samples::Sampler,
     },
     kernel::probe_rules::socket_addr,
     model::{topology::Topology, underlay::ProbeResults},
@@ -87,20 +88,39 @@ impl Driver {
     async fn probe(&mut self, socket: &Socket, mut topology: Arc<Topology>) -> Option<()> {
         let mut buffer = vec![0; u16::MAX.into()];
         let mut discovery = Discovery::new(self.results.mtu, now(), rand::random());
+        let mut sampler = Sampler::new(now(), rand::random());
         self.shared.tunnels().clear();
-        self.configure(&mut discovery, &topology);
+        self.configure(&mut discovery, &mut sampler, &topology);
 
         let mut echoes = Echoes::default();
-        let (sender, mut echo_requests) = mpsc::unbounded_channel();
-        self.shared.echo_requests.send_replace(Some(sender));
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        self.shared.probe_requests.send_replace(Some(sender));
+        let shared = Arc::clone(&self.shared);
 
         loop {
             while let Some(output) = discovery.poll_output() {
-                self.handle_output(output, &socket.sender, topology.vxlan_port)
+                self.handle_output(output, &mut sampler, &socket.sender, topology.vxlan_port)
                     .await;
             }
+            while let Some((peer, status)) = sampler.poll_output() {
+                shared.tunnels().entry(peer).or_default().1 = status;
 
-            let timeouts = [discovery.poll_timeout(), echoes.poll_timeout()];
+                // If the path MTU has shrunk, the networks should adapt before the loss is confirmed.
+                if status.has_passed == Some(false) {
+                    discovery.check_soon(now(), peer);
+                }
+            }
+
+            let env = HostEnvironment {
+                shared: &shared,
+                topology: &topology,
+                socket: &socket.sender,
+            };
+            let timeouts = [
+                sampler.poll_timeout(),
+                discovery.poll_timeout(),
+                echoes.poll_timeout(),
+            ];
             let deadline = timeouts.into_iter().flatten().min().map(Instant::from_std);
             tokio::select! {
                 received = socket.receiver.recv_from(&mut buffer) => {
@@ -108,14 +128,25 @@ impl Driver {
                     let payload = buffer.get(..len)?;
                     match Message::parse(payload, from.ip()) {
                         Some(message) => discovery.handle_input(now(), from.ip(), message),
-                        None => echoes.handle_datagram(payload),
+                        None => {
+                            sampler.handle_datagram(now(), &env, from, payload);
+                            echoes.handle_datagram(payload);
+                        }
                     }
                 }
-                Some(request) = echo_requests.recv() => {
-                    echoes.start(now(), &topology, request, rand::random());
-                }
+                Some(request) = requests.recv() => match request {
+                    ProbeRequest::Echo(echo) => echoes.start(now(), &topology, echo, rand::random()),
+                    ProbeRequest::Survey { host, network, reply } => {
+                        if let Some(peer) = topology.peers.get(&host)
+                            && let Some(template) = env.template(peer.vtep, &network)
+                        {
+                            sampler.request(now(), peer.vtep, template, reply);
+                        }
+                    }
+                },
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     discovery.handle_timeout(now());
+                    sampler.handle_timeout(now(), &env);
                     echoes.handle_timeout(now(), |vtep, datagram| {
                         let to = SocketAddr::new(vtep, topology.vxlan_port);
                         let _ = socket.sender.send_to(datagram, to); // an error is a lost echo
@@ -128,20 +159,27 @@ impl Driver {
                     if has_other_addr || next.vxlan_port != topology.vxlan_port {
                         return Some(());
                     }
-                    self.configure(&mut discovery, &next);
+                    self.configure(&mut discovery, &mut sampler, &next);
                     topology = next;
                 }
             }
         }
     }
 
-    fn configure(&self, discovery: &mut Discovery, topology: &Topology) {
+    fn configure(&self, discovery: &mut Discovery, sampler: &mut Sampler, topology: &Topology) {
         let vteps = vteps(topology);
         discovery.configure(now(), topology.underlay.mtu, &vteps);
+        sampler.configure(&vteps);
         self.shared.tunnels().retain(|vtep, _| vteps.contains(vtep));
     }
 
-    async fn handle_output(&mut self, output: Output, socket: &ProbeSocket, port: u16) {
+    async fn handle_output(
+        &mut self,
+        output: Output,
+        sampler: &mut Sampler,
+        socket: &ProbeSocket,
+        port: u16,
+    ) {
         match output {
             Output::Transmit { to, message } => {
                 // An error, such as `EMSGSIZE`, is a lost probe.
@@ -149,7 +187,10 @@ impl Driver {
             }
             Output::Measured { peer, mtu } => tracing::info!(%peer, mtu, "path MTU measured"),
             Output::Observed { peer, tunnel } => {
-                self.shared.tunnels().insert(peer, tunnel);
+                self.shared.tunnels().entry(peer).or_default().0 = tunnel;
+                let is_silent =
+                    matches!(tunnel.state, TunnelState::Silent | TunnelState::ReceiveOnly);
+                sampler.set_silent(peer, is_silent);
             }
             Output::PathMtu(mtu) => {
                 match mtu {

@@ -40,7 +40,7 @@ pub enum Severity {
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Cause {
-    /// The port of the tunnels is blocked between two hosts.
+    /// No tunnel packets get through between two hosts. A firewall is only one possible reason.
     BlockedTunnel,
     /// The network between two hosts drops packets that their interfaces allow.
     SmallPathMtu,

@@ -6,11 +6,13 @@
 
 pub(crate) mod cluster_view;
 pub(crate) mod echo;
+mod evidence;
 pub(crate) mod finding;
 pub(crate) mod host;
 mod names;
 pub(crate) mod path_mtu;
 pub(crate) mod presence;
+pub(crate) mod samples;
 pub(crate) mod stats;
 pub(crate) mod traffic;
 pub(crate) mod tunnels;
@@ -18,3 +20,4 @@ pub(crate) mod tunnels;
 pub use cluster_view::ClusterView;
 pub use host::check_forwarding;
 pub use names::list_names;
+pub use samples::{LossPattern, TunnelProbe};

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use overlay_linux::{proc_net, userspace::UserPlaneStats};
+use overlay_linux::{proc_net::DropCounters, userspace::UserPlaneStats};
 
 use crate::dns::QueryCounters;
 
@@ -115,40 +115,22 @@ fn by_name(drops: impl Iterator<Item = (impl fmt::Debug, u64)>) -> BTreeMap<Stri
     named
 }
 
-/// Leaves out the reasons that this kernel does not show.
+/// Omits the reasons that this kernel does not count.
 fn kernel_drops() -> BTreeMap<String, u64> {
-    let snmp = proc_net::read("snmp").unwrap_or_default();
-    let snmp6 = proc_net::read("snmp6").unwrap_or_default();
+    let counters = DropCounters::read();
 
     let mut drops = BTreeMap::new();
-    if let Some(count) = proc_net::table_counter("nf_conntrack", "drop") {
-        drops.insert("conntrack".to_owned(), count);
-    }
-
     for (reason, name) in [
-        ("no_route", "OutNoRoutes"),
-        ("too_big", "FragFails"),
-        ("reassembly_failed", "ReasmFails"),
+        ("conntrack", "ConntrackDrops"),
+        ("no_route", "IpOutNoRoutes"),
+        ("too_big", "IpFragFails"),
+        ("reassembly_failed", "IpReasmFails"),
     ] {
-        if let Some(ipv4) = snmp_counter(&snmp, "Ip:", name) {
-            let ipv6 = snmp6_counter(&snmp6, &format!("Ip6{name}")).unwrap_or(0);
-            drops.insert(reason.to_owned(), ipv4 + ipv6);
+        if let Some(count) = counters.0.get(name) {
+            drops.insert(reason.to_owned(), *count);
         }
     }
     drops
-}
-
-/// In `snmp`, each group has a line with names and one with values.
-pub(crate) fn snmp_counter(text: &str, group: &str, name: &str) -> Option<u64> {
-    let mut lines = text.lines().filter(|line| line.starts_with(group));
-    let column = lines.next()?.split(' ').position(|it| it == name)?;
-    lines.next()?.split(' ').nth(column)?.parse().ok()
-}
-
-/// In `snmp6`, each line has a name and a value.
-fn snmp6_counter(text: &str, name: &str) -> Option<u64> {
-    let mut words = text.split_whitespace().skip_while(|word| *word != name);
-    words.nth(1)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -156,16 +138,6 @@ mod tests {
     use overlay_core::DropReason;
 
     use super::*;
-
-    #[test]
-    fn counters_are_found_in_each_format_of_the_kernel() {
-        let snmp = "Icmp: InMsgs\nIcmp: 9\nIp: Forwarding FragFails\nIp: 1 7\n";
-        assert_eq!(snmp_counter(snmp, "Ip:", "FragFails"), Some(7));
-        assert_eq!(snmp_counter(snmp, "Ip:", "InMsgs"), None);
-
-        let snmp6 = "Ip6FragOKs   \t3\nIp6FragFails   \t4\n";
-        assert_eq!(snmp6_counter(snmp6, "Ip6FragFails"), Some(4));
-    }
 
     #[test]
     fn a_sum_keeps_the_count_of_a_removed_port() {

@@ -1,8 +1,6 @@
 //! The traffic of a network namespace, from counters that the kernel has anyway.
 
-use overlay_linux::proc_net;
-
-use crate::health::stats::snmp_counter;
+use overlay_linux::proc_net::{self, snmp_counter};
 
 /// What a network namespace has sent and received, with IPv4 and IPv6.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -40,8 +38,8 @@ impl Traffic {
 
     fn parse(devices: &str, snmp: &str) -> Option<Self> {
         let mut traffic = Self {
-            accepted_connections: snmp_counter(snmp, "Tcp:", "PassiveOpens")?,
-            opened_connections: snmp_counter(snmp, "Tcp:", "ActiveOpens")?,
+            accepted_connections: snmp_counter(snmp, "Tcp", "PassiveOpens")?,
+            opened_connections: snmp_counter(snmp, "Tcp", "ActiveOpens")?,
             ..Self::default()
         };
 

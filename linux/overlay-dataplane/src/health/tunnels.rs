@@ -1,57 +1,116 @@
-//! Turns the results of the [probes](super::path_mtu) into findings about the tunnels. Peers with the
-//! same fault share one finding.
+//! Turns the results of the [probes](super::path_mtu) and [samples](super::samples) into findings.
+//! Peers with the same symptom and the same cause share one finding.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use overlay_core::mtu::MIN_IPV6;
+use overlay_linux::{
+    link::{Netlink, Vxlan},
+    proc_net::DropCounters,
+};
 
 use super::{
     cluster_view::{ClusterView, host_name},
+    evidence::{Evidence, ProvenCause},
     names::list_names,
+    samples::Loss,
 };
 use crate::{Cause, Finding, HostId, Tunnel, TunnelState, model::topology::Topology};
 
 /// The time between two calls of [`TunnelChecks::round`].
 pub(crate) const ROUND: Duration = Duration::from_secs(2);
 
-/// Remembers how long each tunnel has had its fault. It counts rounds instead of time, so that a
-/// pause of this process does not look like a long outage.
+/// Tracks the faulty tunnels. It counts rounds instead of time, so that a pause of this process does
+/// not look like a long outage.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TunnelChecks(BTreeMap<HostId, Rounds>);
+pub(crate) struct TunnelChecks(BTreeMap<HostId, Record>);
 
-/// The number of consecutive rounds in which a tunnel had each fault.
-#[derive(Clone, Copy, Debug, Default)]
-struct Rounds {
+#[derive(Clone, Debug, Default)]
+struct Record {
+    /// The number of consecutive rounds without an answer.
     unanswered: u8,
+    /// The number of consecutive rounds with a small path MTU.
     small_mtu: u8,
+    loss: Option<Loss>,
+    /// The host's drop counters when the tunnel was first examined.
+    baseline: Option<DropCounters>,
+    evidence: Evidence,
+    rounds_since_evidence: u32,
 }
 
+/// What the probes have observed, regardless of its cause.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Fault {
-    /// Packets of this host do not arrive at the peer.
+enum Symptom {
+    /// This host's packets do not reach the peer.
     Outbound,
-    /// Packets of the peer do not arrive at this host.
+    /// The peer's packets do not reach this host.
     Inbound,
-    /// Some packets are lost, in either direction.
+    /// Some of this host's packets do not reach the peer.
     Lossy,
-    /// Packets of this host do not arrive if they are larger than `mtu`.
+    /// This host's packets do not reach the peer if they are larger than `mtu`.
     SmallMtu { mtu: u16, interface_mtu: u16 },
 }
 
-/// The hosts at one end of some tunnels, as lists for a text.
+/// The hosts at one end of some tunnels, formatted as lists.
 struct End {
     names: String,
     addresses: String,
 }
 
+/// The tunnels that share a finding. The details in its text are those of the first one.
+struct Group<'a> {
+    topology: &'a Topology,
+    own: End,
+    peers: End,
+    first: End,
+    record: &'a Record,
+    cause: Option<ProvenCause>,
+}
+
 impl TunnelChecks {
     pub(crate) fn round(&mut self, tunnels: &BTreeMap<HostId, Tunnel>) {
-        self.0.retain(|host, _| tunnels.contains_key(host));
+        let mut previous = std::mem::take(&mut self.0);
 
         for (host, tunnel) in tunnels {
-            let rounds = self.0.entry(host.clone()).or_default();
-            rounds.unanswered = outage(tunnel).map_or(0, |_| rounds.unanswered.saturating_add(1));
-            rounds.small_mtu = small_mtu(tunnel).map_or(0, |_| rounds.small_mtu.saturating_add(1));
+            if outage(tunnel).or(small_mtu(tunnel)).is_none() && tunnel.loss.is_none() {
+                continue;
+            }
+            let mut record = previous.remove(host).unwrap_or_default();
+            record.unanswered = outage(tunnel).map_or(0, |_| record.unanswered.saturating_add(1));
+            record.small_mtu = small_mtu(tunnel).map_or(0, |_| record.small_mtu.saturating_add(1));
+            record.loss = tunnel.loss;
+            record.rounds_since_evidence = record.rounds_since_evidence.saturating_add(1);
+            self.0.insert(host.clone(), record);
+        }
+    }
+
+    pub(crate) fn needs_evidence(&self) -> bool {
+        self.0.values().any(Record::loses_packets)
+    }
+
+    /// Asks the kernel about the tunnels whose evidence is the oldest. It blocks.
+    pub(crate) fn collect_evidence(&mut self, topology: &Topology) {
+        let Ok(netlink) = Netlink::open() else {
+            return;
+        };
+        let counters = DropCounters::read();
+
+        let mut records: Vec<_> = self
+            .0
+            .iter_mut()
+            .filter(|(_, it)| it.loses_packets())
+            .collect();
+        records.sort_by_key(|(_, it)| std::cmp::Reverse(it.rounds_since_evidence));
+        for (host, record) in records.into_iter().take(EXAMINED_PER_ROUND) {
+            let Some(peer) = topology.peers.get(host) else {
+                continue;
+            };
+            let drops = counters.since(record.baseline.get_or_insert_with(|| counters.clone()));
+            let port = record
+                .loss
+                .map_or(Vxlan::SOURCE_PORTS.start, |it| it.source_port);
+            record.evidence = Evidence::collect(&netlink, topology, peer.vtep, port, drops);
+            record.rounds_since_evidence = 0;
         }
     }
 
@@ -61,75 +120,100 @@ impl TunnelChecks {
         topology: &Topology,
         view: &dyn ClusterView,
     ) -> Vec<Finding> {
-        let mut groups: BTreeMap<Fault, Vec<(&HostId, IpAddr)>> = BTreeMap::new();
-        for (host, peer) in &topology.peers {
-            let Some(tunnel) = tunnels.get(host) else {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (host, record) in &self.0 {
+            let Some((tunnel, peer)) = tunnels.get(host).zip(topology.peers.get(host)) else {
                 continue;
             };
-            for fault in self.faults(host, tunnel, view) {
-                groups.entry(fault).or_default().push((host, peer.vtep));
+            for symptom in self.symptoms(host, tunnel, view) {
+                let key = (symptom, record.cause_of(symptom));
+                groups.entry(key).or_default().push((host, peer.vtep));
             }
         }
 
-        let own = End::new(&[(&topology.host, topology.vtep)], view);
-        let port = topology.vxlan_port;
-        let interface = topology
-            .underlay
-            .interface
-            .as_deref()
-            .unwrap_or("INTERFACE");
-
-        let findings = groups.into_iter().map(|(fault, peers)| {
-            let peers = End::new(&peers, view);
-            match fault {
-                Fault::Outbound => explain_block(port, &own, &peers),
-                Fault::Inbound => explain_block(port, &peers, &own),
-                Fault::Lossy => explain_loss(port, &own.names, &peers.names, interface),
-                Fault::SmallMtu { mtu, interface_mtu } => {
-                    explain_mtu(&own.names, &peers.names, mtu, interface_mtu, interface)
-                }
-            }
+        let findings = groups.into_iter().filter_map(|((symptom, cause), peers)| {
+            let first = *peers.first()?;
+            let group = Group {
+                topology,
+                own: End::new(&[(&topology.host, topology.vtep)], view),
+                peers: End::new(&peers, view),
+                first: End::new(&[first], view),
+                record: self.0.get(first.0)?,
+                cause,
+            };
+            Some(match symptom {
+                Symptom::Outbound => group.explain_outage(&group.own, &group.peers),
+                Symptom::Inbound => group.explain_outage(&group.peers, &group.own),
+                Symptom::Lossy => group.explain_loss(group.record.loss?),
+                Symptom::SmallMtu { mtu, interface_mtu } => explain_mtu(
+                    &group.own.names,
+                    &group.peers.names,
+                    mtu,
+                    interface_mtu,
+                    group.interface(),
+                ),
+            })
         });
         findings.collect()
     }
 
-    fn faults(&self, host: &HostId, tunnel: &Tunnel, view: &dyn ClusterView) -> Vec<Fault> {
-        let rounds = self.0.get(host).copied().unwrap_or_default();
-        let is_long_outage = rounds.unanswered > ROUNDS_OF_A_RESTART;
+    fn symptoms(&self, host: &HostId, tunnel: &Tunnel, view: &dyn ClusterView) -> Vec<Symptom> {
+        let Some(record) = self.0.get(host) else {
+            return Vec::new();
+        };
+        let is_long_outage = record.unanswered > ROUNDS_OF_A_RESTART;
 
-        if let Some(fault) = outage(tunnel)
+        if let Some(symptom) = outage(tunnel)
             && view.has_kept_running(host).unwrap_or(is_long_outage)
         {
-            return vec![fault];
+            return vec![symptom];
         }
 
-        let mut faults = Vec::new();
-        if tunnel.is_lossy && !is_long_outage {
-            faults.push(Fault::Lossy);
+        let mut symptoms = Vec::new();
+        if tunnel.is_lossy && record.loss.is_some() && !is_long_outage {
+            symptoms.push(Symptom::Lossy);
         }
 
-        // After a change of an interface, the measurement lags for a moment.
-        if rounds.small_mtu > 1 {
-            faults.extend(small_mtu(tunnel));
+        // The measurement lags for a moment after the MTU of an interface has changed.
+        if record.small_mtu > 1 {
+            symptoms.extend(small_mtu(tunnel));
         }
-        faults
+        symptoms
     }
 }
 
-/// Each data plane probes all others. So if nothing arrives from a peer that runs, its packets are
-/// the ones that are dropped.
-const fn outage(tunnel: &Tunnel) -> Option<Fault> {
+impl Record {
+    const fn loses_packets(&self) -> bool {
+        self.unanswered > 0 || self.loss.is_some()
+    }
+
+    /// The proven cause, provided that it can produce this symptom.
+    fn cause_of(&self, symptom: Symptom) -> Option<ProvenCause> {
+        let cause = self.evidence.cause;
+        match symptom {
+            Symptom::Lossy if self.loss?.probe.has_bad_checksums() => {
+                Some(ProvenCause::BadChecksums)
+            }
+            Symptom::Lossy | Symptom::Outbound => cause.filter(|it| *it == ProvenCause::NoRoute),
+            Symptom::Inbound => cause,
+            Symptom::SmallMtu { .. } => None,
+        }
+    }
+}
+
+/// Every host probes all others, so silence from a running peer means that its packets are being lost.
+const fn outage(tunnel: &Tunnel) -> Option<Symptom> {
     match tunnel.state {
         TunnelState::Unknown | TunnelState::Up => None,
-        TunnelState::ReceiveOnly => Some(Fault::Outbound),
-        TunnelState::Silent => Some(Fault::Inbound),
+        TunnelState::ReceiveOnly => Some(Symptom::Outbound),
+        TunnelState::Silent => Some(Symptom::Inbound),
     }
 }
 
-fn small_mtu(tunnel: &Tunnel) -> Option<Fault> {
+fn small_mtu(tunnel: &Tunnel) -> Option<Symptom> {
     let (mtu, interface_mtu) = tunnel.mtu.zip(tunnel.interface_mtu)?;
     let is_small = tunnel.state == TunnelState::Up && mtu < interface_mtu;
-    is_small.then_some(Fault::SmallMtu { mtu, interface_mtu })
+    is_small.then_some(Symptom::SmallMtu { mtu, interface_mtu })
 }
 
 impl End {
@@ -141,29 +225,85 @@ impl End {
     }
 }
 
-fn explain_block(port: u16, from: &End, to: &End) -> Finding {
-    let link = format!("{port}/udp from {} to {}", from.names, to.names);
-    let problem = format!(
-        "{link} is blocked, so tasks on these nodes cannot reach each other, and published ports \
-         fail for some connections"
-    );
-    let remedy = format!(
-        "Allow {port}/udp from {} to {} in the firewalls of these hosts and of the network between \
-         them, such as a cloud's security groups",
-        from.addresses, to.addresses,
-    );
-    Finding::new(Cause::BlockedTunnel, problem, remedy).about(link)
-}
+impl Group<'_> {
+    fn explain_outage(&self, from: &End, to: &End) -> Finding {
+        let port = self.topology.vxlan_port;
+        let link = format!("{port}/udp from {} to {}", from.names, to.names);
+        let seen = format!(
+            "{link} does not get through, so tasks on these nodes cannot reach each other and some \
+             connections to published ports fail"
+        );
+        let checks = format!(
+            "Check the routes of both hosts, and that firewalls, cloud security groups and NAT gateways \
+             pass {port}/udp from {} to {}",
+            from.addresses, to.addresses,
+        );
+        self.finding(Cause::BlockedTunnel, seen, &checks)
+            .about(link)
+    }
 
-fn explain_loss(port: u16, own: &str, peers: &str, interface: &str) -> Finding {
-    let link = format!("{port}/udp between {own} and {peers}");
-    let problem =
-        format!("{link} loses packets, so connections between their tasks are slow or time out");
-    let remedy = format!(
-        "Look for an overloaded or faulty link, or a rate limit, between these hosts. \
-         On {own}, \"ip -s link show dev {interface}\" and \"tc -s qdisc show dev {interface}\" count errors and drops"
-    );
-    Finding::new(Cause::LossyTunnel, problem, remedy).about(link)
+    fn explain_loss(&self, loss: Loss) -> Finding {
+        let network = match self.topology.networks().find(|(_, it)| it.vni == loss.vni) {
+            Some((id, _)) => id.to_string(),
+            None => loss.vni.to_string(),
+        };
+
+        let port = self.topology.vxlan_port;
+        let link = format!("{port}/udp from {} to {}", self.own.names, self.peers.names);
+        let seen = format!(
+            "{link} loses packets, so connections between their tasks can be slow or fail. On the way \
+             to {} in network {network}, {}",
+            self.first.names, loss.probe,
+        );
+        let checks = loss.probe.what_to_check(self.interface());
+        self.finding(Cause::LossyTunnel, seen, &checks).about(link)
+    }
+
+    /// Adds the proven cause and its remedy to what was `seen`, or else admits that there is none.
+    fn finding(&self, kind: Cause, seen: String, checks: &str) -> Finding {
+        let (own, peer, interface) = (&self.own.names, &self.first.names, self.interface());
+
+        let (cause, remedy) = match self.cause {
+            None => {
+                let observations = self.record.evidence.observations(own, peer, interface);
+                let remedy = format!("The cause is unknown to {own}. {observations}{checks}");
+                return Finding::new(kind, seen, remedy);
+            }
+            Some(ProvenCause::NoRoute) => (
+                format!(
+                    "{own} has no usable route for tunnel packets to {}",
+                    self.peers.addresses
+                ),
+                format!(
+                    "Correct the routing tables of {own}; see \"ip rule\" and \"ip route show table all\""
+                ),
+            ),
+            Some(ProvenCause::ReversePathFilter) => (
+                format!(
+                    "The reverse path filter of {own} drops these packets, because its route back to {peer} does not use {interface}"
+                ),
+                format!(
+                    "Make the routes symmetric, or run \"sysctl -w net/ipv4/conf/{interface}/rp_filter=2\" on {own}"
+                ),
+            ),
+            Some(ProvenCause::BadChecksums) => (
+                format!("They reach {peer} with a bad UDP checksum (UdpInCsumErrors)"),
+                self.record
+                    .loss
+                    .map(|it| it.probe.advice(interface))
+                    .unwrap_or_default(),
+            ),
+        };
+        Finding::new(kind, format!("{seen}. {cause}"), remedy)
+    }
+
+    fn interface(&self) -> &str {
+        self.topology
+            .underlay
+            .interface
+            .as_deref()
+            .unwrap_or("INTERFACE")
+    }
 }
 
 fn explain_mtu(own: &str, peers: &str, mtu: u16, interface_mtu: u16, interface: &str) -> Finding {
@@ -183,6 +323,8 @@ fn explain_mtu(own: &str, peers: &str, mtu: u16, interface_mtu: u16, interface: 
 
 /// A peer may be unreachable for this many rounds while it restarts, or until it is marked as down.
 const ROUNDS_OF_A_RESTART: u8 = 10;
+/// Bounds the work during a partition, when many tunnels fail at once.
+const EXAMINED_PER_ROUND: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -201,13 +343,16 @@ mod tests {
             for _ in 0..rounds {
                 checks.round(&BTreeMap::from([(host.clone(), tunnel)]));
             }
-            checks.faults(&host, &tunnel, &DefaultView)
+            checks.symptoms(&host, &tunnel, &DefaultView)
         };
 
         assert_eq!(faults_after(ROUNDS_OF_A_RESTART, TunnelState::Silent), []);
         assert_eq!(faults_after(1, TunnelState::Up), []);
         assert_eq!(faults_after(ROUNDS_OF_A_RESTART, TunnelState::Silent), []);
-        assert_eq!(faults_after(1, TunnelState::Silent), [Fault::Inbound]);
-        assert_eq!(faults_after(1, TunnelState::ReceiveOnly), [Fault::Outbound]);
+        assert_eq!(faults_after(1, TunnelState::Silent), [Symptom::Inbound]);
+        assert_eq!(
+            faults_after(1, TunnelState::ReceiveOnly),
+            [Symptom::Outbound]
+        );
     }
 }

@@ -14,6 +14,7 @@ use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Nft, Rule, Ruleset, Set,
 
 use crate::{
     HostId,
+    kernel::probe_rules::SAMPLE_MAC,
     model::{ip_fields::IpFields, topology::Topology},
 };
 
@@ -61,6 +62,7 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
         .when(Field::UdpDestination, topology.vxlan_port)
         .when_in_set(Field::VxlanVni, "vnis")
         .then(Statement::NoTrack)
+        .unless(Field::VxlanEtherSource, SAMPLE_MAC)
         .when_in_set(ip.destination, SET);
     ruleset
         .table(ip.table(TABLE))

@@ -3,9 +3,56 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{State, workloads::AttachedWorkload};
-use crate::{Peer, PortKey, Workload, WorkloadId, model::tables};
+use crate::{NetworkId, Peer, PortKey, Workload, WorkloadId, model::tables};
 
 impl State {
+    /// Whether the host with this VTEP has an endpoint in a network.
+    pub(crate) fn has_endpoint_at(&self, network: &NetworkId, vtep: IpAddr) -> bool {
+        self.networks
+            .get(network)
+            .is_some_and(|it| it.flood_list.get(&vtep).is_some())
+    }
+
+    /// Some addresses of a network's endpoints behind a VTEP, each with a port that it is known to serve.
+    pub(crate) fn servers_at(
+        &self,
+        network: &NetworkId,
+        vtep: IpAddr,
+    ) -> Vec<(IpAddr, Option<u16>)> {
+        // This runs periodically, so its cost must not grow with the network.
+        const MAX_ENDPOINTS: usize = 128;
+
+        let endpoints = self
+            .networks
+            .get(network)
+            .into_iter()
+            .flat_map(|it| it.endpoints.values());
+        let mut servers = Vec::new();
+        for endpoint in endpoints.take(MAX_ENDPOINTS) {
+            if self
+                .hosts
+                .get(&endpoint.host)
+                .is_some_and(|it| it.vtep == vtep)
+            {
+                let service = endpoint
+                    .service
+                    .as_ref()
+                    .and_then(|id| self.services.get(id));
+                let port = service
+                    .and_then(|it| it.service.ports.first())
+                    .map(|it| it.target);
+                servers.extend(
+                    endpoint
+                        .interface
+                        .addresses
+                        .iter()
+                        .map(|addr| (*addr, port)),
+                );
+            }
+        }
+        servers
+    }
+
     /// The workload with this address in one of the networks of a local namespace. If there is none,
     /// the last one that had it.
     pub(crate) fn peer_in_networks_of(&self, namespace: u64, addr: IpAddr) -> Option<Peer> {

@@ -236,6 +236,10 @@ impl Link {
 }
 
 impl Vxlan {
+    /// The outer source ports, which spread flows across network paths and receive queues. The range
+    /// is far smaller than the kernel's default because each port can occupy a conntrack entry.
+    pub const SOURCE_PORTS: std::ops::Range<u16> = 49_152..49_152 + 256;
+
     /// A device for port 4789, without proxy and learning.
     #[must_use]
     pub const fn new(vni: Vni, local: IpAddr) -> Self {

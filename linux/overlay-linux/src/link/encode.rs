@@ -182,7 +182,7 @@ fn vxlan_options(vxlan: &Vxlan) -> Vec<InfoVxlan> {
             IpAddr::V6(local) => InfoVxlan::Local6(local),
         },
         InfoVxlan::Port(vxlan.port),
-        InfoVxlan::PortRange(SOURCE_PORTS),
+        InfoVxlan::PortRange((Vxlan::SOURCE_PORTS.start, Vxlan::SOURCE_PORTS.end)),
         InfoVxlan::Learning(vxlan.learning),
         InfoVxlan::Proxy(vxlan.proxy),
         InfoVxlan::UDPCsum(true),
@@ -374,10 +374,6 @@ fn header_table(table: u32) -> u8 {
     u8::try_from(table).unwrap_or(0)
 }
 
-/// The source ports of VXLAN packets, which distribute the flows over paths and queues. Each one is
-/// an entry in the host's connection tracking. With the kernel's default of 28,232 ports, each new
-/// connection in a tunnel would add entries.
-const SOURCE_PORTS: (u16, u16) = (49_152, 49_152 + 256);
 /// `NETNSA_NSID_NOT_ASSIGNED`.
 const NSID_NOT_ASSIGNED: i32 = -1;
 /// Programs add routes for multicast with the metric 0. Those must neither fail nor be replaced.

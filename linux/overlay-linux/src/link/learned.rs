@@ -14,6 +14,26 @@ use super::{decode, encode};
 use crate::netlink::RequestError;
 
 impl Netlink {
+    /// The MAC address that the neighbour table has for `ip`, or `None` if it is unresolved.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
+    pub fn neighbour_mac(&self, dev: &LinkName, ip: IpAddr) -> Result<Option<MacAddr>, LinkError> {
+        let link = self.existing_link(dev)?;
+        let request = Message::GetNeighbour(NeighbourMessage::default());
+
+        for message in self.list_of("neighbours", &request)? {
+            if let Message::NewNeighbour(message) = message
+                && let Some(entry) = decode::resolved_neighbour(&message)
+                && (entry.index, entry.ip) == (link.index, ip)
+            {
+                return Ok(Some(entry.mac));
+            }
+        }
+        Ok(None)
+    }
+
     /// Deletes the learned neighbours of a link for which `keep` returns false, so that the kernel
     /// asks for their MAC addresses again. Permanent entries stay. Returns the number of deletions.
     ///

@@ -21,6 +21,7 @@ mod group;
 mod handle;
 mod interface;
 mod learned;
+mod lookup;
 mod name;
 mod observe;
 mod observed;
@@ -41,6 +42,7 @@ pub use group::LinkGroup;
 pub use handle::Netlink;
 pub use handle::watch::NamespaceVersion;
 pub use interface::Interface;
+pub use lookup::{ResolvedRoute, RouteDecision, RouteQuery};
 pub use name::{LinkName, LinkNameError};
 pub use observed::{
     Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, OrphanMacvlan,
@@ -49,5 +51,4 @@ pub use op::{Change, Op};
 pub use overlay_core::MacAddr;
 pub use ownership::Ownership;
 pub use plan::plan;
-pub use query::ResolvedRoute;
 pub use route::{IpVersion, Mark, Route, Rule};

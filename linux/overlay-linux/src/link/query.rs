@@ -1,31 +1,7 @@
-use std::net::IpAddr;
-
-use ipnet::IpNet;
-use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::route::{RouteAttribute, RouteMessage};
-use nix::errno::Errno;
-
-use super::decode;
-use super::encode::address_family;
 use super::error::LinkError;
 use super::handle::Netlink;
 use super::interface::Interface;
-use super::name::LinkName;
-use super::route::{IpVersion, Route, Rule};
-use crate::netlink::RequestError;
-
-/// The route that the kernel selects for a destination.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ResolvedRoute {
-    /// The outgoing interface.
-    pub dev: LinkName,
-    /// The source address.
-    pub src: Option<IpAddr>,
-    /// The next hop; `None`: the destination is on the link.
-    pub via: Option<IpAddr>,
-    /// The MTU of the route, or else of the interface, in bytes.
-    pub mtu: u32,
-}
+use super::route::{Route, Rule};
 
 impl Netlink {
     /// All interfaces, ordered by index.
@@ -57,55 +33,6 @@ impl Netlink {
     pub fn interface(&self, name: &str) -> Result<Option<Interface>, LinkError> {
         let mut interfaces = self.interfaces()?.into_iter();
         Ok(interfaces.find(|interface| interface.name.as_str() == name))
-    }
-
-    /// The route that the kernel selects for packets to `ip`; `None`: there is no route.
-    ///
-    /// # Errors
-    ///
-    /// [`LinkError`] if the kernel rejects the request.
-    pub fn route_to(&self, ip: IpAddr) -> Result<Option<ResolvedRoute>, LinkError> {
-        let mut request = RouteMessage::default();
-        request.header.address_family = address_family(IpVersion::of(ip));
-        request.header.destination_prefix_length = IpNet::from(ip).prefix_len();
-        request
-            .attributes
-            .push(RouteAttribute::Destination(ip.into()));
-
-        let reply = match self.request(&RouteNetlinkMessage::GetRoute(request), 0) {
-            Err(RequestError::Rejected {
-                errno: Errno::ENETUNREACH | Errno::EHOSTUNREACH,
-                ..
-            }) => {
-                return Ok(None);
-            }
-            reply => {
-                reply.map_err(|error| LinkError::new(format!("route to {ip}"), None, error))?
-            }
-        };
-
-        let route = reply.into_iter().find_map(|message| {
-            if let RouteNetlinkMessage::NewRoute(message) = message {
-                decode::route(&message)
-            } else {
-                None
-            }
-        });
-        let Some(route) = route else {
-            return Ok(None);
-        };
-
-        let table = self.link_table()?;
-        let Some(link) = route.index.and_then(|index| table.links.get(&index)) else {
-            return Ok(None);
-        };
-
-        Ok(Some(ResolvedRoute {
-            dev: link.name.clone(),
-            src: route.route.src,
-            via: route.route.via,
-            mtu: route.route.mtu.unwrap_or(link.mtu),
-        }))
     }
 
     /// The unicast routes of the main table, ordered by destination and metric.

@@ -60,6 +60,8 @@ pub enum Field {
     VxlanVni,
     /// The destination of the frame in a VXLAN packet. Match VXLAN's UDP port first.
     VxlanEtherDestination,
+    /// The source of the frame in a VXLAN packet. Match VXLAN's UDP port first.
+    VxlanEtherSource,
     /// The EtherType of the frame in a VXLAN packet. Match VXLAN's UDP port first.
     VxlanEtherType,
     /// The type of the route to the packet's destination: [`Field::LOCAL`] if it is an address of
@@ -152,6 +154,7 @@ impl Field {
             Self::EtherSource
             | Self::EtherDestination
             | Self::ArpSenderMac
+            | Self::VxlanEtherSource
             | Self::VxlanEtherDestination => Type::Ether,
             Self::IpSource
             | Self::IpDestination

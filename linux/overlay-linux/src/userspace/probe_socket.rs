@@ -50,6 +50,28 @@ impl ProbeSocket {
         Ok(Self { fd, source })
     }
 
+    /// Binds a socket that is only used for sending. Unlike those of [`open`](Self::open), its datagrams
+    /// may be fragmented, just like real tunnel packets.
+    ///
+    /// # Errors
+    ///
+    /// The address is in use, or the process lacks `CAP_NET_ADMIN`.
+    pub fn open_sender(local: SocketAddr, source: IpAddr) -> io::Result<Self> {
+        let fd = underlay::open(local)?;
+        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
+        underlay::bind(fd.as_fd(), local)?;
+        Ok(Self { fd, source })
+    }
+
+    /// The number of datagrams that this socket has dropped, because of a full buffer or a bad checksum.
+    ///
+    /// # Errors
+    ///
+    /// Those of `getsockopt`.
+    pub fn drops(&self) -> io::Result<u64> {
+        sys::drops(self.fd.as_fd())
+    }
+
     /// Sends a datagram.
     ///
     /// # Errors

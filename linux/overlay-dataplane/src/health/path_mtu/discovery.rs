@@ -10,7 +10,6 @@ use std::{
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
-    loss::Losses,
     message::{Kind, Message},
     search::{MIN_SIZE, Outcome, Search},
     tunnel::{History, Tunnel, TunnelState},
@@ -66,7 +65,6 @@ struct Peer {
     /// The MTU of its interface, from its last ack.
     interface_mtu: Option<u16>,
     history: History,
-    losses: Losses,
     search: Option<Search>,
     /// Its entry in `rounds` if it has a search, and otherwise in `checks`.
     deadline: Instant,
@@ -126,7 +124,6 @@ impl Discovery {
                 limit: None,
                 interface_mtu: None,
                 history: History::default(),
-                losses: Losses::default(),
                 search: None,
                 deadline,
                 is_check_due: false,
@@ -287,8 +284,6 @@ impl Discovery {
             Outcome::NextRound => return self.start_round(now, vtep),
             Outcome::NoAnswer => self.end_search(now, vtep),
             Outcome::Found(mtu) => {
-                let is_loss = search.has_narrowed() && peer.measured == Some(mtu);
-                peer.losses.record(is_loss);
                 self.end_search(now, vtep);
                 self.set_measured(now, vtep, mtu);
             }
@@ -305,12 +300,10 @@ impl Discovery {
         }
 
         // A tunnel with a fault is checked more often, so that its finding begins and ends soon.
-        let interval = if !peer.history.is_answering() {
-            self.shared_interval(CHECK_INTERVAL, |peer| !peer.history.is_answering())
-        } else if peer.losses.has_any() {
-            self.shared_interval(INTERVAL_AFTER_LOSS, |peer| peer.losses.has_any())
-        } else {
+        let interval = if peer.history.is_answering() {
             self.check_interval()
+        } else {
+            self.outage_interval()
         };
 
         let Some(peer) = self.peers.get_mut(&vtep) else {
@@ -329,10 +322,10 @@ impl Discovery {
         CHECK_INTERVAL.max(CHECK_SPACING * count)
     }
 
-    /// The interval for the peers with one kind of fault. Together they get ten checks per second.
-    fn shared_interval(&self, shortest: Duration, has_fault: impl Fn(&Peer) -> bool) -> Duration {
-        let count = self.peers.values().filter(|peer| has_fault(peer)).count();
-        shortest.max(SHORT_SPACING * u32::try_from(count).unwrap_or(u32::MAX))
+    /// The interval for peers that do not answer. Together they get at most ten checks per second.
+    fn outage_interval(&self) -> Duration {
+        let silent = self.peers.values().filter(|it| !it.history.is_answering());
+        CHECK_INTERVAL.max(SHORT_SPACING * u32::try_from(silent.count()).unwrap_or(u32::MAX))
     }
 
     fn report_tunnel(&mut self, now: Instant, vtep: IpAddr) {
@@ -345,8 +338,8 @@ impl Discovery {
             round_trip: peer.history.round_trip(),
             mtu: peer.measured,
             interface_mtu: peer.interface_mtu.map(|mtu| mtu.min(self.interface_mtu)),
-            is_lossy: peer.losses.is_lossy(),
             last_heard: peer.history.last_heard(),
+            ..Tunnel::default()
         };
         self.outputs
             .push_back(Output::Observed { peer: vtep, tunnel });
@@ -392,7 +385,7 @@ impl Discovery {
         }
     }
 
-    fn check_soon(&mut self, now: Instant, vtep: IpAddr) {
+    pub(crate) fn check_soon(&mut self, now: Instant, vtep: IpAddr) {
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
         };
@@ -430,6 +423,4 @@ const ROUND_SPACING: Duration = Duration::from_millis(5);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A round ends this long after its first ack. Later acks still count for its search.
 const REORDER_WINDOW: Duration = Duration::from_millis(30);
-/// After a loss, frequent checks tell an accident from a lossy tunnel.
-const INTERVAL_AFTER_LOSS: Duration = Duration::from_millis(500);
 const FORMER_RESULT_LIFETIME: Duration = Duration::from_secs(10);

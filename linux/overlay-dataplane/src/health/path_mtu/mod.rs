@@ -17,7 +17,6 @@
 //! | `message` | probes and acks on the wire |
 //! | `search` | which sizes are sent to one host, and what their loss proves |
 //! | `tunnel` | in which directions packets pass, and how long they take |
-//! | `loss` | whether some packets are lost |
 //! | `discovery` | when each host is probed, and the result for the cluster; no I/O |
 //!
 //! The socket, the clock and the file that keeps the result over a restart are in `driver::probes`.
@@ -27,7 +26,6 @@
 mod discovery;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod loss;
 mod message;
 mod search;
 #[cfg(test)]

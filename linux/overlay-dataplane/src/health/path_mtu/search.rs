@@ -25,8 +25,6 @@ pub(super) struct Search {
     /// The probes of this round, the smallest last.
     sizes: Vec<u16>,
     is_answered: bool,
-    /// Whether the first round has not confirmed the former result.
-    has_narrowed: bool,
     /// The answered rounds since `passed` has grown.
     confirmations: u8,
     silent_rounds: u8,
@@ -59,7 +57,6 @@ impl Search {
             lost: max,
             sizes,
             is_answered: false,
-            has_narrowed: false,
             confirmations: 0,
             silent_rounds: 0,
         }
@@ -78,10 +75,6 @@ impl Search {
     /// Whether the largest possible probe has passed, so that further acks can add nothing.
     pub(super) const fn is_complete(&self) -> bool {
         self.passed == self.max
-    }
-
-    pub(super) const fn has_narrowed(&self) -> bool {
-        self.has_narrowed
     }
 
     /// Takes the ack of a probe of any round. Returns whether it is the first answer of this one.
@@ -122,7 +115,6 @@ impl Search {
             return Outcome::NoAnswer;
         }
 
-        self.has_narrowed = true;
         self.plan_round();
         Outcome::NextRound
     }

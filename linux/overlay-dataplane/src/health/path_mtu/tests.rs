@@ -68,41 +68,6 @@ fn a_lossy_path_is_measured_exactly_and_keeps_its_result_while_it_is_dead() {
 }
 
 #[test]
-fn a_loss_of_30_percent_is_usually_seen_within_30_seconds_and_ends_with_its_cause() {
-    let mut seen_in_time = 0;
-    for seed in 0..100 {
-        let mut world = World::new(seed, 2, 1500);
-        world.run_for(10);
-
-        world.loss = 0.3;
-        world.run_for(28);
-        seen_in_time += u32::from(world.has_lossy_tunnel());
-        world.run_for(120);
-        assert!(world.has_lossy_tunnel(), "seed {seed}");
-
-        world.loss = 0.0;
-        world.run_for(25);
-        assert!(!world.has_lossy_tunnel(), "seed {seed}");
-    }
-    assert!(seen_in_time >= 85, "{seen_in_time} of 100");
-}
-
-#[test]
-fn outages_restarts_and_changes_of_the_mtu_are_no_losses() {
-    let mut world = World::new(0, 2, 1500);
-    for mtu in [1380, 1500, 900, 1400].repeat(5) {
-        world.paths.insert((0, 1), mtu);
-        world.run_for(6);
-        world.loss = 1.0;
-        world.run_for(2);
-        world.loss = 0.0;
-        world.restart(1, 1500);
-        world.run_for(6);
-        assert!(!world.has_lossy_tunnel());
-    }
-}
-
-#[test]
 fn both_ends_see_which_direction_is_blocked() {
     use TunnelState::{ReceiveOnly, Silent, Up};
 
@@ -311,10 +276,6 @@ impl World {
                 .fold(end, Instant::min)
                 .max(self.now);
         }
-    }
-
-    fn has_lossy_tunnel(&self) -> bool {
-        self.tunnels.values().any(|tunnel| tunnel.is_lossy)
     }
 
     fn drain(&mut self, host: usize) {

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::health::samples::{Loss, PeerStatus};
+
 /// The tunnel to another host, from [`DataPlane::tunnels`](crate::DataPlane::tunnels).
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
@@ -16,9 +18,12 @@ pub struct Tunnel {
     /// The smaller MTU of the two hosts' interfaces. If [`mtu`](Self::mtu) is less than this, the
     /// network between them drops large packets.
     pub interface_mtu: Option<u16>,
-    /// Whether some packets are lost, in either direction: in 3 of the last 32 checks, one probe was
-    /// answered and another was not. It ends after 32 checks without such a loss.
+    /// Whether test packets that look like real traffic are repeatedly lost on the way to the other host.
     pub is_lossy: bool,
+    /// Whether all of the latest test packets arrived. `None` if the other host has not reported on
+    /// them, for example because it has not had its turn yet or runs an older version.
+    pub passes_traffic: Option<bool>,
+    pub(crate) loss: Option<Loss>,
     /// When the last probe or ack of the other host has arrived. Its data plane was running then.
     pub last_heard: Option<Instant>,
 }
@@ -35,6 +40,19 @@ pub enum TunnelState {
     ReceiveOnly,
     /// Nothing arrives from the other host.
     Silent,
+}
+
+impl Tunnel {
+    /// Adds the results of the surveys to those of the path MTU probes.
+    pub(crate) const fn with_samples(mut self, status: PeerStatus) -> Self {
+        if status.answers_on_other_ports {
+            self.state = TunnelState::Up;
+        }
+        self.is_lossy = status.loss.is_some();
+        self.passes_traffic = status.has_passed;
+        self.loss = status.loss;
+        self
+    }
 }
 
 /// The recent probes and acks of one peer.

@@ -8,9 +8,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, Statement, Verdict};
 
-use crate::model::{ip_fields::IpFields, topology::Topology};
+use crate::{
+    MacAddr,
+    model::{ip_fields::IpFields, topology::Topology},
+};
 
-/// Adds the rules that pass probes, acks and [echoes](echo) from the port of VXLAN to their socket,
+/// Adds the rules that pass probes, acks, samples and [echoes](echo) from the port of VXLAN to their socket,
 /// and the one that shows this host's [`presence`].
 pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     if topology.peers.is_empty() {
@@ -21,9 +24,17 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     let probes = Rule::new()
         .when(Field::UdpDestination, topology.vxlan_port)
         .when(Field::VxlanFlags, PATH_MTU_FLAGS);
+    let samples = Rule::new()
+        .when(Field::UdpDestination, topology.vxlan_port)
+        .when(Field::VxlanEtherSource, SAMPLE_MAC);
 
-    let mut chain = Chain::base(BaseChain::filter(Hook::Prerouting, -150));
-    for rule in [probes].into_iter().chain(echo::returned_echoes(topology)) {
+    // The user-space data plane claims all packets of its networks at priority -150, including samples.
+    // The last `tproxy` statement wins, so this chain runs after that one.
+    let mut chain = Chain::base(BaseChain::filter(Hook::Prerouting, -149));
+    for rule in [probes, samples]
+        .into_iter()
+        .chain(echo::returned_echoes(topology))
+    {
         let steer = rule
             .when(ip.destination, topology.underlay.addr)
             .then(Statement::TransparentProxy(socket_addr(topology)))
@@ -31,7 +42,7 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
         chain.rules.push(steer);
     }
     chain.rules.push(presence::rule(topology));
-    ruleset.table(ip.table(TABLE)).chain("steer", chain);
+    ruleset.table(ip.table(TABLE)).chain("probes", chain);
 }
 
 /// The address of the socket. It has the port of the user-space data plane, so that the host loses
@@ -46,5 +57,9 @@ pub(crate) fn socket_addr(topology: &Topology) -> SocketAddr {
 
 /// The first byte of a path MTU probe or ack: the OAM flag of VXLAN-GPE.
 pub(crate) const PATH_MTU_FLAGS: u8 = 0x01;
+
+/// The inner source address of [samples](crate::health::samples). Workloads cannot use it to reach the
+/// probe socket, because the source guard only passes frames from their own MAC address.
+pub(crate) const SAMPLE_MAC: MacAddr = MacAddr::new([0x02, 0xec, 0xff, 0x70, 0x72, 0x62]);
 
 const TABLE: &str = "swarm-probes";

@@ -50,6 +50,7 @@ impl Protocol {
             | Field::UdpLength
             | Field::VxlanFlags
             | Field::VxlanVni
+            | Field::VxlanEtherSource
             | Field::VxlanEtherDestination
             | Field::VxlanEtherType => Some(Self::Udp),
             Field::IifName
@@ -163,6 +164,7 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::VxlanEtherDestination => {
             instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 16, 6, dest)
         }
+        Field::VxlanEtherSource => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 22, 6, dest),
         Field::VxlanEtherType => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 28, 2, dest),
         Field::RouteOfSource => instruction::fib(NFT_FIB_RESULT_ADDRTYPE, NFTA_FIB_F_SADDR, dest),
         Field::RouteOfDestination => {

@@ -1,0 +1,43 @@
+//! Tests the tunnels with *samples*: packets that look like the traffic of workloads.
+//!
+//! A tunnel that passes the [path MTU probes](super::path_mtu) can still lose real traffic, because
+//! switches inspect VXLAN, and bonds select a link by the outer source port. A *survey* therefore sends
+//! VXLAN packets of a network in use, with TCP and UDP inside, small and full-size, from many ports.
+//!
+//! ```text
+//!   host A                                       host B
+//!     Open ────────────────────────────────────▶ starts counting
+//!          ◀──────────────────────────── Ready
+//!     samples ═════════════════════════════════▶ tproxy ─▶ socket (never a workload)
+//!     Query ───────────────────────────────────▶
+//!          ◀─────────────────────────── Report   which samples arrived intact
+//! ```
+//!
+//! A sample is only considered lost if the peer says so. A peer that is slow, restarting or too old
+//! to take part sends no report, and so cannot cause a false alarm.
+//!
+//! | module | concern |
+//! |---|---|
+//! | `packet` | what the samples look like |
+//! | `message` | the four control messages |
+//! | `outcome` | what the lost samples have in common |
+//! | `survey`, `responder` | the two sides of one survey |
+//! | `sampler` | when each peer is surveyed, and when a loss is confirmed |
+
+mod environment;
+mod message;
+mod outcome;
+mod packet;
+mod responder;
+mod sampler;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use outcome::{LossPattern, TunnelProbe};
+pub(crate) use {
+    environment::{Environment, ReceiveErrors},
+    outcome::Loss,
+    packet::Template,
+    sampler::{PeerStatus, Sampler},
+};

@@ -1,0 +1,306 @@
+//! Decides which peers to survey, and when a loss is more than an accident.
+//!
+//! Each round spot-checks one peer with eight samples, however large the cluster is. If any is lost,
+//! full surveys repeat the same flows until the loss is confirmed or has gone away.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+    net::{IpAddr, SocketAddr},
+    time::{Duration, Instant},
+};
+
+use overlay_linux::link::Vxlan;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use tokio::sync::oneshot;
+
+use super::{
+    environment::Environment,
+    message::Message,
+    outcome::{Loss, TunnelProbe},
+    packet::{self, Template},
+    responder::Responder,
+    survey::{End, Survey},
+};
+
+#[derive(Debug)]
+pub(crate) struct Sampler {
+    peers: BTreeMap<IpAddr, Peer>,
+    /// All peers, in the order of their next spot checks.
+    turns: VecDeque<IpAddr>,
+    /// The peers that are silent or have lost samples, in the order of their next surveys.
+    watched: VecDeque<IpAddr>,
+    surveys: BTreeMap<u32, Survey>,
+    /// The callers that are waiting for a survey.
+    requests: BTreeMap<u32, oneshot::Sender<TunnelProbe>>,
+    responder: Responder,
+    next_round: Instant,
+    updates: VecDeque<(IpAddr, PeerStatus)>,
+    rng: StdRng,
+}
+
+/// What the surveys show about the tunnel to one peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PeerStatus {
+    /// Whether the peer answers surveys even though it does not answer the path MTU probes.
+    pub(crate) answers_on_other_ports: bool,
+    /// Whether every sample of the last survey arrived; `None` if there was no report.
+    pub(crate) has_passed: Option<bool>,
+    pub(crate) loss: Option<Loss>,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    status: PeerStatus,
+    is_silent: bool,
+    is_surveyed: bool,
+    /// The flows in which samples were lost.
+    suspect: Option<Template>,
+    /// The number of consecutive full surveys that lost samples.
+    confirmations: u8,
+}
+
+impl Sampler {
+    pub(crate) fn new(now: Instant, seed: u64) -> Self {
+        Self {
+            peers: BTreeMap::new(),
+            turns: VecDeque::new(),
+            watched: VecDeque::new(),
+            surveys: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            responder: Responder::default(),
+            next_round: now + ROUND,
+            updates: VecDeque::new(),
+            rng: StdRng::seed_from_u64(seed),
+        }
+    }
+
+    pub(crate) fn configure(&mut self, vteps: &BTreeSet<IpAddr>) {
+        if self.peers.keys().eq(vteps) {
+            return;
+        }
+        self.peers.retain(|vtep, _| vteps.contains(vtep));
+        self.turns.retain(|vtep| vteps.contains(vtep));
+        self.watched.retain(|vtep| vteps.contains(vtep));
+
+        // A random order keeps the hosts of a cluster from all surveying the same peer at once.
+        for &vtep in vteps {
+            self.peers.entry(vtep).or_insert_with(|| {
+                self.turns
+                    .insert(self.rng.random_range(0..=self.turns.len()), vtep);
+                Peer::default()
+            });
+        }
+    }
+
+    /// Records whether a peer's path MTU probes go unanswered. They all use one source port, so it
+    /// takes a survey to tell a dead tunnel from one dead link among several.
+    pub(crate) fn set_silent(&mut self, vtep: IpAddr, is_silent: bool) {
+        if let Some(peer) = self.peers.get_mut(&vtep)
+            && mem::replace(&mut peer.is_silent, is_silent) != is_silent
+        {
+            peer.status.answers_on_other_ports = false;
+            self.publish(vtep);
+        }
+    }
+
+    /// Starts a full survey for a caller. `reply` is dropped if the peer does not report.
+    pub(crate) fn request(
+        &mut self,
+        now: Instant,
+        vtep: IpAddr,
+        template: Template,
+        reply: oneshot::Sender<TunnelProbe>,
+    ) {
+        if self.requests.len() < MAX_REQUESTS {
+            let id = self.rng.random();
+            self.surveys
+                .insert(id, Survey::new(now, id, vtep, template, true));
+            self.requests.insert(id, reply);
+        }
+    }
+
+    /// Handles a UDP payload, ignoring everything but the samples and messages of known peers.
+    pub(crate) fn handle_datagram(
+        &mut self,
+        now: Instant,
+        env: &impl Environment,
+        from: SocketAddr,
+        payload: &[u8],
+    ) {
+        let vtep = from.ip();
+        if !self.peers.contains_key(&vtep) {
+            return;
+        }
+        let Some((id, message)) = Message::parse(payload) else {
+            if let Some((short_id, sample)) = packet::parse(payload) {
+                self.responder.record(vtep, short_id, sample);
+            }
+            return;
+        };
+
+        let reply = match message {
+            Message::Open { vni, is_full } => {
+                Some(self.responder.open(env, vtep, id, vni, is_full))
+            }
+            Message::Query { is_final } => self.responder.report(env, vtep, id, is_final),
+            Message::Ready { .. } | Message::Report { .. } => {
+                let survey = self.surveys.get_mut(&id).filter(|it| it.peer == vtep);
+                if let Some(end) = survey.and_then(|it| it.handle_reply(now, env, message)) {
+                    self.finish(now, id, end);
+                }
+                None
+            }
+        };
+
+        // Mirroring the source port makes each retry try a different path in both directions.
+        if let Some(reply) = reply {
+            let port = Some(from.port()).filter(|port| Vxlan::SOURCE_PORTS.contains(port));
+            env.send(port, vtep, &reply.emit(id));
+        }
+    }
+
+    pub(crate) fn handle_timeout(&mut self, now: Instant, env: &impl Environment) {
+        if self.next_round <= now {
+            self.next_round = now + ROUND;
+            let due = [
+                rotate(&mut self.watched),
+                rotate(&mut self.watched),
+                rotate(&mut self.turns),
+            ];
+            for vtep in due.into_iter().flatten() {
+                self.start(now, env, vtep);
+            }
+        }
+
+        let surveys = self.surveys.iter_mut();
+        let ended: Vec<_> = surveys
+            .filter_map(|(id, it)| Some((*id, it.handle_timeout(now, env)?)))
+            .collect();
+        for (id, end) in ended {
+            self.finish(now, id, end);
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        let round = (!self.peers.is_empty()).then_some(self.next_round);
+        self.surveys
+            .values()
+            .map(|it| it.deadline)
+            .chain(round)
+            .min()
+    }
+
+    pub(crate) fn poll_output(&mut self) -> Option<(IpAddr, PeerStatus)> {
+        self.updates.pop_front()
+    }
+
+    fn start(&mut self, now: Instant, env: &impl Environment, vtep: IpAddr) {
+        let Some(peer) = self.peers.get_mut(&vtep).filter(|it| !it.is_surveyed) else {
+            return;
+        };
+        let Some(template) = peer.suspect.or_else(|| env.choose_template(vtep)) else {
+            return;
+        };
+
+        peer.is_surveyed = true;
+        let id = self.rng.random();
+        self.surveys.insert(
+            id,
+            Survey::new(now, id, vtep, template, peer.suspect.is_some()),
+        );
+    }
+
+    fn finish(&mut self, now: Instant, id: u32, end: End) {
+        let Some(survey) = self.surveys.remove(&id) else {
+            return;
+        };
+        if let Some(reply) = self.requests.remove(&id) {
+            if let End::Reported { probe, .. } = end {
+                let _ = reply.send(probe);
+            }
+            return;
+        }
+        let Some(peer) = self.peers.get_mut(&survey.peer) else {
+            return;
+        };
+
+        let had_loss = peer.status.loss.is_some();
+        peer.record(&survey, end);
+
+        // One repair often fixes many tunnels, so look at the next ones right away.
+        if had_loss && peer.status.loss.is_none() {
+            self.next_round = now;
+        }
+        self.publish(survey.peer);
+    }
+
+    /// Reports a peer's status, and queues its next survey if it needs one out of turn.
+    fn publish(&mut self, vtep: IpAddr) {
+        let Some(peer) = self.peers.get(&vtep) else {
+            return;
+        };
+        self.updates.push_back((vtep, peer.status));
+
+        // An unconfirmed loss goes first, so that a fault of many tunnels is reported just as quickly.
+        self.watched.retain(|it| *it != vtep);
+        if peer.suspect.is_some() && peer.status.loss.is_none() {
+            self.watched.push_front(vtep);
+        } else if peer.suspect.is_some() || peer.is_silent {
+            self.watched.push_back(vtep);
+        }
+    }
+}
+
+impl Peer {
+    fn record(&mut self, survey: &Survey, end: End) {
+        self.is_surveyed = false;
+        self.status.answers_on_other_ports = self.is_silent && !matches!(end, End::Unanswered);
+        self.status.has_passed = None;
+
+        let is_confirmed = self.status.loss.is_some();
+        let (probe, lost_port) = match end {
+            End::Reported { probe, lost_port } => (probe, lost_port),
+            End::Unanswered if is_confirmed => return,
+            End::Unanswered | End::Skipped => return self.clear(),
+        };
+        self.status.has_passed = Some(probe.lost == 0);
+        let Some(source_port) = lost_port else {
+            return self.clear();
+        };
+
+        // It takes more loss to raise a finding than to keep it, so that it does not flap.
+        if survey.is_full && probe.lost < MIN_LOST && !is_confirmed {
+            return self.clear();
+        }
+
+        self.suspect = Some(survey.template);
+        self.confirmations = self.confirmations.saturating_add(survey.is_full.into());
+        if self.confirmations >= CONFIRMATIONS {
+            self.status.loss = Some(Loss {
+                vni: survey.template.vni,
+                probe,
+                source_port,
+            });
+        }
+    }
+
+    const fn clear(&mut self) {
+        self.suspect = None;
+        self.confirmations = 0;
+        self.status.loss = None;
+    }
+}
+
+/// Moves the first peer to the back of the queue, and returns it.
+fn rotate(queue: &mut VecDeque<IpAddr>) -> Option<IpAddr> {
+    let first = queue.pop_front()?;
+    queue.push_back(first);
+    Some(first)
+}
+
+const ROUND: Duration = Duration::from_secs(2);
+/// Three rounds outlast a short outage, and give the networks time to adapt to a smaller path MTU.
+const CONFIRMATIONS: u8 = 3;
+const MIN_LOST: u32 = 2;
+const MAX_REQUESTS: usize = 64;

@@ -1,0 +1,308 @@
+//! Hosts with one virtual clock, and a network that drops or corrupts selected datagrams.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, VecDeque},
+    net::{IpAddr, SocketAddr},
+    time::{Duration, Instant},
+};
+
+use overlay_core::wire::{Checksum, Ipv4Packet};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+
+use super::{
+    Environment, LossPattern, PeerStatus, ReceiveErrors, Sampler, Template, message::Message,
+    packet,
+};
+use crate::Vni;
+
+#[test]
+fn selective_losses_are_described_by_their_sender_and_end_with_their_cause() {
+    let check = |pattern: LossPattern, drops: fn(&mut Datagram) -> bool| {
+        let mut world = World::new(0, 2);
+        world.run_for(20, |it| it.from == 0 && drops(it));
+        assert_eq!(
+            [world.pattern(0, 1), world.pattern(1, 0)],
+            [Some(pattern), None]
+        );
+
+        world.run_for(5, |_| false);
+        assert_eq!(world.pattern(0, 1), None);
+    };
+
+    check(LossPattern::All, |it| it.is_sample());
+    check(LossPattern::Tcp, |it| it.is_sample() && it.payload[31] == 6);
+    check(LossPattern::Udp, |it| {
+        it.is_sample() && it.payload[31] == 17
+    });
+    check(LossPattern::FullSize, |it| it.payload.len() == 1472);
+    check(LossPattern::Flows, |it| it.port % 8 == 1);
+    check(LossPattern::Flows, |it| it.port % 4 == PROBE_PORT % 4);
+    check(LossPattern::FullSize, |it| {
+        if let Some(byte) = it.payload.get_mut(900) {
+            *byte = 0;
+        }
+        false
+    });
+}
+
+#[test]
+fn a_loss_of_30_percent_is_usually_seen_within_30_seconds_and_ends_with_its_cause() {
+    let mut seen_in_time = 0;
+    for seed in 0..100 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut world = World::new(seed, 2);
+        world.run_for(28, |_| rng.random_bool(0.3));
+        seen_in_time += u32::from(world.pattern(0, 1).is_some());
+
+        world.run_for(10, |_| false);
+        assert_eq!(world.pattern(0, 1), None, "seed {seed}");
+    }
+    assert!(seen_in_time >= 95, "{seen_in_time} of 100");
+}
+
+#[test]
+fn outages_restarts_and_changes_of_the_mtu_are_no_losses() {
+    let mut world = World::new(0, 2);
+    for mtu in [1330, 1450, 850, 1350].repeat(5) {
+        let is_too_large = |it: &mut Datagram| it.payload.len() > usize::from(mtu) + 22;
+        world.run_for(3, is_too_large);
+        world.wire.mtu = mtu;
+        world.run_for(6, is_too_large);
+        world.run_for(2, |_| true);
+        world.restart(1);
+        world.run_for(6, is_too_large);
+    }
+    assert_eq!(world.alarms, 0);
+}
+
+#[test]
+fn an_overloaded_receiver_is_not_taken_for_a_lossy_network() {
+    let mut world = World::new(0, 2);
+    world.wire.overflows = Some(Cell::new(0));
+    world.run_for(60, |it| it.is_sample());
+    assert_eq!(world.alarms, 0);
+}
+
+#[test]
+fn a_peer_that_does_not_know_surveys_is_sent_no_samples() {
+    let mut world = World::new(0, 2);
+    world.run_for(60, |it| {
+        assert!(!it.is_sample());
+        it.from == 1
+    });
+    assert_eq!(world.alarms, 0);
+}
+
+#[test]
+fn a_dead_link_under_the_path_mtu_probes_is_told_from_a_dead_tunnel() {
+    let mut world = World::new(0, 2);
+    world.hosts[0].set_silent(addr(1), true);
+    world.run_for(5, |it| it.port == PROBE_PORT);
+    assert!(world.statuses[&(0, addr(1))].answers_on_other_ports);
+
+    world.run_for(6, |it| it.from == 1);
+    assert!(!world.statuses[&(0, addr(1))].answers_on_other_ports);
+}
+
+#[test]
+fn a_host_sends_as_much_among_100_hosts_as_among_2_and_finds_its_own_fault_as_soon() {
+    for count in [2, 100] {
+        let mut world = World::new(0, count);
+        let mut sent = 0;
+        world.run_for(21, |_| {
+            sent += 1;
+            false
+        });
+        assert_eq!(sent, 10 * 12 * usize::from(count));
+
+        world.run_for(20, |it| it.from == 0 && it.is_sample());
+        assert!(world.alarms > 0, "{count} hosts");
+    }
+}
+
+#[test]
+fn samples_are_valid_packets_and_reveal_nothing_of_an_encrypted_network() {
+    let plain = template(0);
+    let encrypted = Template {
+        is_encrypted: true,
+        ..plain
+    };
+    for index in packet::indexes(packet::ALL) {
+        let payload = plain.emit(7, index, 1451);
+        assert_eq!(packet::parse(&payload), Some((7, 1 << index)));
+        Ipv4Packet::parse(&payload[22..]).unwrap();
+
+        let segment = &payload[42..];
+        let len = u16::try_from(segment.len()).unwrap();
+        let sum =
+            Checksum::new().add_pseudo_header(plain.client, plain.server.ip(), payload[31], len);
+        assert!(sum.add_bytes(segment).is_valid());
+
+        let sealed = encrypted.emit(7, index, 1451);
+        assert_eq!(packet::parse(&sealed), Some((7, 1 << index)));
+        assert!(!sealed.windows(8).any(|it| it == &payload[34..42]));
+    }
+}
+
+#[test]
+fn truncated_messages_are_rejected() {
+    let open = Message::Open {
+        vni: template(0).vni,
+        is_full: true,
+    };
+    let report = Message::Report {
+        is_final: true,
+        arrived: 5,
+        checksum_errors: 9,
+    };
+    for message in [open, report] {
+        let payload = message.emit(7);
+        assert_eq!(Message::parse(&payload), Some((7, message)));
+        assert!((0..payload.len()).all(|len| Message::parse(&payload[..len]).is_none()));
+    }
+}
+
+struct World {
+    now: Instant,
+    hosts: Vec<Sampler>,
+    wire: Wire,
+    statuses: BTreeMap<(u8, IpAddr), PeerStatus>,
+    alarms: usize,
+}
+
+struct Wire {
+    sender: u8,
+    mtu: u16,
+    /// If set, the sockets keep overflowing.
+    overflows: Option<Cell<u64>>,
+    in_flight: RefCell<VecDeque<Datagram>>,
+    rng: RefCell<StdRng>,
+}
+
+struct Datagram {
+    from: u8,
+    port: u16,
+    to: IpAddr,
+    payload: Vec<u8>,
+}
+
+impl World {
+    #[expect(clippy::disallowed_methods, reason = "the start of the virtual clock")]
+    fn new(seed: u64, count: u8) -> Self {
+        let now = Instant::now();
+        let mut world = Self {
+            now,
+            hosts: (0..count).map(|_| Sampler::new(now, 0)).collect(),
+            wire: Wire {
+                sender: 0,
+                mtu: 1450,
+                overflows: None,
+                in_flight: RefCell::default(),
+                rng: RefCell::new(StdRng::seed_from_u64(seed)),
+            },
+            statuses: BTreeMap::new(),
+            alarms: 0,
+        };
+        for host in 0..count {
+            world.restart(host);
+        }
+        world
+    }
+
+    fn restart(&mut self, host: u8) {
+        let others = (0..).take(self.hosts.len()).filter(|it| *it != host);
+        let mut sampler = Sampler::new(self.now, self.wire.rng.get_mut().random());
+        sampler.configure(&others.map(addr).collect());
+        self.hosts[usize::from(host)] = sampler;
+    }
+
+    fn run_for(&mut self, seconds: u64, mut drops: impl FnMut(&mut Datagram) -> bool) {
+        let end = self.now + Duration::from_secs(seconds);
+        while self.now < end {
+            for (index, host) in (0..).zip(&mut self.hosts) {
+                self.wire.sender = index;
+                host.handle_timeout(self.now, &self.wire);
+            }
+
+            while let Some(mut datagram) = self.wire.in_flight.get_mut().pop_front() {
+                if !drops(&mut datagram) {
+                    self.wire.sender = (0..=u8::MAX).find(|it| addr(*it) == datagram.to).unwrap();
+                    let from = SocketAddr::new(addr(datagram.from), datagram.port);
+                    let receiver = &mut self.hosts[usize::from(self.wire.sender)];
+                    receiver.handle_datagram(self.now, &self.wire, from, &datagram.payload);
+                }
+            }
+
+            for (index, host) in (0..).zip(&mut self.hosts) {
+                while let Some((peer, status)) = host.poll_output() {
+                    self.alarms += usize::from(status.loss.is_some());
+                    self.statuses.insert((index, peer), status);
+                }
+            }
+            self.now = self
+                .hosts
+                .iter()
+                .filter_map(Sampler::poll_timeout)
+                .fold(end, Instant::min);
+        }
+    }
+
+    fn pattern(&self, from: u8, to: u8) -> Option<LossPattern> {
+        self.statuses[&(from, addr(to))].loss?.probe.pattern
+    }
+}
+
+impl Environment for Wire {
+    fn choose_template(&self, _peer: IpAddr) -> Option<Template> {
+        Some(template(self.rng.borrow_mut().random()))
+    }
+
+    fn mtu(&self, _vni: Vni) -> Option<u16> {
+        Some(self.mtu)
+    }
+
+    fn receive_errors(&self) -> ReceiveErrors {
+        let overflows = self
+            .overflows
+            .as_ref()
+            .map_or(0, |it| it.replace(it.get() + 1));
+        ReceiveErrors {
+            socket_drops: overflows,
+            overflows,
+            bad_checksums: 0,
+        }
+    }
+
+    fn send(&self, source_port: Option<u16>, peer: IpAddr, payload: &[u8]) -> bool {
+        self.in_flight.borrow_mut().push_back(Datagram {
+            from: self.sender,
+            port: source_port.unwrap_or(PROBE_PORT),
+            to: peer,
+            payload: payload.to_vec(),
+        });
+        true
+    }
+}
+
+impl Datagram {
+    fn is_sample(&self) -> bool {
+        self.payload[0] == 0x08
+    }
+}
+
+fn template(port_offset: u8) -> Template {
+    Template {
+        vni: Vni::new(4097).unwrap(),
+        is_encrypted: false,
+        client: [10, 0, 1, 2].into(),
+        server: ([10, 0, 1, 3], 80).into(),
+        port_offset,
+    }
+}
+
+fn addr(host: u8) -> IpAddr {
+    [192, 0, 2, host].into()
+}
+
+const PROBE_PORT: u16 = 4790;

@@ -1,0 +1,221 @@
+//! Asks the kernel how it would route a packet, like `ip route get`. The answer accounts for every
+//! routing rule, so callers do not have to interpret the configuration themselves.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
+use nix::errno::Errno;
+
+use super::decode;
+use super::encode::address_family;
+use super::error::LinkError;
+use super::handle::Netlink;
+use super::name::LinkName;
+use super::route::IpVersion;
+use crate::netlink::RequestError;
+
+/// The properties of a packet that can affect its route.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RouteQuery {
+    /// The source address. With `None`, the kernel selects one.
+    pub source: Option<IpAddr>,
+    /// The destination address.
+    pub destination: IpAddr,
+    /// The IP protocol number. The kernel accepts TCP, UDP and ICMP.
+    pub protocol: Option<u8>,
+    /// The source port, which is ignored without a protocol.
+    pub source_port: u16,
+    /// The destination port, which is ignored without a protocol.
+    pub destination_port: u16,
+    /// The firewall mark.
+    pub mark: u32,
+    /// The interface on which the packet arrives, or `None` if this host sends it.
+    pub incoming: Option<LinkName>,
+}
+
+/// What the kernel would do with a packet.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum RouteDecision {
+    /// Send it out along this route.
+    Forward(ResolvedRoute),
+    /// Deliver it to this host.
+    Local,
+    /// Discard it, because there is no route, a route or rule rejects it, or forwarding is off.
+    NoRoute,
+    /// Discard it, because replies would not leave through the interface it arrived on (`rp_filter`).
+    ReversePathFilter,
+}
+
+/// The route that the kernel selects for a packet.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ResolvedRoute {
+    /// The outgoing interface.
+    pub dev: LinkName,
+    /// The source address, if the kernel had to select one.
+    pub src: Option<IpAddr>,
+    /// The next hop, or `None` if the destination is on the link.
+    pub via: Option<IpAddr>,
+    /// The MTU of the route, or else of the interface, in bytes.
+    pub mtu: u32,
+    /// The routing table that contains the route.
+    pub table: u32,
+}
+
+impl RouteQuery {
+    /// Any packet that this host sends to `destination`.
+    #[must_use]
+    pub const fn to(destination: IpAddr) -> Self {
+        Self {
+            source: None,
+            destination,
+            protocol: None,
+            source_port: 0,
+            destination_port: 0,
+            mark: 0,
+            incoming: None,
+        }
+    }
+
+    /// A TCP or UDP packet that this host sends.
+    #[must_use]
+    pub fn flow(protocol: u8, source: SocketAddr, destination: SocketAddr) -> Self {
+        Self {
+            source: Some(source.ip()),
+            protocol: Some(protocol),
+            source_port: source.port(),
+            destination_port: destination.port(),
+            ..Self::to(destination.ip())
+        }
+    }
+}
+
+impl Netlink {
+    /// The route that the kernel selects for packets to `ip`, or `None` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError`] if the kernel rejects the request.
+    pub fn route_to(&self, ip: IpAddr) -> Result<Option<ResolvedRoute>, LinkError> {
+        match self.look_up(&RouteQuery::to(ip))? {
+            Ok(message) => self.resolve_route(&message),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// What the kernel would do with a particular packet.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError`] if the incoming interface does not exist, or the kernel rejects the request.
+    pub fn route_of(&self, query: &RouteQuery) -> Result<RouteDecision, LinkError> {
+        Ok(match self.look_up(query)? {
+            Ok(message) if message.header.kind == RouteType::Local => RouteDecision::Local,
+            Ok(message) => self
+                .resolve_route(&message)?
+                .map_or(RouteDecision::NoRoute, RouteDecision::Forward),
+            Err(Errno::EXDEV) => RouteDecision::ReversePathFilter,
+            Err(Errno::EINVAL) if self.fails_reverse_path(query)? => {
+                RouteDecision::ReversePathFilter
+            }
+            Err(_) => RouteDecision::NoRoute,
+        })
+    }
+
+    /// Recent kernels report `rp_filter` with the same error as a blackhole route. The filter is to
+    /// blame if the destination is routable and replies would not use the incoming interface.
+    fn fails_reverse_path(&self, query: &RouteQuery) -> Result<bool, LinkError> {
+        let (Some(source @ IpAddr::V4(_)), Some(incoming)) = (query.source, &query.incoming) else {
+            return Ok(false);
+        };
+
+        let onward = RouteQuery {
+            source: None,
+            incoming: None,
+            ..query.clone()
+        };
+        let decision = self.route_of(&onward)?;
+        if decision == RouteDecision::NoRoute {
+            return Ok(false);
+        }
+
+        let reply = RouteQuery {
+            source: (decision == RouteDecision::Local).then_some(query.destination),
+            destination: source,
+            source_port: query.destination_port,
+            destination_port: query.source_port,
+            ..onward
+        };
+        Ok(match self.route_of(&reply)? {
+            RouteDecision::Forward(route) => route.dev != *incoming,
+            RouteDecision::NoRoute => true,
+            RouteDecision::Local | RouteDecision::ReversePathFilter => false,
+        })
+    }
+
+    /// The inner error is the one with which the kernel would discard the packet.
+    fn look_up(&self, query: &RouteQuery) -> Result<Result<RouteMessage, Errno>, LinkError> {
+        let ip = query.destination;
+        let mut request = RouteMessage::default();
+        request.header.address_family = address_family(IpVersion::of(ip));
+        request.header.destination_prefix_length = IpNet::from(ip).prefix_len();
+
+        // Without this flag, IPv4 attributes every route to the main table.
+        if ip.is_ipv4() {
+            request.header.flags = RouteFlags::LookupTable;
+        }
+
+        let attributes = &mut request.attributes;
+        attributes.push(RouteAttribute::Destination(ip.into()));
+        attributes.push(RouteAttribute::Mark(query.mark));
+        if let Some(source) = query.source {
+            request.header.source_prefix_length = IpNet::from(source).prefix_len();
+            attributes.push(RouteAttribute::Source(source.into()));
+        }
+        if let Some(protocol) = query.protocol {
+            attributes.push(RouteAttribute::IpProto(protocol));
+            attributes.push(RouteAttribute::Sport(query.source_port));
+            attributes.push(RouteAttribute::Dport(query.destination_port));
+        }
+        if let Some(incoming) = &query.incoming {
+            attributes.push(RouteAttribute::Iif(self.existing_link(incoming)?.index));
+        }
+
+        match self.request(&RouteNetlinkMessage::GetRoute(request), 0) {
+            Ok(mut replies) => match replies.pop() {
+                Some(RouteNetlinkMessage::NewRoute(message)) => Ok(Ok(message)),
+                _ => Ok(Err(Errno::ENETUNREACH)),
+            },
+            Err(RequestError::Rejected { errno, .. }) if DISCARDS.contains(&errno) => {
+                Ok(Err(errno))
+            }
+            Err(error) => Err(LinkError::new(format!("route to {ip}"), None, error)),
+        }
+    }
+
+    fn resolve_route(&self, message: &RouteMessage) -> Result<Option<ResolvedRoute>, LinkError> {
+        let Some(raw) = decode::route(message) else {
+            return Ok(None);
+        };
+
+        let table = self.link_table()?;
+        let link = raw.index.and_then(|index| table.links.get(&index));
+        Ok(link.map(|link| ResolvedRoute {
+            dev: link.name.clone(),
+            src: raw.route.src,
+            via: raw.route.via,
+            mtu: raw.route.mtu.unwrap_or(link.mtu),
+            table: raw.route.table,
+        }))
+    }
+}
+
+/// The errors for a missing, `unreachable`, `prohibit` or `blackhole` route, and for `rp_filter`.
+const DISCARDS: [Errno; 5] = [
+    Errno::ENETUNREACH,
+    Errno::EHOSTUNREACH,
+    Errno::EACCES,
+    Errno::EINVAL,
+    Errno::EXDEV,
+];
