@@ -23,7 +23,7 @@ declare -A may=(
   [swarm-plugins]="swarm-client"
   [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client"
 
-  [swarm-bin]="swarm-io swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client swarm-plugins swarm-demo"
+  [swarm-bin]="overlay-linux swarm-io swarm-runtime swarm-node swarm-dashboard swarm-docker swarm-client swarm-plugins swarm-demo"
 )
 
 dev/scripts/imports-test

@@ -29,6 +29,8 @@ impl Goal {
         Self::new("user_plane_sealed/tcp_bulk/vs_user_plane", 0.4, 0.7),
         Self::new("user_plane/tcp_bulk/vs_nebula", 8.0, 12.0),
         Self::new("user_plane/tcp_bulk/vs_fastd", 6.0, 10.0),
+        Self::new("kernel_plane/tcp_bulk/vs_uncounted", 0.97, 1.0),
+        Self::new("kernel_plane/tcp_connect/vs_uncounted", 0.97, 1.0),
         Self::new("kernel_plane_policy/tcp_bulk/vs_kernel_plane", 0.9, 0.97),
         Self::new("kernel_plane_policy/tcp_connect/vs_kernel_plane", 0.8, 0.95),
         Self::new(

@@ -29,6 +29,10 @@ pub(crate) const BRIDGE: Program = Program {
     name: "bridge",
     package: "iproute2",
 };
+pub(crate) const NFT: Program = Program {
+    name: "nft",
+    package: "nftables",
+};
 pub(crate) const ETHTOOL: Program = Program {
     name: "ethtool",
     package: "ethtool",

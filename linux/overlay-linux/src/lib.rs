@@ -43,6 +43,7 @@ mod netlink;
 pub mod netns;
 pub mod nft;
 pub mod notifications;
+pub mod nss;
 pub mod proc_net;
 pub mod process;
 mod socket_option;

@@ -12,6 +12,7 @@ use swarm_client::system_error::Context as _;
 
 use crate::error::BenchError;
 use crate::load::server_address;
+use crate::process::NFT;
 use crate::testbed::{Side, Testbed, TestbedConfig, UnusedEntries, vni};
 
 /// Builds the testbed.
@@ -21,6 +22,21 @@ use crate::testbed::{Side, Testbed, TestbedConfig, UnusedEntries, vni};
 /// The kernel refused.
 pub(super) fn plain(config: &TestbedConfig) -> Result<Testbed, BenchError> {
     build(config, UnusedEntries::default(), 0)
+}
+
+/// Builds the testbed without the table that holds access policies and counts connections for the
+/// map. Comparing with it shows what these features cost a service that has no policy.
+///
+/// # Errors
+///
+/// `nft` is not installed, or the kernel rejected a change.
+pub(super) fn without_access_table(config: &TestbedConfig) -> Result<Testbed, BenchError> {
+    let testbed = plain(config)?;
+    let containers = [&testbed.client, &testbed.server];
+    for netns in testbed.namespaces.iter().chain(containers) {
+        NFT.run(netns, &["delete table inet swarm-access"])?;
+    }
+    Ok(testbed)
 }
 
 /// Builds the testbed with 10 000 unused endpoints on the other node.

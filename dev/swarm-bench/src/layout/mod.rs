@@ -55,8 +55,15 @@ impl Layout {
             "kernel_plane",
             "kernel data plane: VXLAN, veth, source guard",
             kernel::plain,
-            VS_DOCKER,
+            VS_UNCOUNTED,
         ),
+        Self::new(
+            "kernel_plane_uncounted",
+            "without the rules for policies and the map",
+            kernel::without_access_table,
+            VS_DOCKER,
+        )
+        .optional(),
         Self::new(
             "kernel_plane_fdb_10000",
             "10 000 more entries",
@@ -231,6 +238,10 @@ const VS_DOCKER: &[Baseline] = &[baseline("docker", "vs_docker")];
 const VS_KERNEL: &[Baseline] = &[
     baseline("docker", "vs_docker"),
     baseline("kernel_plane", "vs_kernel_plane"),
+];
+const VS_UNCOUNTED: &[Baseline] = &[
+    baseline("docker", "vs_docker"),
+    baseline("kernel_plane_uncounted", "vs_uncounted"),
 ];
 const VS_ONE_CLIENT: &[Baseline] = &[baseline("kernel_plane_policy", "vs_one_client")];
 const VS_USER: &[Baseline] = &[
