@@ -13,10 +13,12 @@ url=$(sed -E 's/.*"web_url":"([^"]*)".*/\1/' <<<"$demo")
 swarm() { "$program" -H "unix://$(echo "$dir"/swarm-demo.*)/master/docker.sock" "$@" >/dev/null; }
 api() { curl -fsS --oauth2-bearer "${url#*token=}" "${@:2}" "${url%\?*}api/$1"; }
 
-swarm service create --name web --replicas 7 --network helloNet --publish 8081:8080 hello
-swarm service create --name api --replicas 6 --network helloNet --network helloNew hello
-swarm service create --name cache --replicas 4 --network helloNew hello
-swarm service create --name db --network helloNew hello
+swarm network create frontend
+swarm network create backend
+swarm service create --name web --replicas 7 --network frontend --publish 8081:8080 hello
+swarm service create --name api --replicas 6 --network frontend --network backend hello
+swarm service create --name cache --replicas 4 --network backend hello
+swarm service create --name db --network backend hello
 
 api demo --json '{"action":"power_off","node":"node04"}' >/dev/null
 api demo --json '{"action":"block","nodes":["node01","node02"]}' >/dev/null

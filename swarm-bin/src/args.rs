@@ -19,14 +19,13 @@ use crate::error::CommandError;
 use crate::interrupt::until_interrupted;
 use crate::raft_log::RaftLogArgs;
 
-/// Runs the command line of this process. Call it before there are threads.
+/// Parses the command line and runs the command. The process must still be single-threaded.
 pub fn main() -> ExitCode {
     if swarm_plugins::is_plugin() {
         return swarm_plugins::main();
     }
 
-    // A task's helper processes are this program with an internal command; there it does not
-    // return.
+    // Task helpers are this same binary, started with an internal command. In a helper, this call never returns.
     swarm_node::runtime::run_helper_process();
     signals::unblock_all();
 
@@ -41,25 +40,25 @@ pub fn command() -> clap::Command {
     Cli::command()
 }
 
-/// Docker Swarm's overlay network in one program: daemon, client and demo
+/// Multi-host container networking that works with the Docker CLI: daemon, client and demo
 #[derive(Debug, Parser)]
 #[command(
     version,
     propagate_version = true,
     after_help = "\
-Run a demo swarm for ten seconds, as any user:
+Watch a swarm form and survive a node failure (no root needed):
   swarm-bin demo
 
-Keep it running, and control one of its nodes with docker or with this program:
+Keep the demo running, and control it with docker or swarm-bin:
   swarm-bin demo --keep
   DOCKER_HOST=unix:///tmp/swarm-demo.x/master/docker.sock docker node ls
   swarm-bin -H unix:///tmp/swarm-demo.x/master/docker.sock node ls
 
-Run a node on this computer:
+Run a node on this machine:
   swarm-bin daemon --host unix:///run/swarm-bin.sock --data-dir /var/lib/swarm-bin
   swarm-bin swarm init --advertise-addr eth0
 
-Connect containers of Podman, Nomad or containerd on all nodes:
+Connect Podman, Nomad or containerd containers across nodes:
   swarm-bin network create --attachable app
   swarm-bin plugins install app"
 )]
@@ -116,8 +115,8 @@ enum Command {
 }
 
 impl Cli {
-    /// Parses the command line. Ends the process after `--help` and after an error, with advice for
-    /// commands of `docker` that this program does not have.
+    /// Parses the command line, exiting after `--help` or an error. If the user typed a Docker command that we
+    /// don't have, the error suggests an alternative.
     pub(crate) fn parse_or_exit() -> Self {
         let error = match Self::try_parse() {
             Ok(cli) => return cli,
@@ -189,9 +188,11 @@ fn advice(error: &clap::Error, args: &[OsString]) -> Option<String> {
 fn advice_for_unknown_command(name: &str) -> Option<&'static str> {
     Some(match name {
         "up" | "start" | "run" => {
-            "`swarm-bin demo --keep` starts a swarm on this computer, `swarm-bin service create` a service"
+            "use `swarm-bin demo --keep` to start a local swarm, or `swarm-bin service create` to start a service"
         }
-        "down" | "stop" => "`swarm-bin demo-stop` stops a demo, `swarm-bin service rm` a service",
+        "down" | "stop" => {
+            "use `swarm-bin demo-stop` to stop a demo, or `swarm-bin service rm` to remove a service"
+        }
         "ps" => "`swarm-bin service ps SERVICE` lists the tasks of a service",
         "logs" => "`swarm-bin service logs SERVICE` prints the output of a service",
         "ls" => "use `swarm-bin service ls`, `node ls` or `network ls`",
@@ -206,7 +207,7 @@ fn advice_for_unknown_command(name: &str) -> Option<&'static str> {
     })
 }
 
-/// An interrupted trace has not shown that the connection works.
+/// Runs a trace. Ctrl-C counts as a failure, because the connection has not been shown to work.
 fn run_trace(host: &ConnectionArgs, args: cli::TraceArgs) -> Result<ExitCode, CommandError> {
     let mut code = ExitCode::FAILURE;
     run_client(host, |client| async {

@@ -13,13 +13,13 @@ use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
 use swarm_node::unstable::diagnosis::WorkloadNetwork;
 
-/// Runs a program of this host in the network of a task, with its DNS
+/// Runs a host command inside a task's network
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The program sees the task's interfaces, routes and firewall, and resolves names as the task does. Its files and users are
-those of the host, so the image needs no tools. Nothing changes on the host. The exit code is that of the program.
+The command sees the task's interfaces, routes, firewall and DNS, but the host's files and users, so the image does not need
+any debugging tools. Its exit code is passed through.
 
-Run it as root on the node of the task. The user of a demo needs no root, and selects the node with -H.
+Run this as root on the task's node. In the demo you don't need root; select the node with -H.
 
 Examples:
   swarm-bin enter web -- curl http://api:8080
@@ -27,11 +27,10 @@ Examples:
   swarm-bin enter web.2 -- tcpdump -ni eth0
   swarm-bin enter web.2                         # a shell")]
 pub(crate) struct EnterArgs {
-    /// Prints what would be entered, and runs nothing
+    /// Describes the task's network as JSON instead of running a command
     #[arg(long, conflicts_with = "command")]
     json: bool,
-    /// A task such as web.1, the beginning of its id, a service with a task on this node, or an
-    /// attachment
+    /// A task name such as web.1, a task ID prefix, a service with a task on this node, or an attachment
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     task: String,
     /// The program and its arguments [default: $SHELL]

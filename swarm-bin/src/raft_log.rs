@@ -9,11 +9,11 @@ use swarm_node::unstable::{ReadLogError, read_log};
 use crate::error::CommandError;
 use crate::interrupt::until_interrupted;
 
-/// Prints the Raft log of a manager whose daemon is stopped, one JSON object per line
+/// Dumps a stopped manager's Raft log, one JSON object per line
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The first line is the last snapshot, with the state of the swarm; the others are the commands since then. They contain all
-secrets and keys. The log of a locked swarm (--autolock) needs the unlock key on standard input.
+The first line is the latest snapshot, followed by the commands logged since. The output includes all secrets and keys.
+If the swarm is locked (--autolock), pass the unlock key on standard input.
 
 Examples:
   swarm-bin raft-log | jq -c '[.index, .command.operation]'

@@ -72,7 +72,7 @@ fn a_browser_reaches_the_service_while_a_node_is_killed() {
     let error = session
         .swarm_bin(&format!("demo-kill {node}"))
         .expect_error();
-    assert!(error.contains("was killed already"), "{error}");
+    assert!(error.contains("is already powered off"), "{error}");
     let master = demo["nodes"][0]["docker_host"].as_str().unwrap();
     wait_until("the task is replaced", Duration::from_secs(20), || {
         let [nodes, services] =
@@ -127,6 +127,20 @@ fn an_interrupted_demo_leaves_nothing_behind() {
 fn every_step_succeeds(user: User) {
     let session = UserSession::start(user);
     let output = session.swarm_bin("demo --json --requests 200 --timeout 180");
+    let story = &output.stderr;
+    for part in [
+        "1. Form a swarm",
+        "master created",
+        "2. Run a web service",
+        "3. Pull the plug",
+    ] {
+        assert!(story.contains(part), "{story}");
+    }
+    assert!(
+        story.lines().count() <= 24 && !story.contains("SWMTKN"),
+        "{story}"
+    );
+
     let measurements: Value =
         serde_json::from_str(&output.expect_success()).expect("one JSON object");
     println!("{measurements}");

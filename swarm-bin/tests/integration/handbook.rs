@@ -47,7 +47,9 @@ fn the_page_about_policies_works_as_printed() {
 
 #[test(programs("docker", "nsenter"))]
 fn the_page_about_operations_works_as_printed() {
-    run_page(&start_swarm(), "operations.md");
+    let cluster = start_swarm();
+    run_page(&cluster, "operations.md");
+    run_page(&cluster, "recovery.md");
 }
 
 #[test]

@@ -39,6 +39,7 @@ mod package;
 mod plugins;
 mod policies;
 mod readme;
+mod readme_example;
 mod recovery;
 mod rejoining;
 mod remote;

@@ -4,17 +4,22 @@
 //! output, in which `…` stands for any text. Only `cargo` is replaced, because the programs are
 //! already built.
 
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
 use std::time::Duration;
+
+use overlay_lab::Lab;
+use overlay_linux::netns::NetNs;
+use swarm_node::LeaveOptions;
 use test_harness::{example, wait_until};
 
 use crate::common::{Cluster, CommandOutput, User, UserSession};
 use crate::documented::documented_commands;
+use crate::readme_example::serve;
 
 const README: &str = include_str!("../../../README.md");
 
-/// `cargo run` and `cargo install` use the programs of this test. Other arguments than the expected
-/// ones are an error.
+/// Makes `cargo run` use the binaries that are already built. Any other use of `cargo` is an error.
 const PRELUDE: &str = r#"
 set -e
 cargo() {
@@ -25,17 +30,57 @@ cargo() {
         shift 5
         target/release/swarm-bin "$@" ;;
     "run -p "*" --example "*) "./$3-$5" ;;
-    "install --locked --profile dist --path swarm-bin --root /usr/local") PATH=${SWARM_BIN%/*}:$PATH ;;
     *) return 1 ;;
     esac
 }
 "#;
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
+#[test(namespaces)]
+fn the_rust_example_publishes_a_port() {
+    let code = include_str!("readme_example.rs");
+    assert!(README.contains(&format!("```rust\n{code}```")));
+
+    let mut lab = Lab::new().unwrap();
+    let host = lab
+        .add_host("host", &["192.0.2.1/24".parse().unwrap()])
+        .unwrap();
+    let client = lab
+        .add_host("client", &["192.0.2.9/24".parse().unwrap()])
+        .unwrap();
+    host.netns().enter().unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let netns = dir.path().join("netns");
+    let container = NetNs::create().unwrap();
+    container.pin(&netns).unwrap();
+    let server = container
+        .run(|| TcpListener::bind("0.0.0.0:80"))
+        .unwrap()
+        .unwrap();
+
+    let tokio = tokio::runtime::Runtime::new().unwrap();
+    let node = tokio
+        .block_on(serve(&dir.path().join("data"), &netns))
+        .unwrap();
+    let port: std::net::SocketAddr = "192.0.2.1:8080".parse().unwrap();
+    wait_until("the client connects", Duration::from_secs(20), || {
+        let connected = client.run(|| TcpStream::connect_timeout(&port, Duration::from_secs(1)));
+        connected.unwrap().is_ok()
+    });
+    let (_, peer) = server.accept().unwrap();
+    assert_eq!(peer.ip().to_string(), "192.0.2.9");
+
+    tokio
+        .block_on(node.leave(LeaveOptions::default().force()))
+        .unwrap();
+    NetNs::unpin(&netns).unwrap();
+}
+
 #[test(programs("docker", "curl"))]
 fn the_first_steps_and_the_docker_commands_work_as_printed() {
     let session = UserSession::start(User::current());
-    let output = run_script(&session, &code_blocks("sh", "## Try it").concat());
+    let output = run_script(&session, code_blocks("sh", "## Try it")[0]);
     run_script(
         &session,
         README
@@ -54,7 +99,7 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
         .lines()
         .find_map(|line| line.trim().strip_prefix("export DOCKER_HOST="))
         .unwrap();
-    for block in code_blocks("console", "## Use it with the docker command") {
+    for block in code_blocks("console", "## Use it with the Docker CLI") {
         for command in documented_commands(block, "$ ") {
             // Lists show new tasks a little later.
             if command.line.contains(" ls") {
@@ -69,7 +114,7 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
     }
     run_script(
         &session,
-        &code_blocks("sh", "## Cut the power of a node").join("\n"),
+        &code_blocks("sh", "## Use it with the Docker CLI").join("\n"),
     );
 }
 
@@ -98,14 +143,14 @@ fn the_readme_is_short_and_has_no_commands_besides_the_tested_ones() {
     assert!(README.chars().count() <= 9000);
     assert_eq!(
         README.matches("\n```sh\n").count() + README.matches("\n```console\n").count(),
-        7
+        6
     );
 }
 
 #[test]
 fn the_test_command_is_the_one_of_ci() {
-    let [command] = code_blocks("sh", "## Run the tests")[..] else {
-        panic!("one block of commands")
+    let [_demo, command] = code_blocks("sh", "## Try it")[..] else {
+        panic!("two blocks of commands")
     };
     let script = include_str!("../../../.ci/run");
     assert!(script.lines().any(|line| line == command), "{command}");
@@ -117,20 +162,20 @@ fn the_commands_for_real_machines_work_as_printed() {
     let [commands] = code_blocks("sh", "## Install it on real machines")[..] else {
         panic!("one block of commands")
     };
-    // The node is a machine with empty directories.
+    // The node is a machine with empty directories, to which a release has been copied.
     let script = format!(
         "SWARM_BIN='{}'\n{PRELUDE}mount -t tmpfs tmpfs /run\nmount -t tmpfs tmpfs /var/lib\n\
-         {commands}\ndocker swarm leave --force\nkill $!\nwait\n",
+         mkdir /run/release\ncd /run/release\nln -s \"$SWARM_BIN\" swarm-bin-0.2.0-linux-amd64\n\
+         sha256sum swarm-bin-* >SHA256SUMS\ndocker=$(command -v docker)\ncp \"$docker\" .\n\
+         mount -t tmpfs tmpfs /usr/local/bin\nPATH=/usr/local/bin:$PATH\n\
+         {commands}\n./docker -H unix:///run/swarm-bin.sock swarm leave --force\nkill $!\nwait\n",
         cluster.session().program.display(),
     );
     let output = cluster
         .session()
         .run_on_node(cluster.nodes[0].pid, &["sh", "-c", &script])
         .expect_success();
-    assert!(
-        output.contains("docker swarm join --token SWMTKN-1-"),
-        "{output}"
-    );
+    assert!(output.contains("swarm join --token SWMTKN-1-"), "{output}");
 }
 
 #[test]

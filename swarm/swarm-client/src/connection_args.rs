@@ -12,21 +12,20 @@ use crate::daemon_address::{DaemonAddress, DaemonAddressError, TlsFiles};
 #[derive(Clone, Debug, clap::Args)]
 #[command(about = None, long_about = None)]
 pub struct ConnectionArgs {
-    /// Socket of the daemon: unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST [default: for clients
-    /// $DOCKER_HOST, else that of $DOCKER_CONTEXT, else unix:///run/swarm-bin.sock]
+    /// Daemon socket: unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST. Clients also look at $DOCKER_HOST,
+    /// then $DOCKER_CONTEXT [default: unix:///run/swarm-bin.sock]
     #[arg(short = 'H', long = "host", global = true, value_name = "HOST")]
     pub hosts: Vec<DaemonAddress>,
-    /// Uses mutual TLS for tcp://; the other TLS options imply it [default: for clients
-    /// $DOCKER_TLS_VERIFY]
+    /// Uses mutual TLS for tcp://; implied by the other TLS options, and for clients by $DOCKER_TLS_VERIFY
     #[arg(long, global = true, help_heading = TLS)]
     tlsverify: bool,
-    /// Trusts only certificates of this authority [default: ca.pem in $DOCKER_CERT_PATH or ~/.docker]
+    /// CA certificate to trust [default: ca.pem in $DOCKER_CERT_PATH or ~/.docker]
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
     tlscacert: Option<PathBuf>,
-    /// Own certificate [default: cert.pem there]
+    /// Certificate to present [default: cert.pem in $DOCKER_CERT_PATH or ~/.docker]
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
     tlscert: Option<PathBuf>,
-    /// Key of the own certificate [default: key.pem there]
+    /// Private key for --tlscert [default: key.pem in $DOCKER_CERT_PATH or ~/.docker]
     #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
     tlskey: Option<PathBuf>,
 }

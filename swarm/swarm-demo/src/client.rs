@@ -13,8 +13,7 @@ use swarm_client::system_error::Context as _;
 
 use crate::error::DemoError;
 
-/// Sends requests until standard input is closed, and prints their outcomes as lines of JSON
-/// (internal)
+/// Sends requests until standard input is closed, then prints one line of JSON for each (internal)
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClientArgs {
     /// Address of a server; may be repeated
@@ -33,11 +32,11 @@ pub struct ClientArgs {
 pub(crate) struct Outcome {
     /// Address of the server.
     pub(crate) target: String,
-    /// Start of the request, in milliseconds since 1970.
+    /// When the request started, in milliseconds since the Unix epoch.
     pub(crate) at: u64,
     /// Duration in milliseconds.
     pub(crate) ms: f64,
-    /// Name of the task that answered; empty if there is no answer.
+    /// The task that responded, or an empty string if the request failed.
     pub(crate) task: String,
     /// The client's address as seen by the task.
     pub(crate) client: String,
@@ -50,7 +49,7 @@ impl ClientArgs {
     ///
     /// # Errors
     ///
-    /// No thread can be started.
+    /// Fails if the sending thread cannot be started.
     pub fn run(self) -> Result<(), DemoError> {
         let client = hello_client(Duration::from_millis(self.timeout));
         let load = client
@@ -93,7 +92,7 @@ impl From<overlay_lab::Outcome> for Outcome {
     }
 }
 
-/// A client for the page `/json` of `hello`.
+/// Returns a client for the `/json` endpoint of `hello`.
 pub(crate) fn hello_client(timeout: Duration) -> HttpClient {
     HttpClient::new("/json", timeout)
 }

@@ -28,11 +28,11 @@ pub struct Cluster {
     pub nodes: Vec<RunningNode>,
     /// The client that sends the requests.
     pub client: RunningNode,
-    /// Computers that are no nodes.
+    /// Extra hosts that do not run a daemon.
     pub others: Vec<RunningNode>,
 }
 
-/// A node or the client, with the first process of its PID namespace.
+/// A running node or client, represented by PID 1 of its PID namespace.
 #[derive(Debug)]
 pub struct RunningNode {
     /// Its name, address and directory.
@@ -42,12 +42,12 @@ pub struct RunningNode {
 }
 
 impl Cluster {
-    /// Starts `count` nodes, the client and other computers, with files below `dir`. The daemons
-    /// share the container engine at the socket `engine`. They may not answer yet.
+    /// Starts `count` nodes, the client and the `others`, keeping their files under `dir`. The daemons share the
+    /// container engine listening on `engine`. This does not wait for them to become ready.
     ///
     /// # Errors
     ///
-    /// The kernel refused namespaces, links or processes.
+    /// Fails if a namespace, link or process cannot be created.
     pub fn start(
         dir: &Path,
         count: u8,
@@ -68,12 +68,12 @@ impl Cluster {
         })
     }
 
-    /// Simulates a power failure: disconnects a node and kills its first process, with which the
-    /// kernel ends all others. Blocks until the engine has removed the node's containers.
+    /// Simulates a power failure by disconnecting a node and killing its PID 1, which makes the kernel kill the
+    /// rest of its processes. Blocks until the engine has removed the node's containers.
     ///
     /// # Errors
     ///
-    /// There is no such node, it has ended already, or the kernel refused.
+    /// Fails if the node is unknown or already powered off, or on a kernel error.
     pub(crate) fn kill_node(&mut self, name: &str) -> Result<(), DemoError> {
         let node = find_node(&mut self.nodes, name)?;
         if !node.is_running() {
@@ -95,11 +95,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Boots a node that has lost its power, with its former address and data directory.
+    /// Boots a powered-off node with its previous address and data directory.
     ///
     /// # Errors
     ///
-    /// There is no such node, it runs, or the kernel refused.
+    /// Fails if the node is unknown or already running, or on a kernel error.
     pub(crate) fn restart_node(&mut self, name: &str) -> Result<(), DemoError> {
         let node = find_node(&mut self.nodes, name)?;
         if node.is_running() {
@@ -108,17 +108,17 @@ impl Cluster {
             });
         }
 
-        // This fails for a node that is unplugged already.
+        // The node has usually been unplugged already, in which case this fails harmlessly.
         let _ = self.lab.remove_host(name);
         *node = RunningNode::start(&mut self.lab, node.node.clone(), self.engine.as_deref())?;
         Ok(())
     }
 
-    /// Lets the switch drop the VXLAN packets between two nodes, or forward them again.
+    /// Blocks or unblocks VXLAN traffic between two nodes at the switch.
     ///
     /// # Errors
     ///
-    /// There is no such node, or the kernel refused.
+    /// Fails if either node is unknown, or if the rules cannot be installed.
     pub(crate) fn set_blocked(
         &mut self,
         nodes: NodePair,
@@ -136,12 +136,12 @@ impl Cluster {
             .set(switch, nodes, is_blocked.then_some(addresses))?)
     }
 
-    /// Unplugs the nodes whose first process has ended. This process keeps their network namespaces,
-    /// so their kernels would go on answering like those of living hosts.
+    /// Unplugs nodes whose PID 1 has exited. We still hold their network namespaces open, so the kernel would
+    /// otherwise keep answering probes, and the swarm would consider the hosts alive.
     pub(crate) fn unplug_ended_nodes(&mut self) {
         for node in &mut self.nodes {
             if !node.is_running() {
-                // This fails for a node that is unplugged already.
+                // Fails harmlessly if an earlier call has unplugged the node.
                 let _ = self.lab.remove_host(&node.node.name);
             }
         }
@@ -162,17 +162,17 @@ impl RunningNode {
         })
     }
 
-    /// ID of its first process in the supervisor's PID namespace.
+    /// Returns the PID of the node's init process, as seen by the supervisor.
     pub fn pid(&self) -> u32 {
         self.first_process.id()
     }
 
-    /// Its network namespace.
+    /// Returns the node's network namespace.
     pub fn netns(&self) -> &NetNs {
         self.host.netns()
     }
 
-    /// Its daemon, with IDs of the supervisor's PID namespace.
+    /// Finds the node's daemon among `processes`.
     pub fn daemon(&self, processes: &Processes) -> Option<Process> {
         processes
             .tree(self.pid())
@@ -189,8 +189,8 @@ impl RunningNode {
         matches!(self.first_process.try_wait(), Ok(None))
     }
 
-    /// Runs blocking `work` in its network. The thread does not belong to the runtime, so an
-    /// interrupted demo does not wait for it.
+    /// Runs blocking `work` in the node's network namespace. This uses a plain thread because tokio waits for its
+    /// blocking tasks on shutdown, which would delay Ctrl-C.
     pub(crate) async fn run<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,
@@ -234,7 +234,7 @@ fn start_all(
         .collect()
 }
 
-/// The command for the first process of a node. It and the daemon write to the node's log.
+/// Builds the command for a node's init process. Its output, and the daemon's, goes to the node's log.
 fn first_process(node: &DemoNode, engine: Option<&Path>) -> io::Result<Command> {
     let log = fs::File::options()
         .create(true)

@@ -22,10 +22,10 @@ pub struct StopArgs {
     dir: Option<PathBuf>,
 }
 
-/// Cuts the power of a node of a running demo: disconnects it and kills all its processes
+/// Simulates a power failure by disconnecting a demo node and killing all its processes
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-The swarm notices it within two seconds and starts the node's tasks elsewhere. The published port keeps answering.
+The swarm detects the failure and reschedules the node's tasks. The service stays reachable through the other nodes.
 
 Example:
   swarm-bin demo --keep
@@ -33,13 +33,13 @@ Example:
 pub struct KillArgs {
     /// Name of the node: master, node01, … [default: a worker that runs a task]
     node: Option<String>,
-    /// Directory of the demo; required if several demos run
+    /// Directory of the demo; required if several are running
     #[arg(long)]
     dir: Option<PathBuf>,
 }
 
 impl StopArgs {
-    /// Stops the supervisors, and with them all processes of the demos.
+    /// Stops each demo's supervisor, which takes the rest of its processes down with it.
     ///
     /// # Errors
     ///
@@ -93,17 +93,17 @@ impl KillArgs {
         runtime.block_on(Request::PowerOff { node: node.clone() }.send(dir))?;
 
         let consequence = if node == first_node(dir).name {
-            "the other nodes keep their tasks, but unless there are other managers, tasks are not replaced and commands fail"
+            "tasks on the other nodes keep running, but without another manager, lost tasks are not replaced and commands fail"
         } else {
-            "`docker node ls` shows it as Down soon"
+            "`docker node ls` will show it as Down in a moment"
         };
-        out::stderr_line(format_args!("cut the power of {node}; {consequence}"));
+        out::stderr_line(format_args!("powered off {node}; {consequence}"));
         out::line(node);
         Ok(())
     }
 }
 
-/// The node that has created the swarm.
+/// Returns the node that created the swarm.
 fn first_node(dir: &Path) -> DemoNode {
     DemoNode::nodes(dir, 1).remove(0)
 }
@@ -152,5 +152,5 @@ fn only_running_demo() -> Result<DemoDir, DemoError> {
     Ok(demo)
 }
 
-/// Time after which a supervisor that cleans up is killed. Most of it is for removing containers.
+/// How long a supervisor may spend cleaning up before it is killed. Removing containers is the slow part.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
-//! The supervisor's control socket, through which `demo-kill` and the web page cause faults.
+//! The supervisor's control socket, which `demo-kill` and the web page use to inject faults.
 //!
-//! A connection carries one [`Request`] and one answer, both as JSON.
+//! Each connection carries one JSON [`Request`] and one response.
 
 use std::io;
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(crate) enum Request {
     },
 }
 
-/// The demo after a request.
+/// The state of the demo, returned in response to every successful request.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Status {
     hosts: Vec<HostStatus>,
@@ -107,7 +107,7 @@ impl Controller {
         UnixListener::bind(dir.join(SOCKET)).map(Self)
     }
 
-    /// Executes requests, and unplugs the nodes that something else has killed. Never returns.
+    /// Serves requests forever. Between requests it unplugs any node that was killed from outside.
     pub(crate) async fn serve(&self, cluster: &mut Cluster) {
         loop {
             cluster.unplug_ended_nodes();
@@ -141,5 +141,5 @@ const SOCKET: &str = "control.sock";
 const MAX_REQUEST_LEN: u64 = 4096;
 const NODE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most of it is for removing the containers of a killed node.
+/// Generous, because powering off a node waits for the engine to remove its containers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);

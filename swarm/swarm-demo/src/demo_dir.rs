@@ -82,7 +82,7 @@ fn read_process_id(dir: &Path) -> Option<ProcessId> {
     })
 }
 
-/// Start of the names of the demos' directories.
+/// The name prefix of every demo directory.
 pub(crate) const DIRECTORY_PREFIX: &str = "swarm-demo";
 /// File in the directory of a running demo with the supervisor's process ID and start time.
 const ID_FILE: &str = "process";

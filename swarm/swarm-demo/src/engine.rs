@@ -1,7 +1,7 @@
 //! The user's container engine, which all nodes of a demo share.
 //!
-//! Containers are no descendants of the supervisor, so they do not end with it. A guard outside of
-//! the demo's namespaces removes them if the supervisor is killed.
+//! Containers are children of the engine, so they outlive the supervisor. A guard process outside the demo's
+//! namespaces removes them even if the supervisor is killed.
 
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
@@ -27,11 +27,11 @@ pub(crate) enum DemoEngine {
     Absent(String),
 }
 
-/// A guard that has not been given a demo yet. Dropping it ends its process.
+/// A guard process that is waiting to be told which demo to watch. It exits if this handle is dropped first.
 #[derive(Debug)]
 pub(crate) struct Guard(ChildStdin);
 
-/// Removes the containers and files of a demo when its supervisor has ended (internal)
+/// Removes a demo's containers and files once its supervisor exits (internal)
 ///
 /// Reads the directory of the demo from standard input.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -39,11 +39,12 @@ pub(crate) struct Guard(ChildStdin);
 pub struct GuardArgs;
 
 impl DemoEngine {
-    /// Asks the engine for its version. No thread remains.
+    /// Looks for a working engine. This leaves no threads behind, because the caller may go on to enter a user
+    /// namespace, which requires a single-threaded process.
     ///
     /// # Errors
     ///
-    /// The user has named an engine that does not work.
+    /// Fails if the user asked for a specific engine and it does not work.
     pub(crate) fn find(choice: &EngineChoice) -> Result<Self, DemoError> {
         if *choice == EngineChoice::None {
             return Ok(Self::Absent("you have chosen --engine none".to_owned()));
@@ -82,17 +83,16 @@ impl DemoEngine {
         json!({"name": status.name, "version": status.version, "socket": socket})
     }
 
-    /// Tells the user which images run.
+    /// Tells the user which kinds of images the demo can run.
     pub(crate) fn explain(&self) -> String {
         match self {
             Self::Works(status) => format!(
-                "Images run in your {} {}; try: docker service create -p 8081:80 nginx\n\
-                 All nodes share this engine, and so its images and volumes. Real nodes have their own.\n\
-                 The demo removes its containers when it ends. Images and volumes stay.",
+                "Containers run in your {} {}. Try: docker service create -p 8081:80 nginx\n\
+                 Unlike real nodes, the demo's nodes share one engine, including its images and volumes.",
                 status.name, status.version,
             ),
             Self::Absent(reason) => format!(
-                "Only the built-in image `hello` and programs of this computer run. Images such as nginx need\n\
+                "The demo can run the built-in image `hello` and host binaries. Images such as nginx need\n\
                  a container engine ({reason})."
             ),
         }
@@ -114,7 +114,7 @@ impl Guard {
         Ok(Self(stdin))
     }
 
-    /// Lets it wait for the end of the demo in this directory.
+    /// Tells the guard to watch the demo in `dir`.
     pub(crate) fn watch(mut self, dir: &Path) -> io::Result<()> {
         let dir = std::path::absolute(dir)?;
         self.0.write_all(dir.as_os_str().as_bytes())
@@ -122,7 +122,7 @@ impl Guard {
 }
 
 impl GuardArgs {
-    /// Runs as long as the demo.
+    /// Waits for the demo's supervisor to exit, then cleans up after it.
     ///
     /// # Errors
     ///
@@ -151,4 +151,4 @@ impl GuardArgs {
 }
 
 const NOT_INSTALLED: &str =
-    "none runs; install one, for example with `apt install docker.io`, and start the demo again";
+    "none found; install one, for example with `apt install docker.io`, and restart the demo";

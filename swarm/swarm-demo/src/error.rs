@@ -20,18 +20,18 @@ pub enum DemoError {
     #[error("{0}\n`swarm-bin doctor` checks everything that the demo needs")]
     System(#[from] SystemError),
     #[error(
-        "this kernel refuses parts of a node's network:\n{}{}\n`swarm-bin doctor` checks everything that the demo needs",
+        "the kernel rejected part of a node's network configuration:\n{}{}\n`swarm-bin doctor` checks everything that the demo needs",
         failures.iter().map(|failure| format!("{failure}\n")).collect::<String>(),
         kernel_remedy(failures)
     )]
     Kernel { failures: Vec<DataPlaneFailure> },
     #[error(
-        "the network between the nodes: {0}\n`swarm-bin doctor` checks everything that the demo needs"
+        "cannot set up the network between the nodes: {0}\n`swarm-bin doctor` checks everything that the demo needs"
     )]
     Lab(#[from] LabError),
     #[error("{path} is too long for the sockets of the nodes; set TMPDIR to a shorter directory")]
     LongPath { path: String },
-    /// The engine of `--engine` does not work.
+    /// The engine given with `--engine` does not work.
     #[error("{reason}\n`--engine none` starts the demo without a container engine")]
     Engine { reason: String },
     #[error("{step}: {source}")]
@@ -42,7 +42,7 @@ pub enum DemoError {
     #[error("{step}: {reason}")]
     StepFailed { step: &'static str, reason: String },
     /// The step did not succeed in time; `reason` is from the last attempt.
-    #[error("{step}: not within {seconds} s; {reason}")]
+    #[error("timed out after {seconds} s waiting until {step}: {reason}")]
     StepTimeout {
         step: &'static str,
         seconds: u64,
@@ -62,11 +62,11 @@ pub enum DemoError {
     SeveralRunning { example: String },
     #[error("the demo has no node {node:?}")]
     UnknownNode { node: String },
-    #[error("no worker runs a task; name a node, for example `swarm-bin demo-kill node01`")]
+    #[error("no worker is running a task; specify a node, as in `swarm-bin demo-kill node01`")]
     NoWorkerWithTask,
-    #[error("{node} was killed already")]
+    #[error("{node} is already powered off")]
     NodeEnded { node: String },
-    #[error("{node} runs already")]
+    #[error("{node} is already running")]
     NodeRuns { node: String },
     #[error(
         "cannot change the firewall of the switch: {0}; it needs the kernel's CONFIG_NF_TABLES_BRIDGE"

@@ -1,4 +1,4 @@
-//! A firewall in the demo's switch. The nodes cannot see its rules, like those of a cloud provider.
+//! A firewall in the demo's switch. As with a cloud provider's firewall, the nodes cannot see its rules.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -22,8 +22,7 @@ impl Firewall {
         self.blocked.keys()
     }
 
-    /// Drops the packets between these addresses of two nodes, in both directions. `None` lets them
-    /// pass again.
+    /// Blocks VXLAN in both directions between two nodes with the given addresses. `None` unblocks it.
     pub(crate) fn set(
         &mut self,
         switch: &NetNs,

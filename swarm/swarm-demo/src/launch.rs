@@ -18,15 +18,14 @@ use crate::sandbox::{Sandbox, Supervisor};
 use crate::scenario::DEFAULT_TIMEOUT;
 use crate::topology::MAX_NODES;
 
-/// Runs a whole swarm on this computer, as any user, and leaves nothing behind
+/// Runs a complete swarm on this machine, without root, and cleans up afterwards
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-Each node has its own network, processes and host name, and an interface eth1 with the address 192.168.99.100 or up.
-The demo creates a swarm, joins the workers, creates networks and a service with two replicas on port 8080, and sends
-requests through every node. Then it cuts the power of a node, and prints the measurements.
+The demo starts each node in its own namespaces, with an interface eth1 numbered from 192.168.99.100. It forms a swarm,
+runs a web service on port 8080 and sends requests through every node. Then it powers off a node to show the recovery.
 
-With --keep, a web page shows the swarm and has buttons that cause faults. All published ports are forwarded to localhost,
-and images such as nginx run in your Docker or Podman if you may use its socket. The nodes then share its images and volumes.
+With --keep, the swarm stays up and you can watch it and inject faults from a web page. Published ports are forwarded to
+localhost. Images such as nginx run in your Docker or Podman, provided that you have access to its socket.
 
 Examples:
   swarm-bin demo                    runs all steps; the exit code is 0 if every step succeeded
@@ -40,20 +39,19 @@ pub struct DemoArgs {
     /// Number of requests through each node
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u16).range(2..))]
     requests: u16,
-    /// Leaves the swarm running in the background, without the power cut
+    /// Skips the power failure and leaves the swarm running in the background
     #[arg(long)]
     keep: bool,
     /// With --keep: starts only the nodes and their daemons, without a swarm
     #[arg(long, requires = "keep")]
     bare: bool,
-    /// With --keep: the container engine that runs images: the unix socket of Docker or Podman,
-    /// `auto` or `none`
+    /// With --keep: the container engine to use; a Docker or Podman socket, `auto` or `none`
     #[arg(long, requires = "keep", value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
-    /// Prints one JSON object
+    /// Prints detailed measurements as JSON, or with --keep, how to reach the nodes
     #[arg(long)]
     json: bool,
-    /// Timeout of the whole demo; a longer one also extends those of the steps
+    /// Overall timeout; raising it also extends the timeout of each step
     #[arg(long, default_value_t = DEFAULT_TIMEOUT, value_name = "SECONDS")]
     timeout: u64,
 }
@@ -104,7 +102,7 @@ impl DemoArgs {
             return Ok(ExitCode::SUCCESS);
         }
 
-        // The supervisor has ended, and printed the reason if the demo failed.
+        // The supervisor has exited. If the demo failed, it has already printed why.
         match process.wait().context("wait for the supervisor")?.code() {
             Some(0) if !self.keep => {
                 if self.json {
@@ -132,7 +130,8 @@ impl DemoArgs {
         args
     }
 
-    /// Prints how to use a running demo, with process IDs of this PID namespace.
+    /// Prints instructions for a running demo. The supervisor reports PIDs from its own namespace, so they have to
+    /// be translated before the user can pass them to `nsenter`.
     fn print_running_demo(
         &self,
         sandbox: &Sandbox,
@@ -170,8 +169,7 @@ impl DemoArgs {
     }
 }
 
-/// Returns the supervisor's description of the demo with process IDs of this PID namespace and the
-/// command to stop it.
+/// Translates the PIDs in the supervisor's description into our PID namespace, and adds the stop command.
 fn with_outer_pids(
     demo: &Value,
     stop_command: &str,
@@ -211,42 +209,42 @@ fn instructions(
         "nsenter"
     };
 
-    let mut lines = vec!["\nThe swarm runs in the background.".to_owned()];
-    lines.push(format!(
-        "Its port 8080 is at {} on this computer.",
-        text(demo, "/url")
-    ));
-    if let Some(kill_command) = kill_command {
+    let nodes = items(demo, "/nodes");
+
+    let mut lines = vec!["\nThe demo is now running in the background.".to_owned()];
+    lines.push("\nPoint docker or swarm-bin at one of its nodes:".to_owned());
+    for node in nodes {
         lines.push(format!(
-            "Open it in a browser, and cut the power of a node; the page continues:\n  {kill_command}"
+            "  export DOCKER_HOST={}",
+            text(node, "/docker_host")
         ));
+    }
+
+    lines.push("\nOpen a shell on a node, or on the client outside the swarm:".to_owned());
+    let shells = nodes
+        .iter()
+        .map(|node| (text(node, "/name"), number(node, "/pid")));
+    for (name, pid) in shells.chain([("client", number(demo, "/client/pid"))]) {
+        lines.push(format!("  {nsenter} -t {pid} -n -m -u -p    # {name}"));
     }
 
     lines.push(format!("\n{}", engine.explain()));
     lines.push(format!(
-        "\nEvery published port is forwarded to localhost. One that is in use or needs root gets another number:\n  cat {}",
+        "Published ports are forwarded to localhost, as listed in {}",
         shell_quoted(Path::new(text(demo, "/ports_file")))
     ));
 
-    for node in items(demo, "/nodes") {
+    if let Some(kill_command) = kill_command {
         lines.push(format!(
-            "\n{}\n  export DOCKER_HOST={}\n  {nsenter} -t {} -n -m -u -p    # opens a shell on the node",
-            text(node, "/name"),
-            text(node, "/docker_host"),
-            number(node, "/pid"),
+            "\nThe service is at {} and stays up when you power off a node:\n  {kill_command}",
+            text(demo, "/url")
         ));
     }
+    lines.push(format!("\nWhen you are done:\n  {}", text(demo, "/stop")));
 
-    let client = number(demo, "/client/pid");
+    // The web page is the best place to start, so it comes last, where it cannot scroll off the screen.
     lines.push(format!(
-        "\nclient\n  {nsenter} -t {client} -n -m -u -p    # opens a shell; try: curl 192.168.99.100:8080\n\n\
-         Stop the demo:\n  {}",
-        text(demo, "/stop")
-    ));
-
-    // Last, so that it is still on the screen.
-    lines.push(format!(
-        "\nWatch the swarm in your browser, cut the power of a node, block a link:\n\n  {}\n",
+        "\nWatch the swarm, and try to break it, in your browser:\n\n  {}\n",
         text(demo, "/web_url")
     ));
     lines.join("\n")

@@ -1,17 +1,17 @@
-//! `swarm-bin demo`: a whole swarm in namespaces on this computer, and a scenario that uses it.
+//! `swarm-bin demo`: runs a complete swarm in namespaces on one machine, and walks through a node failure.
 //!
 //! ```text
-//!  launch        the process that the user started; all others end with it
+//!  launch        the process that the user started
 //!    ├─ guard         only with a container engine: removes the containers of a killed demo
 //!    └─ supervisor    first process of new PID, mount and network namespaces
 //!        │   overlay_lab::Lab ── a switch, 192.168.99.0/24
-//!        │      ├── eth1 of master   192.168.99.100 ┐ each node has its own namespaces. Their first process (node) starts
-//!        │      ├── eth1 of node01   192.168.99.101 │ the daemon; the kernel ends all processes of the node with it, as in
-//!        │      ├── eth1 of node02   192.168.99.102 ┘ a power failure
+//!        │      ├── eth1 of master   192.168.99.100 ┐ each node has its own namespaces, in which PID 1 (node)
+//!        │      ├── eth1 of node01   192.168.99.101 │ starts the daemon. Killing PID 1 takes down the whole
+//!        │      ├── eth1 of node02   192.168.99.102 ┘ node, as a power failure would
 //!        │      └── eth1 of client   192.168.99.10    sends the requests (client)
 //!        ├─ forwarder ── with `--keep`: from localhost to the published ports
 //!        ├─ web ── with `--keep`: the web page, with buttons for the controller
-//!        ├─ controller ── with `--keep`: cuts the power of nodes, starts them again, blocks links
+//!        ├─ controller ── with `--keep`: powers nodes off and on, blocks links
 //!        └─ scenario ── calls the daemons' APIs, kills a node, measures
 //! ```
 #![forbid(unsafe_code)]

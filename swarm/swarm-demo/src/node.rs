@@ -1,6 +1,6 @@
-//! `swarm-bin demo-node`: the first process of a node. It starts the daemon and reaps orphans.
+//! `swarm-bin demo-node`: the init process of a node, which starts the daemon once and reaps orphans.
 //!
-//! When it ends, the kernel kills all other processes of the node. It does not restart the daemon.
+//! When it exits, the kernel kills every other process in the node's PID namespace.
 
 use std::ffi::OsString;
 use std::io;
@@ -51,7 +51,7 @@ impl NodeArgs {
     ///
     /// The daemon cannot be started.
     pub fn run(self) -> Result<(), DemoError> {
-        // Before the daemon starts, so that its SIGCHLD cannot be missed.
+        // Subscribe before starting the daemon, so that we cannot miss its SIGCHLD.
         let signals = signals::open_signalfd(&[Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD])
             .context("handle signals")?;
 
@@ -67,7 +67,7 @@ fn start_daemon(dir: &Path, engine: &Path) -> io::Result<Pid> {
     let mut host = OsString::from("unix://");
     host.push(dir.join("docker.sock"));
 
-    // The demo reads the answers of the stand-in, and must not wait for a registry.
+    // The scenario parses the built-in server's responses and has to work offline, so don't pull the real image.
     let child = Command::new("/proc/self/exe")
         .args(["daemon", "--prefer-stand-in", "--data-dir"])
         .arg(dir.join("data"))
@@ -81,7 +81,7 @@ fn start_daemon(dir: &Path, engine: &Path) -> io::Result<Pid> {
     Ok(Pid::from_raw(pid))
 }
 
-/// Reaps ended processes. Forwards SIGTERM to the daemon and returns when the daemon has ended.
+/// Reaps children until asked to terminate, then forwards SIGTERM to the daemon and waits for it to exit.
 fn wait_for_termination(signals: &SignalFd, daemon: Option<Pid>) -> io::Result<()> {
     let mut running = daemon;
     let mut terminating = false;
@@ -115,7 +115,7 @@ fn wait_for_termination(signals: &SignalFd, daemon: Option<Pid>) -> io::Result<(
     }
 }
 
-/// Reaps one ended child; returns its ID and exit status.
+/// Reaps one exited child, if there is one, and returns its PID and exit status.
 fn reap_child() -> io::Result<Option<(Pid, String)>> {
     match waitpid(Pid::from_raw(-1), Some(WaitPidFlag::WNOHANG)) {
         Ok(WaitStatus::Exited(pid, code)) => Ok(Some((pid, format!("code {code}")))),

@@ -28,7 +28,7 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Reads the processes that run now.
+    /// Takes a snapshot of the running processes.
     pub fn read() -> Self {
         let mut by_pid = BTreeMap::new();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -69,7 +69,7 @@ impl Processes {
         tree
     }
 
-    /// Resident memory in KiB of a process and all its descendants; the shared program counts once.
+    /// Returns the resident memory of a process tree in KiB, counting the shared binary once.
     pub(crate) fn memory_kib(&self, root: u32) -> u64 {
         let tree = self.tree(root);
         let private: u64 = tree
@@ -83,7 +83,7 @@ impl Processes {
     /// Converts `inner_pid`, an ID in the PID namespace of the process `first_pid`, into an ID of
     /// this namespace.
     pub(crate) fn outer_pid(&self, first_pid: u32, inner_pid: u32) -> Option<u32> {
-        // The last of the first process's IDs belongs to its own namespace.
+        // `NSpid` lists PIDs from the outermost namespace inwards, so its length gives the nesting depth.
         let first = self.by_pid.get(&first_pid)?;
         let depth = first.nested_pids.len().checked_sub(1)?;
 

@@ -1,4 +1,4 @@
-//! Statistics of many requests.
+//! Summarises the outcomes of a batch of requests.
 
 use std::collections::BTreeMap;
 
@@ -59,14 +59,14 @@ impl RequestStats {
         stats
     }
 
-    /// The smallest and the largest share of a task in all answers, in percent.
+    /// Returns the percentage of responses served by the least and by the most used task.
     pub(crate) fn min_max_share(&self) -> Option<(usize, usize)> {
         let min = self.by_task.values().min()?;
         let max = self.by_task.values().max()?;
         Some((self.share(*min), self.share(*max)))
     }
 
-    /// A number of answers in percent of all answers.
+    /// Returns `count` as a rounded percentage of all responses.
     fn share(&self, count: usize) -> usize {
         (count * 100 + self.answered / 2) / self.answered.max(1)
     }

@@ -1,9 +1,8 @@
-//! What the demo and the benchmarks run in: a temporary directory, and namespaces whose first
-//! process is a supervisor.
+//! The sandbox that keeps the demo and the benchmarks from leaving anything behind: a temporary directory, and
+//! a set of namespaces with a supervisor as PID 1.
 //!
-//! The supervisor is this program with an internal subcommand. It calls [`enter`], ends when its
-//! standard input is closed, and prints its result to standard output. When it ends, the kernel
-//! kills all processes that it has started.
+//! The supervisor is this binary, run with an internal subcommand. It calls [`enter`], prints its result to
+//! standard output, and exits early if standard input is closed. The kernel then kills everything it started.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -39,15 +38,15 @@ pub struct Sandbox {
 /// A supervisor that has closed its standard output.
 #[derive(Debug)]
 pub struct Supervisor {
-    /// Its process, which has ended unless it keeps running in the background.
+    /// The process, which is exiting unless it has detached to run in the background.
     pub process: Child,
-    /// What it has printed, without the last line break.
+    /// The supervisor's output, without the trailing newline.
     pub output: String,
 }
 
 impl Sandbox {
-    /// Creates the namespace, and a directory below `TMPDIR` whose name is `prefix` and six random
-    /// characters. Call it before there are threads.
+    /// Creates the PID namespace, and a directory in `TMPDIR` whose name starts with `prefix`. The process must
+    /// still be single-threaded, or it could not enter a user namespace.
     ///
     /// # Errors
     ///
@@ -81,8 +80,8 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    /// Runs `command` with the further arguments `--dir DIR`, until it closes its standard output.
-    /// Returns `None` if this process got a signal first; then the supervisor has ended.
+    /// Runs `command` with `--dir DIR` appended, until it closes its standard output. If this process is
+    /// interrupted first, kills the supervisor and returns `None`.
     ///
     /// # Errors
     ///
@@ -113,7 +112,7 @@ impl Sandbox {
         &self.dir
     }
 
-    /// Whether the user may create namespaces only in a user namespace.
+    /// Whether we had to enter a user namespace to create the other namespaces.
     pub(crate) const fn in_user_namespace(&self) -> bool {
         self.in_user_namespace
     }
@@ -182,8 +181,8 @@ fn set_up_loopback() -> io::Result<()> {
     Netlink::open()?.set_up(&loopback).map_err(io::Error::other)
 }
 
-/// Removes the directory of a sandbox, and the containers and working directories of its nodes'
-/// tasks. Tries again for a second, because killed processes may still write to it.
+/// Removes a sandbox's directory, along with the containers and working directories of its tasks. Retries for
+/// a second, because processes that were just killed may still be writing to it.
 pub fn remove_files(dir: &Path) {
     for node in DemoNode::nodes(dir, MAX_NODES) {
         swarm_node::runtime::remove_task_files(&node.data_dir());

@@ -1,4 +1,4 @@
-//! The demo's scenario: the steps of a tutorial, each checked and measured.
+//! The story that the demo tells: form a swarm, run a service, lose a node. Each step is verified and timed.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ use crate::wait::wait_until;
 pub struct Scenario {
     begin: Instant,
     requests_per_node: usize,
-    /// Factor of the steps' timeouts.
+    /// Multiplies the timeout of every step.
     slowness: u32,
     measurements: Measurements,
 }
 
 impl Scenario {
-    /// Starts the time measurement.
+    /// Creates a scenario and starts its clock.
     pub fn new(requests_per_node: usize) -> Self {
         Self {
             begin: clock::now(),
@@ -40,8 +40,7 @@ impl Scenario {
         }
     }
 
-    /// Extends the timeouts of the steps if that of the whole demo, in seconds, is longer than
-    /// usual.
+    /// Scales up the step timeouts when the overall timeout is longer than the default.
     #[must_use]
     pub(crate) fn with_timeout(mut self, seconds: u64) -> Self {
         self.slowness = u32::try_from(seconds.div_ceil(DEFAULT_TIMEOUT))
@@ -60,14 +59,21 @@ impl Scenario {
     ///
     /// The first failed step.
     pub(crate) async fn run_service(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
+        heading(format_args!(
+            "1. Form a swarm of {} nodes, each in its own namespaces on this machine",
+            cluster.nodes.len()
+        ));
         self.create_swarm(cluster, 24).await?;
+
+        heading(format_args!(
+            "2. Run a web service with {REPLICAS} replicas and publish port {SERVICE_PORT}"
+        ));
         self.create_service(cluster).await?;
-        self.send_requests(cluster).await?;
-        self.create_networks(cluster).await
+        self.send_requests(cluster).await
     }
 
-    /// Creates a swarm with all nodes. Its networks have this prefix length; each task with
-    /// published ports needs an address of the ingress network.
+    /// Forms a swarm from all nodes. `prefix_len` sets the initial size of its networks, including the ingress
+    /// network, where every task with a published port needs an address.
     ///
     /// # Errors
     ///
@@ -104,13 +110,10 @@ impl Scenario {
         let nodes = cluster
             .nodes
             .iter()
-            .map(|node| format!("{} {}", node.node.name, node.node.addr))
+            .map(|node| node.node.name.as_str())
             .collect::<Vec<_>>()
             .join(", ");
-        self.log(format_args!(
-            "{} daemons ready, each in its own namespaces: {nodes}",
-            cluster.nodes.len()
-        ));
+        self.log(format_args!("Started {nodes}."));
         Ok(())
     }
 
@@ -130,7 +133,7 @@ impl Scenario {
                 reason: "no worker runs a task of the service".to_owned(),
             })?;
 
-        // Requests through the other nodes continue during the whole failure.
+        // Keep sending requests through the surviving nodes, to see what a client would notice.
         let survivors =
             published_ports(cluster.nodes.iter().filter(|node| node.node.name != victim));
         let client = hello_client(REQUEST_TIMEOUT);
@@ -142,8 +145,8 @@ impl Scenario {
             .context("send requests")?;
         tokio::time::sleep(Duration::from_secs(1)).await;
 
-        self.log(format_args!(
-            "power cut of {victim}: its link is down and all its processes end; requests continue"
+        heading(format_args!(
+            "3. Pull the plug on {victim} while the client keeps sending requests"
         ));
         let killed = clock::now();
         cluster.kill_node(&victim)?;
@@ -152,14 +155,14 @@ impl Scenario {
         let detected = killed.elapsed();
         let detected_at = clock::unix_millis();
         self.log(format_args!(
-            "{victim} is Down after {:.2} s",
+            "The swarm noticed the failure after {:.1} s.",
             detected.as_secs_f64()
         ));
 
         self.wait_until_replaced(&manager, &victim_id).await?;
         let replaced = killed.elapsed();
         self.log(format_args!(
-            "its task runs on another node after {:.2} s",
+            "A replacement replica was running on another node after {:.1} s.",
             replaced.as_secs_f64()
         ));
 
@@ -220,7 +223,7 @@ impl Scenario {
             String::new()
         };
         self.log(format_args!(
-            "meanwhile {} of {} requests were answered, the slowest after {:.0} ms{errors}",
+            "Meanwhile, {} of {} requests succeeded{errors}. The slowest took {:.0} ms.",
             stats.answered, stats.sent, stats.slowest_ms,
         ));
     }
@@ -260,7 +263,7 @@ impl Scenario {
         if networks.contains("ingress") {
             return Err(DemoError::StepFailed {
                 step,
-                reason: "the network ingress exists before".to_owned(),
+                reason: "the ingress network already exists".to_owned(),
             });
         }
 
@@ -276,8 +279,8 @@ impl Scenario {
             .map_err(api_error(step))?;
         let id = answer.as_str().unwrap_or_default();
 
-        // The docker command sends these two requests, too.
-        let node = manager
+        // The Docker CLI follows up with these two requests, so include them in the timing.
+        manager
             .get(&format!("/nodes/{id}"))
             .await
             .map_err(api_error(step))?;
@@ -285,11 +288,7 @@ impl Scenario {
 
         let duration = begin.elapsed();
         self.measurements.init_s = seconds(duration);
-        self.log(format_args!(
-            "{step}: node {id} is the manager, at {} ({:.2} s)",
-            text(&node, "/ManagerStatus/Addr"),
-            duration.as_secs_f64(),
-        ));
+        self.log("master created the swarm and is its manager.");
         Ok(())
     }
 
@@ -321,11 +320,7 @@ impl Scenario {
 
             let duration = begin.elapsed();
             self.measurements.join_s = self.measurements.join_s.max(seconds(duration));
-            let name = &node.node.name;
-            self.log(format_args!(
-                "{name}: {step} --token {token} {remote} ({:.2} s)",
-                duration.as_secs_f64()
-            ));
+            self.log(format_args!("{} joined as a worker.", node.node.name));
         }
 
         let count = cluster.nodes.len();
@@ -344,7 +339,6 @@ impl Scenario {
         .await?;
 
         self.measurements.nodes_ready_s = seconds(duration);
-        self.log(format_args!("node ls: {count} nodes are Ready"));
         Ok(())
     }
 
@@ -364,10 +358,9 @@ impl Scenario {
             })
             .await?;
         }
-        self.log("network ls: every node has ingress and docker_gwbridge");
 
         let manager = manager(cluster);
-        let (peers, _) = wait_until("every node is a peer of ingress", timeout, async || {
+        wait_until("every node is a peer of ingress", timeout, async || {
             let ingress = poll(&manager, "/networks/ingress").await?;
             let peers: Vec<String> = items(&ingress, "/Peers")
                 .iter()
@@ -376,13 +369,10 @@ impl Scenario {
             if peers.len() != cluster.nodes.len() {
                 return Err(format!("its peers are {peers:?}"));
             }
-            Ok(peers)
+            Ok(())
         })
         .await?;
-        self.log(format_args!(
-            "network inspect ingress -f {{{{.Peers}}}}: [{}]",
-            peers.join(" ")
-        ));
+        self.log("A VXLAN overlay network now connects the nodes.");
         Ok(())
     }
 
@@ -417,17 +407,14 @@ impl Scenario {
         let nodes = node_names(&manager, &node_ids)
             .await
             .map_err(api_error(step))?;
-        self.log(format_args!(
-            "{step}: {REPLICAS} replicas on port {SERVICE_PORT}, on the nodes {nodes} ({:.2} s)",
-            duration.as_secs_f64(),
-        ));
+        self.log(format_args!("The replicas are running on {nodes}."));
         Ok(())
     }
 
     async fn send_requests(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let targets = published_ports(cluster.nodes.iter());
 
-        // A node forwards to a task a moment after the manager reports it as running.
+        // A node may start forwarding to a task slightly after the manager reports it as running.
         let begin = clock::now();
         wait_until(
             "every node forwards requests",
@@ -450,9 +437,8 @@ impl Scenario {
         let stats = expect_answers(step, cluster, targets.repeat(self.requests_per_node)).await?;
         let (min_share, max_share) = stats.min_max_share().unwrap_or_default();
         self.log(format_args!(
-            "{} of {} requests from the client through every node were answered, {min_share} to {max_share} % by each \
-             task; every task saw the client's own address {}",
-            stats.answered, stats.sent, cluster.client.node.addr,
+            "A client sent {} requests to each node, and all {} succeeded.",
+            self.requests_per_node, stats.answered,
         ));
 
         if stats.by_task.len() != usize::from(REPLICAS) {
@@ -460,69 +446,40 @@ impl Scenario {
             return Err(DemoError::StepFailed { step, reason });
         }
 
-        // A share outside of 40 to 60 % is likely with few requests. With 300 its probability is
-        // 0.1 %.
+        // An uneven split is likely in a small sample. With 300 requests, a fair balancer falls outside 40 to 60%
+        // less than once in a thousand runs.
         if stats.answered >= 300 && (min_share < 40 || max_share > 60) {
             let reason = format!("{min_share} to {max_share} % by each task");
             return Err(DemoError::StepFailed { step, reason });
         }
 
+        self.log(format_args!(
+        "The replicas shared the load {min_share}:{max_share} and saw the client's real address, {}.",
+        cluster.client.node.addr,
+        ));
         self.measurements.requests = stats;
-        Ok(())
-    }
-
-    async fn create_networks(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
-        let step = "network create -d overlay";
-        let manager = manager(cluster);
-        for (name, config) in [
-            ("helloNet", json!([])),
-            (
-                "helloNew",
-                json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}]),
-            ),
-        ] {
-            let body = json!({
-                "Name": name, "Driver": "overlay", "Scope": "", "Internal": false, "Attachable": false,
-                "Ingress": false, "ConfigOnly": false, "ConfigFrom": null, "Options": {}, "Labels": {},
-                "IPAM": {"Driver": "default", "Options": {}, "Config": config},
-            });
-
-            let created = manager
-                .post("/networks/create", &body)
-                .await
-                .map_err(api_error(step))?;
-            let path = format!("/networks/{}", text(&created, "/Id"));
-            let network = manager.get(&path).await.map_err(api_error(step))?;
-
-            let subnet = text(&network, "/IPAM/Config/0/Subnet");
-            if subnet.is_empty() {
-                return Err(DemoError::StepFailed {
-                    step,
-                    reason: format!("{name} has no subnet"),
-                });
-            }
-
-            let gateway = text(&network, "/IPAM/Config/0/Gateway");
-            self.log(format_args!("{step} {name}: {subnet}, gateway {gateway}"));
-        }
         Ok(())
     }
 
     fn log(&self, message: impl std::fmt::Display) {
         out::stderr_line(format_args!(
-            "[{:5.2} s] {message}",
+            "   [{:4.1} s] {message}",
             self.begin.elapsed().as_secs_f64()
         ));
     }
 }
 
-/// A client of the first node's daemon.
+fn heading(title: impl std::fmt::Display) {
+    out::stderr_line(format_args!("\n{title}"));
+}
+
+/// Returns a client for the first node's daemon.
 fn manager(cluster: &Cluster) -> Client {
     let first = cluster.nodes.first().unwrap_or(&cluster.client);
     Client::new(first.node.docker_host())
 }
 
-/// A request of [`wait_until`], which takes the reason of a failure as text.
+/// Sends a GET request, converting any error into the string that [`wait_until`] expects.
 async fn poll(client: &Client, path: &str) -> Result<Value, String> {
     client.get(path).await.map_err(|error| error.to_string())
 }
@@ -538,7 +495,7 @@ fn published_ports<'a>(nodes: impl Iterator<Item = &'a RunningNode>) -> Vec<Sock
         .collect()
 }
 
-/// Sends one request after another from the client.
+/// Sends a request from the client to each target, one at a time.
 async fn request_each(
     cluster: &Cluster,
     targets: Vec<SocketAddr>,

@@ -1,4 +1,4 @@
-//! Signals of this process: unblocked, or read from a descriptor.
+//! Signal handling for processes that have not started any threads yet.
 
 use std::io;
 

@@ -28,7 +28,7 @@ use crate::web::WebPort;
 
 /// Runs the demo in its own PID namespace (internal)
 ///
-/// Ends when standard input is closed. Prints one JSON object to standard output.
+/// Exits when standard input is closed. Prints one JSON object to standard output.
 #[derive(Clone, Debug, clap::Args)]
 pub struct SupervisorArgs {
     /// Directory for the files of the nodes
@@ -54,7 +54,7 @@ pub struct SupervisorArgs {
     engine: Option<PathBuf>,
 }
 
-/// The ports of a kept demo on the user's computer.
+/// The ports that `demo --keep` opens on the user's machine.
 struct UserPorts {
     forwarder: Forwarder,
     web: WebPort,
@@ -73,7 +73,7 @@ impl SupervisorArgs {
                 out::stderr_line(format_args!("\nthe demo failed: {error}"));
                 if matches!(error, DemoError::StepTimeout { .. }) {
                     out::stderr_line(format_args!(
-                        "on a slow or busy computer, try --timeout {}",
+                        "on a slow or busy machine, try --timeout {}",
                         self.timeout.saturating_mul(5)
                     ));
                 }
@@ -141,7 +141,7 @@ impl SupervisorArgs {
         result
     }
 
-    /// `cluster` belongs to the caller, so that the nodes run on after this function.
+    /// Stores the nodes in the caller's `cluster`, so that they keep running after this returns or is cancelled.
     async fn run_scenario(
         &self,
         cluster: &mut Option<Cluster>,
@@ -173,7 +173,7 @@ impl SupervisorArgs {
         scenario.measure_memory(cluster);
 
         let measurements = scenario.finish();
-        out::stderr_line(format_args!("\n{}", measurements.table()));
+        out::stderr_line(format_args!("\n{}", measurements.summary()));
         out::line(serde_json::to_string(&measurements).unwrap_or_default());
         Ok(())
     }
@@ -191,7 +191,7 @@ impl SupervisorArgs {
     }
 }
 
-/// How to reach the nodes of a kept demo; with IDs of this PID namespace.
+/// Describes how to reach the nodes, using PIDs from the supervisor's namespace.
 fn describe(cluster: &Cluster, url: &str, web_url: &str) -> Value {
     let processes = Processes::read();
     let nodes = cluster.nodes.iter().map(|node| {
@@ -210,7 +210,7 @@ fn describe(cluster: &Cluster, url: &str, web_url: &str) -> Value {
     })
 }
 
-/// Replaces standard input, output and error by files.
+/// Detaches from the terminal by redirecting the standard streams.
 fn detach(dir: &Path) -> io::Result<()> {
     let log = File::options()
         .create(true)
@@ -220,7 +220,7 @@ fn detach(dir: &Path) -> io::Result<()> {
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
     nix::unistd::dup2_stderr(&log)?;
 
-    // Last, because the launching process ends as soon as this output is closed.
+    // This comes last because the launching process exits as soon as our standard output is closed.
     nix::unistd::dup2_stdout(&log)?;
     Ok(())
 }

@@ -12,14 +12,14 @@ pub(crate) const MAX_NODES: u8 = 20;
 /// Published port of the demo's service.
 pub(crate) const SERVICE_PORT: u16 = 8080;
 
-/// A simulated computer: a node, or the client that sends the requests.
+/// A simulated host: either a node or the client that sends the requests.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DemoNode {
     /// Host name.
     pub name: String,
     /// Address in the network between the nodes.
     pub addr: Ipv4Addr,
-    /// Directory for socket, log and data, as seen outside of the demo.
+    /// The directory for the socket, log and data, as seen from outside the demo.
     pub(crate) dir: PathBuf,
     /// Whether it runs a daemon; false for the client.
     pub(crate) has_daemon: bool,
@@ -50,7 +50,7 @@ impl DemoNode {
         Self::without_daemon(dir, "client", 10)
     }
 
-    /// A computer that is no node: 192.168.99.`host`.
+    /// Returns a host that runs no daemon, with the address 192.168.99.`host`.
     pub fn without_daemon(dir: &Path, name: &str, host: u8) -> Self {
         let addr = Ipv4Addr::new(192, 168, 99, host);
         Self {

@@ -5,8 +5,8 @@
 //!                          └─ /api/…    ─▶ /web/… of a manager's Engine API
 //! ```
 //!
-//! The supervisor serves it, not a node. So it stays open when any node loses its power, and no
-//! daemon has the buttons.
+//! The page is served by the supervisor so that it survives the loss of any node, and so that real daemons
+//! contain no endpoints for injecting faults.
 #![expect(
     clippy::disallowed_types,
     reason = "a driver: its socket is opened before there is a runtime"
@@ -41,13 +41,12 @@ pub(crate) struct WebPort(TcpListener);
 struct Demo {
     dir: PathBuf,
     daemons: Vec<Client>,
-    /// The index of the daemon that has given the last overview.
+    /// The daemon that served the last overview. Other requests go to the same one.
     selected: AtomicUsize,
 }
 
 impl WebPort {
-    /// Opens the usual port, or any other. Call it before the process enters another network
-    /// namespace.
+    /// Binds the default port, falling back to any free one. Call this before entering another network namespace.
     pub(crate) fn bind() -> io::Result<Self> {
         let listener = TcpListener::bind(WebServer::DEFAULT_ADDRESS)
             .or_else(|_| TcpListener::bind((WebServer::DEFAULT_ADDRESS.ip(), 0)))?;
@@ -90,7 +89,7 @@ async fn control(State(demo): State<Arc<Demo>>, Json(request): Json<Request>) ->
     }
 }
 
-/// Answers with the overview of a manager, or else with that of any node that runs.
+/// Returns a manager's overview, falling back to any running node's.
 async fn overview(State(demo): State<Arc<Demo>>, uri: Uri) -> Response {
     let first = demo.selected.load(Ordering::Relaxed);
     let candidates = demo.daemons.iter().enumerate().cycle().skip(first);
@@ -101,7 +100,7 @@ async fn overview(State(demo): State<Arc<Demo>>, uri: Uri) -> Response {
             continue;
         };
 
-        // Only a manager answers that nothing has changed.
+        // An empty response means "unchanged", which only a manager can say.
         let is_manager = overview.is_null() || text(&overview, "/membership") == "manager";
         if is_manager || best.is_none() {
             best = Some((index, overview));
@@ -163,6 +162,6 @@ fn refusal(status: StatusCode, message: impl ToString) -> Response {
     (status, Json(json!({"message": message.to_string()}))).into_response()
 }
 
-const NO_DAEMON: &str = "no daemon of the demo answers";
+const NO_DAEMON: &str = "none of the demo's daemons is responding";
 /// A daemon that takes longer is skipped.
 const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(5);

@@ -100,7 +100,7 @@ fn the_demo_says_whether_it_uses_the_engine() {
         (
             MEMBER,
             "",
-            "All nodes share this engine, and so its images and volumes",
+            "share one engine, including its images and volumes",
         ),
         (MEMBER, "--engine none", "you have chosen --engine none"),
         (STRANGER, "", "as a member of the socket's group"),

@@ -8,6 +8,11 @@ fn a_visitor_causes_faults_and_sees_their_diagnosis() {
     let session = UserSession::start(User::Ordinary);
     let output = session.swarm_bin("demo --keep --engine none --json --requests 20 --timeout 180");
     let cluster = Cluster::from_description(session, &output.expect_success());
+    let create = format!(
+        "-H {} network create helloNew",
+        cluster.nodes[0].docker_host
+    );
+    cluster.session().swarm_bin(&create).expect_success();
     let browser = Browser::open(cluster.description["web_url"].as_str().unwrap());
 
     the_swarm_appears(&browser);

@@ -11,10 +11,10 @@ use crate::api::{Client, encode, items, number, text};
 use crate::out;
 use crate::table::Table;
 
-/// Connects network namespaces and TAP devices of this node to attachable networks
+/// Connects local network namespaces and TAP devices to overlay networks
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum AttachmentCommand {
-    /// Lists the attachments of this node, also those of containers
+    /// Lists the attachments on this node, including containers
     Ls {
         /// The format of the output.
         #[command(flatten)]
@@ -22,13 +22,13 @@ pub enum AttachmentCommand {
     },
     /// Attaches a network namespace or a TAP device, and prints its settings
     Add(Box<AddArgs>),
-    /// Removes attachments; works also without a leader
+    /// Removes attachments, even if the swarm has no leader
     Rm {
         /// The attachments.
         #[command(flatten)]
         selection: Selection,
     },
-    /// Lets members of services get new connections, or with --not stops that
+    /// Marks service members as ready to receive new connections
     Ready {
         /// Marks them as not ready, for example after a failed health check
         #[arg(long)]
@@ -37,9 +37,9 @@ pub enum AttachmentCommand {
         #[command(flatten)]
         selection: Selection,
     },
-    /// Waits until no node sends new connections to attachments
+    /// Takes attachments out of load balancing and waits for all nodes to confirm
     Drain {
-        /// Longest time to wait for the other nodes
+        /// How long to wait for the other nodes
         #[arg(long, value_name = "SECONDS", default_value_t = 10)]
         timeout: u16,
         /// The attachments.
@@ -51,7 +51,7 @@ pub enum AttachmentCommand {
 /// The arguments of `attachment add`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-The command can be repeated; with other options it replaces the attachment. An attachment ends with its namespace.
+Repeating the command is safe; different options replace the attachment. Deleting the namespace removes the attachment.
 
 Examples:
   ip netns add db && swarm-bin attachment add --network app --netns /run/netns/db db
@@ -59,7 +59,7 @@ Examples:
   swarm-bin attachment add --network app --tap tap0 --json vm-1")]
 #[command(group = clap::ArgGroup::new("device").required(true))]
 pub struct AddArgs {
-    /// Name in DNS
+    /// DNS name of the attachment
     name: String,
     /// ID or name of an attachable network
     #[arg(long)]
@@ -73,7 +73,7 @@ pub struct AddArgs {
     /// Name of the interface in the namespace [default: the first free ethN]
     #[arg(long, conflicts_with = "tap")]
     interface: Option<String>,
-    /// Another name in DNS; may be repeated
+    /// Additional DNS name; may be repeated
     #[arg(long = "alias", value_name = "NAME")]
     aliases: Vec<String>,
     /// IPv4 or IPv6 address; one of each may be given [default: a free one]
@@ -82,28 +82,28 @@ pub struct AddArgs {
     /// MAC address
     #[arg(long)]
     mac: Option<String>,
-    /// Makes it a member of this attachable service
+    /// Joins this attachable service
     #[arg(long)]
     service: Option<String>,
-    /// Gives it no connections of its service before `attachment ready`
+    /// Holds back the service's connections until you run `attachment ready`
     #[arg(long)]
     not_ready: bool,
     /// Publishes a port on this node only
     #[arg(short, long, value_name = "[IP:]PORT:TARGET[/PROTOCOL]")]
     publish: Vec<String>,
-    /// DNS server for names outside of the swarm [default: those of the host]
+    /// DNS server for names outside the swarm [default: the host's servers]
     #[arg(long = "dns", value_name = "IP")]
     dns_servers: Vec<IpAddr>,
-    /// Only these services may connect to it, such as "api:5432/tcp, backup"
+    /// Accepts connections only from these services, such as "api:5432/tcp, backup"
     #[arg(long, value_name = "SERVICES", conflicts_with = "service")]
     allow_from: Option<String>,
-    /// It may connect only to these outside addresses, such as "192.0.2.0/24:443/tcp" or "none"
+    /// Limits connections leaving the swarm to these destinations, such as "192.0.2.0/24:443/tcp" or "none"
     #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
     allow_to: Option<String>,
-    /// Only these outside clients may use its published ports
+    /// Limits the published ports to these external clients
     #[arg(long, value_name = "SUBNETS", conflicts_with = "service")]
     publish_from: Option<String>,
-    /// Only counts what these three options would deny
+    /// Counts the connections that the access policy would deny, but lets them through
     #[arg(long, conflicts_with = "service")]
     audit: bool,
     /// Identifies the attachment in its network on this node [default: the name]

@@ -11,7 +11,7 @@ use super::ClientError;
 use crate::api::Client;
 use crate::out;
 
-/// Saves the swarm's state in a file; run it on a manager
+/// Saves the swarm's state to a file (managers only)
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The file contains all services, networks, secrets and keys. Anybody who has it can control the swarm.
@@ -23,17 +23,17 @@ pub struct BackupArgs {
     file: PathBuf,
 }
 
-/// Continues the swarm of a backup, with this node as its only manager
+/// Restores a swarm from a backup, with this node as its only manager
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The node must be in no swarm; `swarm-bin swarm leave --force` ends its membership and erases its state, so copy its data
-directory first. Restore only if all managers are lost: no other manager of that swarm may run, and later changes are lost.
+Restore only if all managers are lost: none of them may still be running, and changes made since the backup are lost.
+This node must not be in a swarm. `swarm-bin swarm leave --force` erases its state, so copy its data directory first.
 
 Examples:
   swarm-bin restore /root/swarm-2026-11-22.backup
   swarm-bin restore /root/swarm-2026-11-22.backup --advertise-addr eth1")]
 pub struct RestoreArgs {
-    /// The file that `backup` has written
+    /// A file written by `backup`
     file: PathBuf,
     /// Address or interface of this node [default: as in the backup, or the only address]
     #[arg(

@@ -16,14 +16,14 @@ Examples:
   swarm-bin service create --name job --network backend host:///usr/bin/sleep 3600
   swarm-bin service create --name web --network app --attachable -p 8080:80      # no tasks, only members
 
-The image is a container image, which needs Docker or Podman on the node. host:///path/to/program and the built-in HTTP
-server `hello` run without an engine. A service without an image has no tasks: its members are containers of Podman,
-Nomad or containerd, or other attachments.")]
+Container images need Docker or Podman on the node, whereas host:///path/to/binary and the built-in HTTP server `hello` do
+not. A service without an image runs no tasks. Instead, it balances load across the attachments that join it, such as
+Podman, Nomad or containerd containers.")]
 pub struct CreateArgs {
     /// Name of the service [default: the daemon chooses one]
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
-    /// `replicated`: --replicas tasks; `global`: one task on each node; the tasks of a job run to completion
+    /// Runs a fixed number of tasks (`replicated`) or one per node (`global`); jobs run to completion
     #[arg(long, value_enum, default_value_t = Mode::Replicated, requires = "image")]
     mode: Mode,
     /// Number of tasks [default: 1]
@@ -32,7 +32,7 @@ pub struct CreateArgs {
     /// Publishes a port or a range of ports on every node
     #[arg(short, long = "publish", value_name = "PUBLISHED:TARGET[/PROTOCOL]")]
     publish: Vec<String>,
-    /// Attaches the service to an overlay network; name=NETWORK,alias=ALIAS gives it a further name there
+    /// Attaches the service to an overlay network; use name=NETWORK,alias=ALIAS to add a DNS alias
     #[arg(long = "network", value_name = "NETWORK", value_parser = NetworkOption::parse)]
     networks: Vec<NetworkOption>,
     /// Sets an environment variable
@@ -41,7 +41,7 @@ pub struct CreateArgs {
     /// Host name of the tasks
     #[arg(long, requires = "image")]
     hostname: Option<String>,
-    /// Limits the nodes that may run tasks, such as node.role==worker
+    /// Placement constraint, such as node.role==worker
     #[arg(long = "constraint", value_name = "EXPRESSION", requires = "image")]
     constraints: Vec<String>,
     /// Adds a label
@@ -52,10 +52,10 @@ pub struct CreateArgs {
     /// Returns without waiting for the tasks
     #[arg(short, long)]
     detach: bool,
-    /// Lets containers and other attachments in its networks become members
+    /// Allows containers and other attachments to join the service
     #[arg(long, requires = "networks")]
     attachable: bool,
-    /// Image of the tasks
+    /// Image to run
     #[arg(required_unless_present = "attachable")]
     image: Option<String>,
     /// Arguments for the program

@@ -7,14 +7,13 @@ use std::os::unix::net::UnixStream;
 use crate::api::ApiError;
 use crate::daemon_address::DaemonAddress;
 
-/// Commands that other programs run
+/// Provides helper commands for remote clients
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub enum SystemCommand {
     /// Connects standard input and output to the daemon's unix socket
     ///
-    /// Clients run this over SSH for -H ssh://USER@HOST. The docker command runs it under the name
-    /// `docker`: on a host without Docker, create that name with
-    /// `ln -s "$(command -v swarm-bin)" /usr/local/bin/docker`.
+    /// Clients run this over SSH when given -H ssh://USER@HOST. The Docker CLI expects the remote binary to be
+    /// called `docker`, so on a host without Docker, run `ln -s "$(command -v swarm-bin)" /usr/local/bin/docker`.
     DialStdio,
 }
 

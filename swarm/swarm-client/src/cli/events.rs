@@ -10,17 +10,17 @@ use super::{ClientError, OutputArgs};
 use crate::api::{Client, number, text};
 use crate::{clock, escape};
 
-/// Prints the changes of nodes, services and networks as they happen
+/// Streams changes to nodes, services and networks
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   swarm-bin events --filter type=node
   swarm-bin events --since 10m --until 1s --json")]
 pub struct EventsArgs {
-    /// Starts with earlier events: a Unix time, or a duration before now such as 10m
+    /// Includes past events, from a Unix timestamp or a relative time such as 10m
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<u64>,
-    /// Stops at this time, written like that of --since
+    /// Stops at this time, in the same format as --since
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<u64>,
     #[command(flatten)]

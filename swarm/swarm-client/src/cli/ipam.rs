@@ -7,20 +7,20 @@ use serde_json::Value;
 use super::{ClientError, OutputArgs};
 use crate::api::{Client, encode, items, number, text};
 
-/// Checks that no address is used twice, and explains single addresses
+/// Audits and explains address allocation
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum IpamCommand {
     /// Checks that every address, VXLAN ID and published port has exactly one owner
     #[command(after_help = "\
-Compares the allocator's records with all nodes, networks, services and tasks. Any manager can answer; nothing is changed.
+Compares the allocator's records with all nodes, networks, services and tasks. It is read-only and works on any manager.
 
   an address is used, but not allocated to its user                        finding
   an address is allocated, but not used                                    finding
   two networks have the same VXLAN ID, two services the same port          finding
   a node's host has a route that overlaps with a network's subnet          warning
 
-A finding is a bug in this program: please report it with the output of --json. After a warning, tasks of that network
-cannot reach the destinations of that route. Use another subnet for the network, or another address for the host.
+A finding is a bug in swarm-bin, so please report it with the output of --json. A warning means that the network's tasks
+cannot reach the destinations behind that route; move either the network or the host to a different subnet.
 
 The exit code is 1 if there are findings.
 
@@ -38,7 +38,7 @@ A released address is in quarantine until all nodes have removed it from their t
 
 Examples:
   swarm-bin ipam explain 10.0.1.5
-  swarm-bin ipam explain 172.18.0.9     # not in an overlay network: the answer names the node")]
+  swarm-bin ipam explain 172.18.0.9     # outside the overlay networks: shows which node uses it")]
     Explain {
         /// The format of the output.
         #[command(flatten)]

@@ -11,7 +11,7 @@ use crate::table::Table;
 /// Which objects a list contains.
 #[derive(Clone, Debug, clap::Args)]
 pub struct FilterArgs {
-    /// Selects objects as the docker command does, for example by label=team=x; may be repeated
+    /// Filters the output as the Docker CLI does, for example by label=team=x; may be repeated
     #[arg(short, long = "filter", value_name = "KEY=VALUE", value_parser = parse_pair)]
     filters: Vec<(String, String)>,
 }
@@ -24,7 +24,7 @@ pub struct ListArgs {
     /// Prints only the IDs
     #[arg(short, long, conflicts_with_all = ["format", "json"])]
     quiet: bool,
-    /// `table`; `json`: the daemon's answer; or a line with columns, such as '{{.ID}} {{.Name}}'
+    /// `table`, `json`, or a template such as '{{.ID}} {{.Name}}'
     #[arg(long, default_value = "table", value_name = "FORMAT")]
     format: String,
     /// The same as --format json

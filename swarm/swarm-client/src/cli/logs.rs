@@ -13,13 +13,13 @@ use crate::{escape, out};
 /// Shows the output of a service's tasks
 #[derive(Clone, Debug, clap::Args)]
 pub struct LogsArgs {
-    /// Continues with new output
+    /// Keeps printing new output
     #[arg(short, long)]
     follow: bool,
     /// Number of lines from the end of each task's output, or `all`
     #[arg(short = 'n', long, default_value = "all", value_name = "LINES", value_parser = parse_tail)]
     tail: String,
-    /// Shows the time of each line
+    /// Shows timestamps
     #[arg(short, long)]
     timestamps: bool,
     /// Omits the names of the tasks

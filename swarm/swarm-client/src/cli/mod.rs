@@ -124,7 +124,7 @@ pub enum ClientError {
 /// How the answer is printed.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct OutputArgs {
-    /// `table`, or `json`: the daemon's answer
+    /// Output format; `json` prints the daemon's response
     #[arg(long, value_enum, default_value_t = Format::Table, value_name = "FORMAT")]
     format: Format,
     /// The same as --format json

@@ -8,7 +8,7 @@ use crate::api::{Client, encode, items, text};
 use crate::out;
 use crate::table::Table;
 
-/// Creates, shows, extends and removes networks, and replaces the keys of encrypted networks
+/// Manages overlay networks
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum NetworkCommand {
     /// Lists the networks of the node
@@ -26,36 +26,36 @@ Examples:
   swarm-bin network create --attachable --opt encrypted app      # for Podman, Nomad and containerd
   swarm-bin network create --opt encrypted=chacha20-poly1305 backend
 
-Options of the driver:
+Driver options:
   encrypted[=CIPHER]        encrypts the traffic between nodes: aes-128-gcm (the default), aes-256-gcm or
                             chacha20-poly1305; the keys are replaced every 12 hours
   plane=auto|kernel|user    data plane that forwards the frames; encrypted networks need auto or user")]
     Create {
-        /// Network driver [default: `overlay`; `bridge` for docker_gwbridge, the only other network]
+        /// Network driver [default: `overlay`, or `bridge` for docker_gwbridge]
         #[arg(short, long)]
         driver: Option<String>,
         /// Subnet; may be repeated [default: a free one]
         #[arg(long, value_name = "CIDR")]
         subnet: Vec<String>,
-        /// Gateway of the subnet with the same position
+        /// Gateway for the corresponding --subnet
         #[arg(long, value_name = "IP")]
         gateway: Vec<String>,
-        /// Range for task addresses in the subnet with the same position
+        /// Range of the corresponding --subnet from which tasks are assigned addresses
         #[arg(long, value_name = "CIDR")]
         ip_range: Vec<String>,
-        /// Reserves an address of a subnet, so that no workload gets it
+        /// Reserves an address so that it is never assigned to a workload
         #[arg(long, value_name = "NAME=IP", value_parser = parse_pair)]
         aux_address: Vec<(String, String)>,
-        /// Gives the tasks no access to other networks
+        /// Blocks external access from the network
         #[arg(long)]
         internal: bool,
-        /// Lets containers of Podman, Nomad or containerd, and other attachments, use the network
+        /// Allows standalone containers and other attachments to join the network
         #[arg(long)]
         attachable: bool,
-        /// Gives the network IPv6 addresses, too
+        /// Enables IPv6 in addition to IPv4
         #[arg(long)]
         ipv6: bool,
-        /// Creates the network of the routing mesh; remove the existing one first
+        /// Creates the routing mesh's ingress network; remove the existing one first
         #[arg(long)]
         ingress: bool,
         /// Driver option
@@ -76,11 +76,11 @@ Options of the driver:
         #[arg(short, long)]
         verbose: bool,
     },
-    /// Adds addresses to a network, also while it is in use
+    /// Adds addresses to a network, even while it is in use
     #[command(after_help = "\
-A subnet that contains one of the network's subnets replaces it, and no address changes. The additional addresses must be
-free; otherwise the error names their owner and a free subnet. Any other subnet is added, and used when the others are
-full.
+If the new subnet contains an existing one, that subnet is widened and all workloads keep their addresses. Any other subnet
+is added alongside the existing ones and used once they are full. If the new addresses are taken, the error says by what
+and suggests a free subnet.
 
 Examples:
   swarm-bin network grow backend 10.0.2.0/23     # was 10.0.2.0/24
@@ -94,11 +94,11 @@ Examples:
         /// The new subnet
         subnet: String,
     },
-    /// Lets the programs of this host reach a network's tasks, containers, virtual IPs and names
+    /// Gives this host access to a network's workloads, virtual IPs and DNS names
     #[command(after_help = "\
-This lasts until `network unexpose`, also over reboots. It opens nothing to other machines or networks, and the network
-cannot connect to the host through it. A worker can expose only attachable networks. `attachment ls` lists the exposed
-networks under the name swarm.host.
+The network stays exposed, even across reboots, until you run `network unexpose`. Other machines gain no access to it, and
+its workloads gain none to the host. Workers can expose only attachable networks. Exposed networks appear in
+`attachment ls` under the name swarm.host.
 
 Examples:
   swarm-bin network expose backend")]
@@ -109,29 +109,29 @@ Examples:
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Undoes `network expose`; works also without a leader
+    /// Undoes `network expose`, even if the swarm has no leader
     Unexpose {
         /// ID or name
         network: String,
     },
-    /// Replaces the keys of encrypted networks without packet loss
+    /// Rotates the keys of encrypted networks without losing packets
     #[command(after_help = "\
-The managers send the new key to all nodes, then all nodes use it, then all nodes delete the old key. Between two steps
-the managers wait until every node should have finished. Keys are also replaced every 12 hours and after a node was
-removed. Use this command if the keys may be known to others.
+Use this if a key may have leaked. Keys also rotate automatically every 12 hours and whenever a node is removed.
+Nodes first receive the new key, then switch to it, and finally delete the old one. The managers pause between these steps
+so that every node can catch up.
 
 Examples:
   swarm-bin network rotate-keys backend
   swarm-bin network rotate-keys --grace 5 backend frontend   # takes 10 seconds; slower nodes lose packets")]
     RotateKeys {
-        /// Waiting time between two steps [default: 60]
+        /// Pause between steps [default: 60]
         #[arg(long, value_name = "SECONDS")]
         grace: Option<u64>,
         /// IDs or names
         #[arg(required = true, value_name = "NETWORK")]
         networks: Vec<String>,
     },
-    /// Removes all overlay networks that nothing uses
+    /// Removes all unused overlay networks
     #[command(mut_arg("filters", |filters| filters.short(None)))]
     // -f is --force, as in Docker
     Prune {

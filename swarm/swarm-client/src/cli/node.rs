@@ -10,7 +10,7 @@ use crate::table::Table;
 
 const MAX_NODES_WITH_FINDINGS: usize = 5;
 
-/// Shows, changes and removes the nodes of the swarm
+/// Manages the swarm's nodes
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum NodeCommand {
     /// Lists the nodes
@@ -19,12 +19,12 @@ pub enum NodeCommand {
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Lists the tasks on nodes, and the attachments there that are members of services
+    /// Lists the tasks and attached service members on nodes
     Ps {
-        /// IDs or names; `self` is the node of the daemon
+        /// IDs or names; `self` is the node you are connected to
         #[arg(default_value = "self", value_name = "NODE")]
         nodes: Vec<String>,
-        /// Shows the whole IDs
+        /// Shows full IDs
         #[arg(long)]
         no_trunc: bool,
         /// The filters and the format of the output.
@@ -33,23 +33,23 @@ pub enum NodeCommand {
     },
     /// Shows all details of nodes
     Inspect {
-        /// IDs or names; `self` is the node of the daemon
+        /// IDs or names; `self` is the node you are connected to
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Makes workers managers
+    /// Promotes workers to managers
     Promote {
         /// IDs or names
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Makes managers workers; a lost manager then does not count for the quorum
+    /// Demotes managers to workers, so that they no longer count towards the quorum
     Demote {
         /// IDs or names
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Changes a node
+    /// Updates a node
     Update(NodeUpdateArgs),
     /// Removes workers that are down from the swarm
     Rm {
@@ -78,16 +78,16 @@ pub struct NodeUpdateArgs {
     /// Removes a label
     #[arg(long, value_name = "KEY", group = "changes")]
     label_rm: Vec<String>,
-    /// ID or name; `self` is the node of the daemon
+    /// ID or name; `self` is the node you are connected to
     node: String,
 }
 
 /// Whether a node runs tasks.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub enum Availability {
-    /// Gets new tasks
+    /// Accepts new tasks
     Active,
-    /// Keeps its tasks, but gets no new ones
+    /// Keeps its tasks but accepts no new ones
     Pause,
     /// Its tasks move to other nodes
     Drain,

@@ -14,7 +14,7 @@ use crate::api::{Client, encode, items, number, text, with_own_commands};
 use crate::table::Table;
 use crate::{clock, out};
 
-/// Creates, shows, changes and removes services
+/// Manages services
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum ServiceCommand {
     /// Creates a service
@@ -25,12 +25,12 @@ pub enum ServiceCommand {
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Lists the tasks of services, and the attachments that are their members
+    /// Lists the tasks and attached members of services
     Ps {
         /// IDs or names
         #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
-        /// Shows the whole IDs
+        /// Shows full IDs
         #[arg(long)]
         no_trunc: bool,
         /// The filters and the format of the output.
@@ -43,9 +43,9 @@ pub enum ServiceCommand {
         #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
-    /// Changes a service
+    /// Updates a service
     Update(UpdateArgs),
-    /// Returns to the specification before the last update, without waiting for the tasks
+    /// Reverts the last update, without waiting for the tasks
     Rollback {
         /// ID or name
         service: String,
@@ -53,7 +53,7 @@ pub enum ServiceCommand {
         #[arg(short, long, hide = true)]
         detach: bool,
     },
-    /// Changes the number of tasks, or that of the completions of a job
+    /// Sets a service's number of replicas, or a job's number of completions
     #[command(after_help = "\
 Example:
   swarm-bin service scale web=3 api=5")]

@@ -11,16 +11,16 @@ use crate::api::Client;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq, clap::Args)]
 pub(super) struct ServiceOptions {
-    /// What DNS answers for the service name. `vip`: one virtual IP; `dnsrr`: the tasks' addresses [default: vip]
+    /// Resolves the service name to a virtual IP (`vip`) or to its tasks' addresses (`dnsrr`) [default: vip]
     #[arg(long, value_name = "MODE", value_parser = ["vip", "dnsrr"])]
     endpoint_mode: Option<String>,
     /// Time from the stop signal to SIGKILL [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     stop_grace_period: Option<Duration>,
-    /// Time for which an update watches each new task for a failure [default: 5s]
+    /// How long an update watches each new task for failure [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     update_monitor: Option<Duration>,
-    /// When a task that has exited is replaced [default: any]
+    /// When to replace a task that has exited [default: any]
     #[arg(long, value_name = "CONDITION", value_parser = ["none", "on-failure", "any"])]
     restart_condition: Option<String>,
     /// Memory limit of each task, such as 512M; needs a container engine

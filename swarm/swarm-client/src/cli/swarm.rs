@@ -19,8 +19,8 @@ Examples:
   swarm-bin swarm init
   swarm-bin swarm init --advertise-addr eth1")]
     Init {
-        /// IP address or interface at which other nodes reach this node; behind 1:1 NAT the public
-        /// address [default: its only address]
+        /// Address or interface that other nodes use to reach this one; behind 1:1 NAT, give the public
+        /// address [default: the host's only address]
         #[arg(
             long,
             value_name = "IP|INTERFACE[:PORT]",
@@ -28,7 +28,7 @@ Examples:
             hide_default_value = true
         )]
         advertise_addr: String,
-        /// Address at which the node listens
+        /// Address to listen on
         #[arg(long, value_name = "IP[:PORT]", default_value = "0.0.0.0:2377")]
         listen_addr: String,
         /// IP address or interface for VXLAN traffic [default: as --advertise-addr]
@@ -45,11 +45,10 @@ Examples:
         /// Prefix length of the subnets
         #[arg(long, value_name = "BITS", default_value_t = 24)]
         default_addr_pool_mask_length: u8,
-        /// Continues the swarm of this manager without the others, after the quorum is lost for
-        /// good
+        /// Makes this node the swarm's only manager; use it only if the quorum is lost for good
         #[arg(long)]
         force_new_cluster: bool,
-        /// UDP port of VXLAN [default: 4789]
+        /// UDP port for VXLAN [default: 4789]
         #[arg(long, value_name = "PORT")]
         data_path_port: Option<u16>,
         /// Encrypts the managers' keys; after a restart, a manager needs `swarm unlock`
@@ -87,7 +86,7 @@ Example:
         )]
         data_path_addr: String,
     },
-    /// Prints the command that joins another node
+    /// Prints the command for joining a node to this swarm
     JoinToken {
         /// Role of the new node
         #[arg(value_enum)]
@@ -95,20 +94,20 @@ Example:
         /// Prints the token only
         #[arg(short, long)]
         quiet: bool,
-        /// Replaces the token first; the old token becomes invalid
+        /// Issues a new token and invalidates the old one
         #[arg(long)]
         rotate: bool,
     },
-    /// Changes settings of the swarm
+    /// Updates the swarm's settings
     #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
     Update {
         /// Whether a manager needs `swarm unlock` after a restart
         #[arg(long, group = "settings", num_args = 0..=1, default_missing_value = "true")]
         autolock: Option<bool>,
-        /// Validity of new certificates of nodes, such as 720h
+        /// Lifetime of new node certificates, such as 720h
         #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_duration)]
         cert_expiry: Option<Duration>,
-        /// Time between two heartbeats of a node, such as 5s
+        /// Interval between node heartbeats, such as 5s
         #[arg(long, group = "settings", value_name = "DURATION", value_parser = parse_duration)]
         dispatcher_heartbeat: Option<Duration>,
     },
@@ -119,13 +118,13 @@ Example:
         /// Prints the key only
         #[arg(short, long)]
         quiet: bool,
-        /// Replaces the key first; a manager that is off now still needs the old one
+        /// Issues a new key; managers that are currently offline still need the old one
         #[arg(long)]
         rotate: bool,
     },
-    /// Prints the certificate of the swarm's certificate authority
+    /// Prints the swarm's root CA certificate
     Ca {
-        /// First replaces the authority, the certificates of all nodes and the join tokens
+        /// Rotates the CA, along with all node certificates and join tokens
         #[arg(long)]
         rotate: bool,
         /// Returns without waiting for the nodes, and prints nothing
@@ -134,7 +133,7 @@ Example:
     },
     /// Leaves the swarm
     Leave {
-        /// Leaves even if this node is a manager; the swarm is lost with its last manager
+        /// Leaves even if this node is a manager; removing the last manager destroys the swarm
         #[arg(short, long)]
         force: bool,
     },

@@ -12,7 +12,7 @@ pub struct InfoArgs {
     output: OutputArgs,
 }
 
-/// Shows the versions of this program and of the daemon
+/// Shows the client and daemon versions
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct VersionArgs {
     #[command(flatten)]

@@ -9,7 +9,7 @@ use super::{ClientError, print_warnings, wait};
 use crate::api::{Client, items, number, text};
 use crate::out;
 
-/// Changes a service
+/// Updates a service
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -31,7 +31,7 @@ pub(super) struct Changes {
     /// Number of tasks
     #[arg(long)]
     replicas: Option<u64>,
-    /// Image of the tasks
+    /// Image to run
     #[arg(long)]
     image: Option<String>,
     /// Publishes a port, or changes the target of a published port
@@ -46,7 +46,7 @@ pub(super) struct Changes {
     /// Removes a label
     #[arg(long, value_name = "KEY")]
     label_rm: Vec<String>,
-    /// Attaches the service to an overlay network; name=NETWORK,alias=ALIAS gives it a further name there
+    /// Attaches the service to an overlay network; use name=NETWORK,alias=ALIAS to add a DNS alias
     #[arg(long, value_name = "NETWORK", value_parser = NetworkOption::parse)]
     network_add: Vec<NetworkOption>,
     /// Detaches the service from a network

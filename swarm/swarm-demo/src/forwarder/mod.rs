@@ -1,12 +1,11 @@
-//! Forwards ports of the user's computer to the published ports of the demo's nodes, which have a
-//! network of their own.
+//! Makes the demo's published ports available on `localhost`, since its nodes live in a separate network.
 //!
 //! ```text
 //!   localhost:8081 ─▶ a thread in the user's network ─▶ the demo's client ─▶ port 8081 of a node
 //! ```
 //!
-//! The thread starts before the supervisor enters its own network, because an ordinary user cannot
-//! return from there.
+//! The thread has to start before the supervisor enters its own network namespace, because an unprivileged
+//! process cannot switch back.
 #![expect(
     clippy::disallowed_types,
     reason = "a driver: it has sockets in two networks"
@@ -32,11 +31,11 @@ use tokio::time::sleep;
 use self::published::{Port, Protocol, PublishedPorts};
 use crate::topology::{DemoNode, SERVICE_PORT};
 
-/// The thread that listens on the user's computer.
+/// A handle to the thread that listens in the user's network namespace.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     demo: mpsc::Sender<Demo>,
-    /// The local port that leads to [`SERVICE_PORT`].
+    /// The local port that is forwarded to [`SERVICE_PORT`].
     port: u16,
 }
 
@@ -60,7 +59,7 @@ struct Route {
     port: u16,
     /// The node to try first.
     node: watch::Sender<Ipv4Addr>,
-    /// One for each connection and UDP flow of all ports.
+    /// Limits the total number of TCP connections and UDP flows across all ports.
     permits: Arc<Semaphore>,
 }
 
@@ -135,13 +134,13 @@ async fn forward(demo: Demo, listener: Listener) {
     forwards.update(&PublishedPorts::new());
 
     loop {
-        // Without a manager, the ports stay as they are, as those of the nodes do.
+        // Nodes keep serving their ports when no manager is available, so we keep forwarding them.
         let begin = clock::now();
         if let Some(published) = published::read(&forwards.demo.nodes).await {
             forwards.update(&published);
         }
 
-        // A swarm with many services is asked less often.
+        // Listing many services is expensive, so poll less often when it takes longer.
         let pause = begin.elapsed() * PAUSE_FACTOR;
         sleep(pause.clamp(MIN_PAUSE, MAX_PAUSE)).await;
     }
@@ -212,9 +211,9 @@ impl Forwards {
 }
 
 impl Listener {
-    /// Listens on the loopback interface, at the same port if that is free and allowed.
+    /// Listens on loopback, using the published port number if it is available to this user.
     fn bind(port: Port) -> io::Result<Self> {
-        // The next port would often be that of the next service.
+        // Don't fall back to the next port number, which another service is likely to want.
         let substitute = SUBSTITUTE_PORTS + port.number % 10_000;
 
         Self::bind_to(port.protocol, port.number)
@@ -246,11 +245,11 @@ const DEMO_PORT: Port = Port {
 /// Port 80 becomes 20080, and 8080 becomes 28080.
 const SUBSTITUTE_PORTS: u16 = 20_000;
 
-/// With two sockets for each connection, these stay below the usual limit of 1,024 open files.
+/// A connection takes two sockets, so these limits keep us below the usual 1,024 open files.
 const MAX_PORTS: usize = 400;
 const MAX_CONNECTIONS: usize = 256;
 
 const MIN_PAUSE: Duration = Duration::from_millis(300);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// The pause between two readings of the ports, in units of their duration.
+/// The pause between polls, as a multiple of the time that the last poll took.
 const PAUSE_FACTOR: u32 = 30;

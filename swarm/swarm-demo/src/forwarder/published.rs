@@ -26,7 +26,7 @@ pub(super) enum Protocol {
     Udp,
 }
 
-/// Returns the answer of the first manager among these nodes; `None` if no manager answers.
+/// Returns the ports reported by the first manager that responds, if any does.
 pub(super) async fn read(nodes: &[DemoNode]) -> Option<PublishedPorts> {
     for node in nodes {
         if let Ok(Ok(ports)) = timeout(ANSWER_TIMEOUT, ask(node)).await {
@@ -58,7 +58,7 @@ async fn ask(manager: &DemoNode) -> Result<PublishedPorts, ApiError> {
     Ok(ports)
 }
 
-/// The ports with `mode=host` exist only on the nodes of the tasks, which may select their numbers.
+/// Looks up a service's `mode=host` ports. They are open only where a task runs, and that node may pick the number.
 async fn host_ports(client: &Client, service: &str) -> Result<PublishedPorts, ApiError> {
     let filters = filters(&[("service", service), ("desired-state", "running")]);
     let tasks = client.get(&format!("/tasks?{filters}")).await?;

@@ -26,7 +26,7 @@ pub(super) async fn serve(socket: std::net::UdpSocket, route: Arc<Route>) -> io:
         while flows.try_join_next().is_some() {}
         queues.retain(|_, queue| !queue.is_closed());
 
-        // A new flow replaces another one, because clients such as `dig` use each port only once.
+        // Evict a flow rather than reject the new one: clients such as `dig` use each source port only once.
         if !queues.contains_key(&sender) && queues.len() >= MAX_FLOWS {
             queues.pop_first();
         }
@@ -72,8 +72,8 @@ async fn relay(
 }
 
 const MAX_DATAGRAM_LEN: usize = 65_535;
-/// For each port.
+/// The limit on concurrent flows per forwarded port.
 const MAX_FLOWS: usize = 64;
 const QUEUE_LEN: usize = 64;
-/// As in conntrack.
+/// Matches conntrack's default UDP timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

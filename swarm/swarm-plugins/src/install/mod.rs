@@ -20,20 +20,20 @@ use crate::PLUGIN_NAME;
 use crate::daemon::Daemon;
 use crate::request::is_identifier;
 
-/// Installs the plugins with which Podman, Nomad and containerd use overlay networks
+/// Manages the network plugins for Podman, Nomad and containerd
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum PluginsCommand {
-    /// Installs the plugin for the container runtimes of this host, and makes networks known to them
+    /// Installs the plugin and registers networks with this host's container runtimes
     Install(InstallArgs),
-    /// Removes what `install` has created
+    /// Removes the files created by `install`
     Uninstall(UninstallArgs),
 }
 
 /// The arguments of `plugins install`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-The plugin is a link named `overlay` to this program. Run the command as root on every host. It can be repeated, and it
-replaces no file that it has not written. The networks use the daemon of -H or DOCKER_HOST.
+Run this as root on every host. It installs a link named `overlay` to this binary, and configures each network to use the
+daemon given by -H or DOCKER_HOST. It is safe to repeat and never overwrites files that it did not create.
 
 Examples:
   swarm-bin network create --attachable --opt encrypted app      # once, on a manager
@@ -44,10 +44,10 @@ pub struct InstallArgs {
     /// Attachable networks of the swarm [default: only the plugin is installed]
     #[arg(value_name = "NETWORK", value_parser = parse_name)]
     networks: Vec<String>,
-    /// Names each configuration NETWORK-SERVICE, and makes its containers members of this service
+    /// Registers each network as NETWORK-SERVICE; containers that use it join this service
     #[arg(long, requires = "networks", value_parser = parse_name)]
     service: Option<String>,
-    /// Installs for this runtime; may be repeated [default: those that are found in PATH]
+    /// Runtime to install for; may be repeated [default: all runtimes found in PATH]
     #[arg(long = "runtime", value_enum, value_name = "RUNTIME")]
     runtimes: Vec<Runtime>,
     #[command(flatten)]
@@ -68,7 +68,7 @@ pub struct UninstallArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 struct CommonArgs {
-    /// Changes the files below this directory, for example in the image of a host
+    /// Treats this directory as the root file system, for example when building a host image
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
     /// Prints the report as JSON
