@@ -23,6 +23,7 @@
 //! | [`notifications`] | notifications about changes of links, addresses, routes and nf_tables |
 //! | [`conntrack`] | connection tracking: list and delete entries |
 //! | [`firewall`] | which rule of another program drops a packet |
+//! | [`capture`], [`address_conflict`] | packet captures and ARP probes, for diagnosis |
 //! | [`sockets`] | the sockets on which programs listen |
 //! | [`proc_net`] | the kernel's counters in `/proc/net` |
 //! | [`userspace`] | the user-space data plane: overlay networks without VXLAN devices, also encrypted |
@@ -33,6 +34,8 @@
 //!
 //! Of the libraries of this project only this one has `unsafe` code.
 
+pub mod address_conflict;
+pub mod capture;
 pub mod conntrack;
 pub mod enter;
 pub mod firewall;

@@ -35,6 +35,7 @@ pub fn run(input: &[u8]) {
             round_trip_text::<UnlockKey>(text);
         }
         [b'm', json @ ..] => message(json),
+        [b'p', packet @ ..] => crate::diagnosis::trace::runner::packet::fuzz(packet),
         [b'r', der @ ..] => signing_request(der),
         [b's', json @ ..] => snapshot(json),
         _ => {}

@@ -11,6 +11,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use nix::{errno::Errno, net::if_::if_nametoindex};
 use overlay_linux::link::{Interface, LinkError, LinkName, Route};
 
+pub use crate::kernel::routing_mesh::uplinks::uplink_mark;
 pub use crate::model::link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE};
 use crate::{
     dns,

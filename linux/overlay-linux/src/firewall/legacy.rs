@@ -60,8 +60,8 @@ struct Extension<'t> {
     data: &'t [u8],
 }
 
-/// The tables that can drop packets. Asking the kernel for another one would create it. A table
-/// of more than `max_len` bytes is an error.
+/// Reads the tables that can drop packets. Only those listed in `/proc` are requested, because
+/// asking for any other would create it. A table larger than `max_len` bytes is an error.
 pub(super) fn read_tables(version: IpVersion, max_len: u32) -> io::Result<Vec<Table>> {
     let layout = Layout::of(version);
     let names = fs::read_to_string(layout.table_list).unwrap_or_default();
@@ -237,7 +237,7 @@ impl Layout {
         Some(entries)
     }
 
-    /// `None` if the next rule follows.
+    /// Returns `None` if evaluation continues with the next rule.
     fn verdict(&self, entry: &Entry<'_>, starts: &BTreeMap<usize, String>) -> Option<Verdict> {
         if !entry.target.name.is_empty() {
             return matches::verdict(&entry.target.name);
@@ -332,7 +332,7 @@ impl Entry<'_> {
 }
 
 impl<'t> Extension<'t> {
-    /// Returns the first one, and the bytes after it.
+    /// Returns the first extension and the bytes after it.
     fn split_first(bytes: &'t [u8]) -> Option<(Self, &'t [u8])> {
         let (first, rest) = bytes.split_at_checked(u16_at(bytes, 0)?.into())?;
         let ([_, _, name @ .., revision], data) = first.split_first_chunk::<32>()?;

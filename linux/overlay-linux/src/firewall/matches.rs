@@ -21,7 +21,7 @@ pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Conditio
     known.unwrap_or_else(|| vec![Condition::Unknown])
 }
 
-/// The verdict of a target; `None` if the next rule follows, as after `LOG`.
+/// The verdict of a target; `None` if evaluation continues with the next rule, as after `LOG`.
 pub(crate) fn verdict(target: &str) -> Option<Verdict> {
     match target {
         "REJECT" => Some(Verdict::Drop),

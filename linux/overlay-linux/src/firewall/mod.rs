@@ -7,7 +7,7 @@
 //! ```
 //!
 //! It understands conditions on devices, addresses, protocols, ports and conntrack states. Any other
-//! condition may be true or false, and a packet counts as dropped only if it is in both cases.
+//! condition could go either way, so a packet is only reported if it is dropped in both cases.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -26,7 +26,7 @@ use crate::{
 pub use packet::{Device, FlowState, Packet, Transport};
 use rules::Table;
 
-/// The filter rules of a namespace at one time, without the tables of [`Nft`]'s default owner.
+/// A snapshot of a namespace's filter rules, excluding the tables of [`Nft`]'s default owner.
 ///
 /// ```no_run
 /// use overlay_linux::firewall::{Device, Firewall, Packet, Transport};
@@ -50,7 +50,7 @@ pub struct Firewall {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct FilterChain<'f> {
-    /// The program that changes its table.
+    /// The program that manages its table.
     pub tool: Tool,
     /// Its table.
     pub table: &'f TableKey,
@@ -62,13 +62,13 @@ pub struct FilterChain<'f> {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub struct Blocker {
-    /// The program that changes the table.
+    /// The program that manages the table.
     pub tool: Tool,
     /// The table's name, as the tool expects it: `filter` or `inet firewalld`.
     pub table: String,
-    /// The chain at the hook. A rule at its beginning can accept the packet.
+    /// The chain attached to the hook. Inserting a rule at its top can accept the packet.
     pub base_chain: String,
-    /// The chain with the rule, and its position from 1; `None`: the policy of the base chain.
+    /// The rule's chain and its position, counted from 1, or `None` for the base chain's policy.
     pub rule: Option<(String, usize)>,
 }
 
@@ -83,14 +83,14 @@ pub enum Tool {
     Nft,
 }
 
-/// In bytes. It is enough for thousands of rules.
+/// In bytes, and enough for thousands of rules.
 const MAX_UNTRUSTED_TABLE_LEN: u32 = 1 << 20;
 
 impl Firewall {
-    /// Reads the rules of the calling thread's namespace. It loads no table of iptables-legacy.
+    /// Reads the rules of the calling thread's namespace. This never creates an iptables-legacy table.
     ///
     /// # Errors
-    /// The process has no privilege, or the rules have changed while they were read.
+    /// The process lacks `CAP_NET_ADMIN`, or the rules changed while they were being read.
     pub fn read() -> io::Result<Self> {
         let mut nft = Nft::open().map_err(io::Error::other)?;
         let mut tables = nft.firewall_tables().map_err(io::Error::other)?;
@@ -100,11 +100,11 @@ impl Firewall {
         Self::with_legacy_tables(tables, u32::MAX)
     }
 
-    /// Reads enough for [`chains_at`](Self::chains_at): no rules and no sets of nf_tables. Use it
+    /// Reads just enough for [`chains_at`](Self::chains_at), skipping nf_tables rules and sets. Use it
     /// in the namespace of an untrusted program, which could make those arbitrarily large.
     ///
     /// # Errors
-    /// As [`read`](Self::read), or a table of iptables-legacy has more than 1 MiB.
+    /// As [`read`](Self::read), or an iptables-legacy table exceeds 1 MiB.
     pub fn read_chains() -> io::Result<Self> {
         let mut nft = Nft::open().map_err(io::Error::other)?;
         let tables = nft.firewall_tables().map_err(io::Error::other)?;
@@ -147,7 +147,7 @@ impl Firewall {
 }
 
 impl Blocker {
-    /// The beginning of a command that adds a rule before all others of the base chain, such as
+    /// The start of a command that inserts a rule at the top of the base chain, such as
     /// `iptables-nft -I INPUT`.
     #[must_use]
     pub fn insert_command(&self) -> String {

@@ -18,10 +18,10 @@ struct Decoder<'n> {
     nft: &'n mut Nft,
     table: &'n TableKey,
     position: usize,
-    /// Registers with unknown content are missing.
+    /// Only the registers whose contents are known.
     registers: BTreeMap<u32, Loaded>,
     conditions: Vec<Condition>,
-    /// A verdict map has a rule for each element.
+    /// A verdict map expands to one rule per element.
     rules: Vec<Rule>,
 }
 
@@ -125,7 +125,7 @@ impl Decoder<'_> {
                 continue;
             }
 
-            // It may have written any register, and an unknown verdict map may accept the packet.
+            // An unknown instruction may have written any register, and a verdict map may accept the packet.
             self.registers.clear();
             self.conditions.push(Condition::Unknown);
             if name == "lookup" && find_u32(data, NFTA_LOOKUP_DREG) == Some(NFT_REG_VERDICT) {
@@ -242,7 +242,7 @@ impl Decoder<'_> {
         Some(())
     }
 
-    /// `None` if the keys have another length, as those of concatenations.
+    /// Returns `None` if the keys have a different length, as concatenations do.
     fn elements(&mut self, set: &str, key_len: usize) -> Option<Vec<Element>> {
         let mut filter = Attributes::default();
         filter

@@ -1,4 +1,4 @@
-//! A packet, as far as firewall rules look at it.
+//! The properties of a packet that firewall rules can match.
 
 use std::net::IpAddr;
 
@@ -15,9 +15,9 @@ pub struct Packet {
     pub input: Option<Device>,
     /// The device through which it leaves; `None` if it is for the host.
     pub output: Option<Device>,
-    /// `None`: it may be any address.
+    /// The source address, or `None` if it is unknown.
     pub source: Option<IpAddr>,
-    /// `None`: it may be any address.
+    /// The destination address, or `None` if it is unknown.
     pub destination: Option<IpAddr>,
     /// Its protocol.
     pub transport: Transport,
@@ -25,7 +25,7 @@ pub struct Packet {
     pub source_port: u16,
     /// Its destination port.
     pub destination_port: u16,
-    /// What conntrack knows about it.
+    /// Its conntrack state.
     pub state: FlowState,
     /// Whether its connection has DNAT.
     pub has_dnat: bool,
@@ -54,7 +54,7 @@ pub enum FlowState {
     New,
     /// A reply, or a later packet.
     Established,
-    /// It bypasses conntrack.
+    /// A packet that bypasses conntrack.
     Untracked,
 }
 
@@ -112,7 +112,7 @@ impl Packet {
         }
     }
 
-    /// The packet that answers this one.
+    /// The reply to this packet.
     #[must_use]
     pub fn reply(&self) -> Self {
         Self {
@@ -207,7 +207,7 @@ fn padded_name(device: Option<&Device>) -> Vec<u8> {
     name
 }
 
-/// These bytes of a header, if they are within one known field.
+/// Returns a range of header bytes, provided it lies within one known field.
 fn extract(fields: &[(usize, Vec<u8>)], offset: usize, len: usize) -> Option<Vec<u8>> {
     fields.iter().find_map(|(start, bytes)| {
         let rest = bytes.get(offset.checked_sub(*start)?..)?;

@@ -1,4 +1,4 @@
-//! Rules of both iptables and nf_tables in one form, and their evaluation.
+//! A common representation of iptables and nf_tables rules, and its evaluation.
 
 use std::{
     collections::BTreeMap,
@@ -27,10 +27,10 @@ pub(crate) struct BaseChain {
     pub(crate) drops_by_default: bool,
 }
 
-/// A rule with a verdict. Others are left out.
+/// A rule with a verdict. Rules without one, such as counters, are not represented.
 #[derive(Debug)]
 pub(crate) struct Rule {
-    /// In its chain, from 1.
+    /// The position in its chain, counted from 1.
     pub(crate) position: usize,
     pub(crate) conditions: Vec<Condition>,
     pub(crate) verdict: Verdict,
@@ -38,7 +38,7 @@ pub(crate) struct Rule {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Condition {
-    /// The masked field is in one of the ranges. Bytes after the end of the mask do not count.
+    /// The masked field is in one of the ranges. Bytes after the end of the mask are ignored.
     InRanges {
         field: Field,
         mask: Vec<u8>,
@@ -119,6 +119,7 @@ impl Table {
                 },
             };
 
+            // An uncertain rule is assumed to match only if that would let the packet through.
             let is_certain = applies.is_some();
             match outcome {
                 Outcome::Returned if !is_certain => may_have_returned = true,
@@ -132,7 +133,7 @@ impl Table {
 }
 
 impl Rule {
-    /// `None` if that is not known.
+    /// Returns `None` if the result depends on an unknown condition.
     fn applies_to(&self, packet: &Packet) -> Option<bool> {
         let mut applies = Some(true);
         for condition in &self.conditions {
@@ -147,7 +148,7 @@ impl Rule {
 }
 
 impl Condition {
-    /// The bits of the mask are the same in the field and in the value.
+    /// Matches if the field equals the value in all bits of the mask.
     pub(crate) fn equals(field: Field, value: &[u8], mask: &[u8], is_negated: bool) -> Self {
         Self::InRanges {
             field,

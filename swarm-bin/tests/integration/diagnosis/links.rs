@@ -141,12 +141,13 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
         assert!(!is_about_link, "{finding:?}");
     }
 
+    super::trace::wait_for_tasks(&cluster, "app late");
     expect_failure(
         &cluster,
         0,
         "app late:8080",
         "dns",
-        "the gossip has not told master",
+        "gossip has not reached master",
     );
 
     // Without a leader, a node reports about itself.
@@ -259,7 +260,7 @@ fn drop_in_switch(cluster: &Cluster, rules: &[(usize, usize, &str)]) {
 }
 
 /// No process runs in the switch's namespace, but the parent of the nodes has it open.
-fn switch_namespace(cluster: &Cluster) -> String {
+pub(super) fn switch_namespace(cluster: &Cluster) -> String {
     let status = fs::read_to_string(format!("/proc/{}/status", cluster.nodes[0].pid)).unwrap();
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
 
@@ -277,7 +278,7 @@ fn switch_namespace(cluster: &Cluster) -> String {
     switch.expect("a namespace with the switch")
 }
 
-fn run_in(cluster: &Cluster, namespace: &str, args: &[&str]) -> CommandOutput {
+pub(super) fn run_in(cluster: &Cluster, namespace: &str, args: &[&str]) -> CommandOutput {
     let option = format!("--net={namespace}");
     let mut command = cluster.session().nsenter(cluster.nodes[0].pid, &[&option]);
     CommandOutput::run(

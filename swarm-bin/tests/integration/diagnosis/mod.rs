@@ -6,6 +6,7 @@
 
 mod hosts;
 mod links;
+mod random_faults;
 mod tasks;
 mod trace;
 

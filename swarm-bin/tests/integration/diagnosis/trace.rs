@@ -4,8 +4,9 @@
 use std::thread;
 
 use serde_json::Value;
+use test_harness::wait_until;
 
-use super::{expect_finding, healthy_swarm, run_remedy, shell, wait_or_explain};
+use super::{TIMEOUT, expect_finding, healthy_swarm, run_remedy, shell};
 use crate::common::{Cluster, User, UserSession, kill_process};
 use crate::handbook;
 
@@ -42,7 +43,20 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
     let server = ["/usr/bin/python3", "-m", "http.server", "7000"];
     let outside = cluster.session().start_on_node(cluster.client_pid, &server);
 
-    // The command of the first group changes the swarm. That of the second is the correct trace.
+    wait_for_tasks(&cluster, "bare lonely locked shop_api shy");
+    for (source, destination) in [
+        ("web", "shop_api:8080"),
+        ("web", "192.168.99.10:7000"),
+        ("shy", "127.0.0.1:80"),
+        ("misdirected", "127.0.0.1:8080"),
+        ("bare", "127.0.0.1:8555"),
+    ] {
+        wait_for_client(&cluster, source, destination);
+    }
+    wait_for_command(&cluster, "web", "getent hosts shy");
+    wait_for_command(&cluster, "far", "getent hosts far");
+    expect_corrected_traces(&cluster);
+
     let repaired = [
         ("lonely web:8080", "dns", "network front"),
         ("far shop_api:8080", "dns", "far is in network loose"),
@@ -51,14 +65,6 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
         ("203.0.113.9 node01:9001", "socket", "but on 8080/tcp"),
         ("locked 192.168.99.10:7000", "firewall", "(internal)"),
     ];
-    let corrected = [
-        ("web bare:8555", "dns", "is in the network host"),
-        ("web api:8080", "dns", "Use the name shop_api"),
-        ("web shop_api:9000", "socket", "9000 is the published port"),
-        ("web tasks.shop_api:81/udp", "socket", "8080/udp"),
-        ("node01 shop_api:8080", "dns", "published port of shop_api"),
-    ];
-
     thread::scope(|scope| {
         let cluster = &cluster;
         for (arguments, kind, text) in repaired {
@@ -68,23 +74,150 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
                     0,
                     &expect_failure(cluster, 0, arguments, kind, text),
                 );
+                match arguments.split_once(' ').unwrap() {
+                    ("203.0.113.9", _) => wait_for_client(cluster, "bare", "192.168.99.101:9001"),
+                    (source, destination) => wait_for_client(cluster, source, destination),
+                }
                 expect_connection(cluster, 0, arguments);
             });
         }
-
-        for (arguments, kind, text) in corrected {
-            let command = expect_failure(cluster, 0, arguments, kind, text);
-            let arguments = command.strip_prefix("swarm-bin trace ").unwrap();
-            expect_connection(cluster, 0, arguments);
-        }
-        expect_failure(cluster, 0, "web unplaced:80", "dns", "no suitable node");
-        expect_failure(cluster, 0, "web 7.shop_api:80", "dns", "has no replica 7");
-        expect_failure(cluster, 0, "web localhost:81", "network", "itself");
     });
     outside.kill();
 
     let refusal = cluster.swarm_bin(1, "trace web web:8080").expect_error();
     assert!(refusal.contains("on a manager"), "{refusal}");
+}
+
+/// The remedy for each of these mistakes is a different trace.
+fn expect_corrected_traces(cluster: &Cluster) {
+    let corrected = [
+        ("web bare:8555", "dns", "is in the network host"),
+        ("web api:8080", "dns", "Use the name shop_api"),
+        ("web shop_api:9000", "socket", "9000 is the published port"),
+        ("web tasks.shop_api:81/udp", "socket", "8080/udp"),
+        ("node01 shop_api:8080", "dns", "published port of shop_api"),
+    ];
+
+    for (arguments, kind, text) in corrected {
+        let command = expect_failure(cluster, 0, arguments, kind, text);
+        let arguments = command.strip_prefix("swarm-bin trace ").unwrap();
+        expect_connection(cluster, 0, arguments);
+    }
+    expect_failure(cluster, 0, "web unplaced:80", "dns", "no suitable node");
+    expect_failure(cluster, 0, "web 7.shop_api:80", "dns", "has no replica 7");
+    expect_failure(cluster, 0, "web localhost:81", "network", "itself");
+}
+
+#[test(programs("docker", "nsenter", "curl", "ip", "nft", "/usr/bin/python3"))]
+fn a_cause_is_reported_with_its_evidence() {
+    let cluster = &healthy_swarm(User::current(), 1, 1);
+    let create =
+        "docker service create -d --constraint node.hostname==master --network loose --name";
+    run(cluster, 0, &format!(
+        "docker network create -d overlay --attachable loose
+        {create} app --network front hello
+        {create} odd --host app:192.0.2.1 -e http_proxy=http://me:secret@p:3128 -e NO_PROXY=app hello
+        {create} searching --network front --dns-search front --dns-option ndots:2 hello
+        {create} stuck {PYTHON} -c 'import socket, time; s = socket.create_server((\"\", 80), backlog=0); time.sleep(600)'
+        unshare -n sh -c 'swarm-bin attachment add shut --netns /proc/$$/ns/net --network loose \
+            --allow-from odd --allow-to none; exec sleep 600' &"
+    ));
+    wait_for_tasks(cluster, "app odd searching stuck");
+    wait_for_command(cluster, "app", "getent hosts shut stuck odd");
+    wait_for_command(cluster, "stuck", "grep -q :0050 /proc/net/tcp");
+    wait_for_backends(cluster, "app", "web", 2);
+
+    expect_failure(cluster, 0, "app stuck:80", "reply", "full_accept_queue");
+    expect_failure(
+        cluster,
+        0,
+        "app shut:80",
+        "policy",
+        "allow-from=odd, app:80/tcp",
+    );
+    expect_failure(
+        cluster,
+        0,
+        "shut 192.168.99.10:80",
+        "policy",
+        "allow-to=none",
+    );
+    expect_failure(
+        cluster,
+        0,
+        "odd app:8080",
+        "dns",
+        "/etc/hosts answers 192.0.2.1",
+    );
+    let steps = expect_connection(cluster, 0, "searching web:8080");
+    assert!(steps.contains("for web.front"), "{steps}");
+    let steps = cluster.swarm_bin(0, "trace odd odd:8080").expect_success();
+    assert!(
+        steps.contains("WARNING proxy")
+            && !steps.contains("secret")
+            && !steps.contains("Connected"),
+        "{steps}"
+    );
+
+    run(
+        cluster,
+        1,
+        "ip link add vpn up type veth; ip link set vpn arp off; ip route add default dev vpn table 77",
+    );
+    let client = "192.168.99.10 node01:8080";
+    let tunnel = "pref 9 ipproto udp dport 4789";
+    let redirect = "table ip own { chain c { type nat hook output priority -190; tcp dport 8080 redirect; }; }";
+    for (node, fault, arguments, text) in [
+        (
+            1,
+            &*format!("ip rule add {tunnel} prohibit"),
+            "app web:8080",
+            "node01 has no route",
+        ),
+        (
+            1,
+            &*format!("ip rule del pref 9; ip rule add {tunnel} table 77"),
+            "app web:8080",
+            "routing table 77",
+        ),
+        (
+            1,
+            "ip rule del pref 9; ip rule add pref 9 to 192.168.99.10 table 77; sysctl net.ipv4.conf.all.rp_filter=2",
+            client,
+            "through vpn",
+        ),
+        (
+            1,
+            "sysctl net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.eth1.rp_filter=1",
+            client,
+            "(rp_filter)",
+        ),
+        (
+            0,
+            &*format!("swarm-bin enter app -- nft '{redirect}'"),
+            "app web:8080",
+            "not seen to come from the backend",
+        ),
+    ] {
+        run(cluster, node, fault);
+        expect_alarm(cluster, arguments, text);
+    }
+
+    // With a permanent neighbour entry, only outside clients can end up at the second owner.
+    run(
+        cluster,
+        0,
+        "ip neigh change 192.168.99.101 dev eth1 nud permanent",
+    );
+    let claim = ["ip", "address", "add", "192.168.99.101/32", "dev", "lo"];
+    cluster
+        .run_in_network(cluster.client_pid, &claim)
+        .expect_success();
+    expect_alarm(
+        cluster,
+        "192.168.99.11 node01:8080",
+        "answers ARP for 192.168.99.101",
+    );
 }
 
 #[test(programs(
@@ -108,25 +241,34 @@ fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
     }
 
     // One follower traces, and the faults are at the other one.
-    wait_or_explain("all backends are ready", || {
-        let steps = expect_connection(&cluster, 1, "app db:8080");
-        steps.contains("3 of 3 backends").then_some(()).ok_or(steps)
-    });
+    wait_for_tasks(&cluster, "app db");
+    wait_for_backends(&cluster, "app", "db", 3);
+    let steps = expect_connection(&cluster, 1, "app db:8080");
+    assert!(steps.contains("3 of 3 backends"), "{steps}");
     let answer = run(&cluster, 0, "swarm-bin enter app -- getent ahostsv6 db");
     let ipv6 = format!("app [{}]:8080", answer.split(' ').next().unwrap());
     let steps = expect_connection(&cluster, 1, &ipv6);
-    assert!(steps.contains("pings of that size return"), "{steps}");
+    assert!(
+        steps.contains("with small and full-size packets"),
+        "{steps}"
+    );
 
     let in_task = |rules: &str| run(&cluster, 2, &format!("swarm-bin enter db -- nft '{rules}'"));
     in_task(
         "table inet own { chain in { type filter hook input priority 0; tcp dport 8080 drop; }; }",
     );
-    let command = expect_failure(&cluster, 1, "app db:8080", "firewall", "table inet own");
+    let command = expect_failure(&cluster, 1, "app db:8080", "request", "table inet own");
     run(&cluster, 2, &command);
     expect_connection(&cluster, 1, "app db:8080");
 
     in_task("insert rule inet own in meta length > 1000 drop");
-    expect_failure(&cluster, 1, "app db:8080", "mtu", "on node02 answers small");
+    expect_failure(
+        &cluster,
+        1,
+        "app db:8080",
+        "request",
+        "only the full-size packets were seen arriving at db.",
+    );
     in_task("delete table inet own");
 
     expect_host_rules_named(&cluster);
@@ -158,25 +300,25 @@ fn expect_host_rules_named(cluster: &Cluster) {
         (
             "nft add rule inet own early ip saddr 192.168.99.100 udp dport 4789 drop",
             "app db:8080",
-            "tunnel",
-            "from master to 4789/udp of node02 are lost; node02 drops",
+            "request",
+            "node02 drops packets from 192.168.99.100 to 192.168.99.102:4789/udp",
         ),
         (
             "iptables-legacy -A OUTPUT -d 192.168.99.100 -p udp --dport 4789 -j DROP",
             "203.0.113.9 master:8080",
-            "tunnel",
-            "from node02 to 4789/udp of master are lost; node02 drops",
+            "reply",
+            "node02 drops packets from 192.168.99.102 to 192.168.99.100:4789/udp",
         ),
         (
             "nft add rule inet own early ip saddr 192.168.99.10 tcp dport 8080 drop",
             "192.168.99.10 node02:8080",
-            "firewall",
+            "client",
             "node02 drops packets from 192.168.99.10 to",
         ),
         (
             "nft insert rule inet own early ip daddr 192.168.99.102 tcp dport 8080 drop",
             "192.168.99.10 node02:8080",
-            "firewall",
+            "client",
             "rule 1 of the chain early (nft, table inet own)",
         ),
         (
@@ -184,13 +326,13 @@ fn expect_host_rules_named(cluster: &Cluster) {
             "docker service create -d --name similar --replicas 0 -p 7001:7000 hello
             busybox httpd -p 7000; iptables -A INPUT -p tcp --dport 7000 -j REJECT",
             "app node02:7000",
-            "firewall",
-            "so it is for a program of node02",
+            "request",
+            "node02 drops packets from 192.168.99.100 to 192.168.99.102:7000/tcp",
         ),
         (
-            "docker service create -d --name near --constraint node.hostname==node02 hello",
+            "swarm-bin service create --name near --constraint node.hostname==node02 hello",
             "near 172.18.0.1:7000",
-            "firewall",
+            "request",
             "node02 drops packets from its tasks",
         ),
     ];
@@ -209,8 +351,8 @@ fn expect_host_rules_named(cluster: &Cluster) {
         cluster,
         1,
         "near 192.0.2.1:80",
-        "reply",
-        "cannot send there",
+        "request",
+        "has no route to 192.0.2.1",
     );
     run(cluster, 2, &command);
 
@@ -254,8 +396,8 @@ fn the_handbook_page_works_as_printed_for_the_user_of_a_demo() {
     assert!(elsewhere.contains("on 192.168.99.100"), "{elsewhere}");
 }
 
-/// Waits until the trace ends with a failed step of this kind that contains the text. Returns the
-/// command of its remedy.
+/// Asserts that one trace ends with a failed step of this kind that contains the text. Returns the
+/// command of its remedy, or `false` if it has none.
 #[track_caller]
 pub(super) fn expect_failure(
     cluster: &Cluster,
@@ -264,32 +406,97 @@ pub(super) fn expect_failure(
     kind: &str,
     text: &str,
 ) -> String {
-    wait_or_explain(&format!("{arguments} fails at {kind}: {text}"), || {
-        let output = cluster.swarm_bin(node, &format!("trace --json {arguments}"));
-        let trace: Value = serde_json::from_str(&output.stdout).map_err(|_| output.stderr)?;
+    let output = cluster.swarm_bin(node, &format!("trace --json {arguments}"));
+    let trace: Value =
+        serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
 
-        let step = trace["steps"].as_array().unwrap().last().unwrap();
-        if step["outcome"] != "failed" || step["kind"] != kind || !step.to_string().contains(text) {
-            return Err(format!("{trace:#}"));
-        }
+    let step = trace["steps"].as_array().unwrap().last().unwrap();
+    assert!(
+        step["outcome"] == "failed" && step["kind"] == kind && step.to_string().contains(text),
+        "expected {kind}: {text}\n{trace:#}"
+    );
+    assert!(!output.succeeded && trace["connected"] == false);
 
-        assert!(!output.succeeded && trace["connected"] == false);
-        let command = step["remedy"].as_str().unwrap().lines().nth(1);
-        command.map(str::to_owned).ok_or(format!("{trace:#}"))
-    })
+    let command = step["remedy"].as_str().unwrap().lines().nth(1);
+    command.unwrap_or("false").to_owned()
 }
 
-/// Waits until the trace succeeds. Returns its output.
+/// Asserts that one trace fails or warns with this text.
+#[track_caller]
+fn expect_alarm(cluster: &Cluster, arguments: &str, text: &str) {
+    let steps = cluster.swarm_bin(0, &format!("trace {arguments}")).stdout;
+    assert!(
+        steps.contains(text) && !steps.contains("Connected"),
+        "expected {text}\n{steps}"
+    );
+}
+
+/// Asserts that one trace connects without warnings. Returns its output.
 #[track_caller]
 fn expect_connection(cluster: &Cluster, node: usize, arguments: &str) -> String {
-    wait_or_explain(&format!("{arguments} connects"), || {
-        let output = cluster.swarm_bin(node, &format!("trace {arguments}"));
-        if output.succeeded {
-            Ok(output.stdout)
-        } else {
-            Err(output.stdout + &output.stderr)
-        }
-    })
+    let output = cluster.swarm_bin(node, &format!("trace {arguments}"));
+    assert!(
+        output.stdout.contains("\nConnected."),
+        "{}{}",
+        output.stdout,
+        output.stderr
+    );
+    output.expect_success()
+}
+
+/// Waits until all tasks of these services are running. Returns the process id of one of them.
+pub(super) fn wait_for_tasks(cluster: &Cluster, services: &str) -> u32 {
+    let list = format!("service ps {services} -f desired-state=running");
+    wait_until(&format!("{services} run"), TIMEOUT, || {
+        let states = cluster
+            .docker(0, &format!("{list} --format {{{{.CurrentState}}}}"))
+            .stdout;
+        states.lines().count() >= services.split(' ').count()
+            && states.lines().all(|it| it.starts_with("Running"))
+    });
+
+    let ids = cluster.docker(0, &format!("{list} -q")).expect_success();
+    let id = ids.lines().next().unwrap();
+    let pid = cluster.docker(
+        0,
+        &format!("inspect --type task -f {{{{.Status.ContainerStatus.PID}}}} {id}"),
+    );
+    pid.expect_success().trim().parse().unwrap()
+}
+
+/// Waits until a real client on the first node has been served by this many tasks.
+fn wait_for_backends(cluster: &Cluster, source: &str, service: &str, count: usize) {
+    let requests = format!(
+        "swarm-bin enter {source} -- curl -4 -s -m 2 -H Connection:close 'http://{service}:8080/?[1-30]' \
+         | grep -o '{service}\\.[a-z0-9]*' | sort -u"
+    );
+    wait_until("all backends serve", TIMEOUT, || {
+        run(cluster, 0, &requests).lines().count() == count
+    });
+}
+
+fn wait_for_client(cluster: &Cluster, source: &str, destination: &str) {
+    wait_for_command(
+        cluster,
+        source,
+        &format!("curl -s -m 2 http://{destination}"),
+    );
+}
+
+/// Waits until a command succeeds in a workload, on every node that runs it.
+fn wait_for_command(cluster: &Cluster, source: &str, command: &str) {
+    let succeeds = |node, command| {
+        cluster
+            .swarm_bin(node, &format!("enter {source} -- {command}"))
+            .succeeded
+    };
+
+    wait_until(&format!("{source} can run {command}"), TIMEOUT, || {
+        let mut nodes = (0..cluster.nodes.len())
+            .filter(|node| succeeds(*node, "true"))
+            .peekable();
+        nodes.peek().is_some() && nodes.all(|node| succeeds(node, command))
+    });
 }
 
 /// Runs a command on a node, as its operator does.

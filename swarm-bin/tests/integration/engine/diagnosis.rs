@@ -16,7 +16,8 @@ fn containers_can_be_traced_and_entered(layer: &str) {
     host.expect_task("app", "^Running");
 
     for source in ["app", "tool"] {
-        host.eventually(&format!("swarm-bin trace {source} web:80"));
+        host.eventually(&format!("swarm-bin enter {source} -- curl -s http://web"));
+        host.sh(&format!("swarm-bin trace {source} web:80"));
 
         let wrong_port = host.sh(&format!("! swarm-bin trace {source} web:81"));
         assert!(wrong_port.contains("FAILED  socket"), "{wrong_port}");

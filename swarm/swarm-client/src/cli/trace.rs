@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 use super::{ClientError, OutputArgs};
 use crate::api::{Client, items, text, with_own_remedies};
 
-/// Follows a connection with real probes, and names the step at which it fails
+/// Follows a connection with real probes, and shows where it fails
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
-Run it on a manager. Each step shows what is configured, and what a probe has seen: DNS, the virtual IP or published
-port, the backends, the tunnel, the MTU, firewalls, the listening socket and the reply. The exit code is 0 if the
-connection works. Otherwise it is 1, and the output ends with the remedy.
+Run this on a manager. It resolves the name as the source would, sends many flows with small and full-size packets,
+and counts them at each hop in both directions. A cause is only reported if there is evidence for it. The exit code is
+0 if the probes connect, even with warnings, and 1 otherwise.
 
-A service is probed from one task on each of up to 8 nodes, and up to 32 backends are probed one by one. Servers see
-TCP connections without data, or a UDP datagram with a line break. Another node connects in place of an outside client.
+A service is probed from one task on each of up to 8 nodes, to up to 32 backends. TCP servers see a connection or two
+without data; UDP servers receive datagrams of white space. Another node connects in place of an outside client.
 
 Examples:
   swarm-bin trace web db:5432                 # between services
@@ -38,7 +38,7 @@ impl TraceArgs {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or refuses the request.
+    /// The daemon does not respond, or rejects the request.
     pub async fn run(self, client: Client) -> Result<ExitCode, ClientError> {
         let request = json!({"source": self.source, "destination": self.destination});
         let trace = with_own_remedies(client.post("/diagnosis/trace", &request).await?);
@@ -61,17 +61,32 @@ fn describe(trace: &Value) -> String {
     for step in steps {
         let outcome = match text(step, "/outcome") {
             "failed" => "FAILED",
+            "warning" => "WARNING",
             outcome => outcome,
         };
         let kind = text(step, "/kind");
         let configured = text(step, "/configured");
         lines.push(format!("{outcome:8}{kind:9}{configured}"));
-        lines.push(format!("{:17}seen: {}", "", text(step, "/observed")));
+        let observed = text(step, "/observed").replace(". ", &format!(".\n{:23}", ""));
+        lines.push(format!("{:17}seen: {observed}", ""));
     }
 
     lines.push(String::new());
-    if is_connected(trace) {
+    let warnings: Vec<_> = steps
+        .iter()
+        .filter(|it| text(it, "/outcome") == "warning")
+        .collect();
+    for step in &warnings {
+        lines.push(format!(
+            "Warning: {}",
+            text(step, "/remedy").replace('\n', "\n  ")
+        ));
+    }
+
+    if is_connected(trace) && warnings.is_empty() {
         lines.push("Connected.".to_owned());
+    } else if is_connected(trace) {
+        lines.push("The probes got through, but real clients may not.".to_owned());
     } else {
         let remedy = steps.last().map_or("", |step| text(step, "/remedy"));
         lines.push(format!("Not connected. {}", remedy.replace('\n', "\n  ")));

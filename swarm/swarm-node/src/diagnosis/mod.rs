@@ -26,7 +26,7 @@ pub use enter::WorkloadNetwork;
 pub use link::{Link, LinkState};
 pub(crate) use local_node::LocalNode;
 pub use map::{ConnectionMap, MapEntry, MapPeer, MapService};
-pub use trace::{Outcome, Step, StepKind, Trace, TraceRequest};
+pub use trace::{Checkpoint, Loss, Outcome, Step, StepKind, Trace, TraceRequest};
 
 /// The state of a whole swarm, from [`RawNode::diagnose`](crate::node::RawNode::diagnose).
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -94,7 +94,9 @@ impl Swarm for ManagerCore {
     }
 
     async fn probe(&self, node: NodeId, probe: Probe) -> Result<Option<ProbeResult>, RequestError> {
-        let mut answers = self.ask_nodes(vec![node], Question::Trace(probe)).await?;
+        let mut answers = self
+            .ask_nodes(vec![node], Question::Trace(probe.into()))
+            .await?;
         let Some(Answer::Trace(result)) = answers.remove(&node) else {
             return Ok(None);
         };

@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnosis::{
     NodeReport,
-    trace::probe::{Probe, ProbeResult},
+    trace::probe::{Envelope, ProbeResult},
 };
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     Report,
-    Trace(Probe),
+    Trace(Envelope),
     Connections,
 }
 

@@ -298,6 +298,7 @@ impl Worker {
             reports: Arc::clone(&self.reports),
             diagnostics: Arc::clone(&self.diagnostics),
             spawner: self.group.spawner(),
+            watches: Arc::default(),
             machine: session::machine(&self.cluster, &self.managers),
             is_new_node,
         };

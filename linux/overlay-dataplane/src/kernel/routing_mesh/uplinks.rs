@@ -33,7 +33,7 @@ pub(crate) fn find(
     {
         // Indexes stay the same while a device exists, so connections keep their uplink when the
         // data plane restarts. Hosts that create 16 million devices start again at 0.
-        let mark = TABLES.start() | (interface.index & !MASK);
+        let mark = uplink_mark(interface.index);
         let routes = routes_for_replies(interface, &routes, mark);
 
         if routes.iter().any(|route| route.dest.prefix_len() == 0) {
@@ -45,6 +45,13 @@ pub(crate) fn find(
         uplinks.clear();
     }
     uplinks
+}
+
+/// The mark that routes the replies of published ports back through the interface with this index.
+/// It has no effect on a host with a single uplink.
+#[must_use]
+pub const fn uplink_mark(interface_index: u32) -> u32 {
+    *TABLES.start() | (interface_index & !MASK)
 }
 
 /// The best default route of each IP version through an interface, and the routes to its subnets.

@@ -1,14 +1,22 @@
 //! A policy that does not allow a connection, and the command that would change that.
 
-use overlay_dataplane::AccessRule;
+use overlay_dataplane::{AccessPolicy, AccessRule};
 use swarm_state::object::Service;
 
 use super::{Remedy, Step, StepKind, text::shell_word};
 
-/// A list that does not allow a connection.
+/// A service or a single attachment, with the policy that applies to it.
+pub(super) struct Owner<'a> {
+    pub(super) name: &'a str,
+    pub(super) service: Option<&'a Service>,
+    pub(super) policy: AccessPolicy,
+}
+
+/// An allow list that denies a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Denial {
-    service: String,
+    owner: String,
+    is_service: bool,
     rule: AccessRule,
     /// The value of the label; `None` if it is missing, and another one closes the port.
     label: Option<String>,
@@ -21,34 +29,46 @@ pub(crate) struct Denial {
 
 impl Denial {
     pub(super) fn new(
-        owner: &Service,
+        owner: &Owner<'_>,
         rule: AccessRule,
         subject: String,
         entry: Option<String>,
     ) -> Self {
+        let policy = &owner.policy;
+        let label = match (owner.service, rule) {
+            (Some(service), _) => service.spec.labels.get(rule.label()).cloned(),
+            (None, AccessRule::AllowFrom) => policy.allow_from.as_ref().map(ToString::to_string),
+            (None, AccessRule::AllowTo) => policy.allow_to.as_ref().map(ToString::to_string),
+            (None, AccessRule::PublishFrom) => {
+                policy.publish_from.as_ref().map(ToString::to_string)
+            }
+        };
+
         Self {
-            service: owner.spec.name.clone(),
+            owner: owner.name.to_owned(),
+            is_service: owner.service.is_some(),
             rule,
-            label: owner.spec.labels.get(rule.label()).cloned(),
+            label,
             subject,
             entry,
-            is_audit: owner.spec.access().is_audit,
+            is_audit: policy.is_audit,
         }
     }
 
     /// The step for a connection that was denied, or would have been.
     pub(super) fn step(&self, observed: &str) -> Step {
-        let Self {
-            service, subject, ..
-        } = self;
+        let Self { owner, subject, .. } = self;
         let key = self.rule.label();
+        let setting = if self.is_service { "label" } else { "policy" };
 
         let configured = match &self.label {
             Some(label) => {
-                format!("{service} has the label {key}={label}, which does not allow {subject}")
+                format!("{owner} has the {setting} {key}={label}, which does not allow {subject}")
             }
             None => {
-                format!("{service} has the label publish-from, and no {key} that allows {subject}")
+                format!(
+                    "{owner} has the {setting} publish-from, and no {key} that allows {subject}"
+                )
             }
         };
         let step = Step::new(StepKind::Policy, &configured);
@@ -70,7 +90,7 @@ impl Denial {
         }
         let Some(entry) = &self.entry else {
             return Remedy::advice(
-                "Connect from a service that the label names, through a network that both are in",
+                "Connect from a service that the policy lists, through a network that both are in",
             );
         };
 
@@ -79,7 +99,13 @@ impl Denial {
             Some(label) => format!("{label}, {entry}"),
         };
         let label = shell_word(&format!("{}={value}", self.rule.label()));
-        let command = format!("docker service update --label-add {label} {}", self.service);
+        if !self.is_service {
+            return Remedy::advice(format!(
+                "If this connection should be allowed, attach {} again with {label}",
+                self.owner
+            ));
+        }
+        let command = format!("docker service update --label-add {label} {}", self.owner);
         Remedy::command("If this connection should be allowed", command)
     }
 }

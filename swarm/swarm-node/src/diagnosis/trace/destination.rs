@@ -36,7 +36,7 @@ impl Destination {
         }
     }
 
-    /// The one of these ports that is published with the destination's number and protocol.
+    /// Finds the port that is published with the destination's number and protocol.
     pub(super) fn find_published<'a>(&self, ports: &'a [PortConfig]) -> Option<&'a PortConfig> {
         let mut ports = ports.iter();
         ports.find(|it| it.published_port == self.port && it.protocol() == self.protocol)
@@ -95,7 +95,7 @@ impl fmt::Display for Destination {
     }
 }
 
-/// An IPv4 address has this form, too.
+/// Also accepts IPv4 addresses, which have the same form.
 fn is_dns_name(text: &str) -> bool {
     let name = text.strip_suffix('.').unwrap_or(text);
     name.len() <= MAX_NAME_LEN && name.split('.').all(is_label)

@@ -1,17 +1,18 @@
-//! Follows one connection through the swarm, and names the step at which it fails.
+//! Follows a connection through the swarm, and reports the step at which it fails.
 //!
 //! ```text
-//!   source      who connects                            ◀── the managers' state
-//!   names       what the name means                     ◀── a DNS query of the source
-//!   path        what the address leads to: backends     ◀── the managers' state
-//!   policy      what the labels allow                   ◀── the managers' state
-//!   judge       tunnel, MTU, firewall, socket, reply    ◀── connections of the source, and what
-//!                                                           the nodes have seen of them
+//!   source   who connects                          ◀── cluster state
+//!   names    what the name resolves to             ◀── the source's own files and DNS queries
+//!   path     which backends serve that address     ◀── cluster state
+//!   policy   what the access policies allow        ◀── cluster state, and the nodes of attachments
+//!   judge    where packets are lost                ◀── packet captures along the path
+//!   cause    why, if there is evidence             ◀── route lookups, rules and counters at that hop
 //! ```
 //!
-//! The [`tracer`] sends the [`probe`]s, and the [`runner`] of each node runs them. The other modules
-//! have no I/O.
+//! The [`tracer`] on a manager sends [`probe`]s to the nodes, whose [`runner`] executes them. The
+//! other modules do no I/O.
 
+mod cause;
 mod denial;
 pub(crate) mod destination;
 pub(crate) mod judge;
@@ -43,11 +44,11 @@ use serde::{Deserialize, Serialize};
 pub struct TraceRequest {
     /// A service, a task, an attachment, a node, or the address of a client.
     pub source: String,
-    /// `NAME:PORT`, `ADDRESS:PORT` or `[IPV6]:PORT`, and `/udp` unless it is TCP.
+    /// `NAME:PORT`, `ADDRESS:PORT` or `[IPV6]:PORT`, followed by `/udp` for UDP.
     pub destination: String,
 }
 
-/// What has happened to a connection.
+/// The result of tracing a connection.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Trace {
@@ -55,9 +56,9 @@ pub struct Trace {
     pub source: String,
     /// The destination of the request.
     pub destination: String,
-    /// Whether all probed backends were reached. Otherwise the last step has failed.
+    /// Whether the intended destination answered the probes. If not, the last step has failed.
     pub connected: bool,
-    /// The steps in the order of the packet's way, up to the first one that has failed.
+    /// The steps, up to the first one that failed.
     pub steps: Vec<Step>,
 }
 
@@ -67,17 +68,61 @@ pub struct Trace {
 pub struct Step {
     /// What was examined.
     pub kind: StepKind,
-    /// The host name of the node at which it happens; `None` if there are several, or none.
+    /// The name of the node where the step takes place, if there is exactly one.
     pub node: Option<String>,
     /// Whether it works.
     pub outcome: Outcome,
     /// What should happen according to the swarm's state.
     pub configured: String,
-    /// What a probe has seen.
+    /// What the probes observed.
     pub observed: String,
-    /// What to do about a failure: one line of advice. If there is a second line, it is a command
+    /// What to do about a failure or warning: one line of advice. If there is a second line, it is a command
     /// for a shell.
     pub remedy: Option<String>,
+    /// Where packets were lost, in the steps [`Request`](StepKind::Request) and [`Reply`](StepKind::Reply).
+    pub loss: Option<Loss>,
+    /// Why packets are lost, such as `firewall_rule`. Only set if there is evidence for it.
+    pub cause: Option<String>,
+}
+
+/// The two checkpoints between which packets disappeared.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Loss {
+    /// The last checkpoint that saw them intact.
+    pub last_seen: Checkpoint,
+    /// The first one that is known not to have. It equals `last_seen` if requests left the observable
+    /// part of the path there, and no reply came back.
+    pub first_missed: Checkpoint,
+}
+
+/// A place where a trace counts packets. Requests pass those on their path in this order.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Checkpoint {
+    /// Inside the source, behind its firewall.
+    ClientSocket,
+    /// The interface of the source workload.
+    ClientInterface,
+    /// The uplink of the source's node, for traffic outside a tunnel.
+    ClientHost,
+    /// The uplink of the node whose address is the destination.
+    EntryHost,
+    /// The tunnel's packets at the node that selects the backend.
+    EntryTunnel,
+    /// The tunnel's packets at the backend's node.
+    ServerTunnel,
+    /// The interface of the backend.
+    ServerInterface,
+    /// Inside the backend, behind its firewall.
+    ServerSocket,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) enum Direction {
+    Request,
+    Reply,
 }
 
 /// What a [`Step`] examines.
@@ -87,7 +132,11 @@ pub struct Step {
 pub enum StepKind {
     /// The workload or host that sends the probes.
     Source,
-    /// The resolution of the name.
+    /// The proxy variables in the source's environment.
+    Proxy,
+    /// How the contacted node treats the address of an outside client.
+    Client,
+    /// Name resolution.
     Dns,
     /// Whether both ends are in one network.
     Network,
@@ -97,17 +146,15 @@ pub enum StepKind {
     Port,
     /// The access policies of both ends.
     Policy,
-    /// The tasks and attachments that get the connections.
+    /// The tasks and attachments that receive the connections.
     Backend,
-    /// The VXLAN tunnels to the nodes of the backends.
-    Tunnel,
-    /// Whether packets of full size arrive.
-    Mtu,
-    /// Rules in the hosts and in the namespaces of both ends.
+    /// The isolation of internal networks.
     Firewall,
     /// The listening sockets of the backends.
     Socket,
-    /// The answer to the connection.
+    /// The packets from the source to the backends.
+    Request,
+    /// The packets on the way back.
     Reply,
 }
 
@@ -115,11 +162,13 @@ pub enum StepKind {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It works.
+    /// The step works.
     Ok,
-    /// It is the reason why the connection fails.
+    /// The probes got through, but real clients may not.
+    Warning,
+    /// The connection fails at this step.
     Failed,
-    /// It is not on the way, or no probe can show it.
+    /// The step does not apply, or could not be tested.
     Skipped,
 }
 
@@ -142,7 +191,7 @@ impl Trace {
 }
 
 impl Step {
-    /// A step that works. All its texts may quote nodes and tasks, so they are made safe to print.
+    /// Creates a successful step. Messages may quote untrusted nodes and tasks, so they are sanitised.
     pub(crate) fn new(kind: StepKind, configured: &str) -> Self {
         Self {
             kind,
@@ -151,6 +200,8 @@ impl Step {
             configured: text::printable(configured),
             observed: String::new(),
             remedy: None,
+            loss: None,
+            cause: None,
         }
     }
 
@@ -177,6 +228,13 @@ impl Step {
             None => advice,
         });
         self
+    }
+
+    pub(crate) fn warning(self, remedy: Remedy) -> Self {
+        Self {
+            outcome: Outcome::Warning,
+            ..self.failed(remedy)
+        }
     }
 
     pub(crate) fn has_failed(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Compares the answer to a DNS query with the names that the swarm has.
+//! Checks that a name resolves to the service or attachment that owns it.
 
 use std::net::IpAddr;
 
@@ -10,11 +10,11 @@ use swarm_state::{
 use super::{
     Remedy, Step, StepKind,
     destination::Destination,
-    probe::Resolution,
+    probe::{Resolution, SwarmDns},
     remedies,
     source::Source,
     spelling::{nearest, without_prefix},
-    text::{list, shell_word},
+    text::shell_word,
     workload::{Workload, WorkloadKind, find_node},
 };
 
@@ -66,38 +66,77 @@ pub(crate) fn judge(
             source.describe_networks(state)
         ),
         None if source.is_internal(state) => format!(
-            "{host} is no name of the swarm, and {}: its queries are not forwarded",
+            "{host} is not a name in the swarm, and {}, so its queries are not forwarded",
             source.describe_networks(state)
         ),
-        None => format!("{host} is no name of the swarm"),
+        None => format!("{host} is not a name in the swarm"),
     };
     let step = Step::new(StepKind::Dns, &configured).on(&source.host.name);
 
-    let observed = match resolution {
-        Resolution::Found { addresses, by } => {
-            return step.seen(&format!("{by} answers {}", list(addresses)));
+    let mut observed = resolution.transcript.clone();
+    let is_resolved = !resolution.addresses.is_empty();
+    if is_resolved {
+        let mut owners = visible_names
+            .iter()
+            .chain(&other_names)
+            .filter(|it| it.answers(host));
+        if name.is_none()
+            && resolution.is_from_search
+            && let Some(near) = nearest(host, visible_names.iter().map(|it| it.text))
+        {
+            let advice =
+                format!("{host} only resolves through a search domain. Did you mean {near}?");
+            return step.seen(&observed).warning(Remedy::advice(advice));
         }
-        Resolution::NotFound(text) | Resolution::NoAnswer(text) => text,
-    };
+
+        // An alias such as `api.example.com` overrides a public name only within its own network.
+        let is_public = visible.is_none()
+            && !resolution.is_from_search
+            && name.is_none_or(|it| it.text.contains('.'));
+        if name.is_none() || is_public || owners.any(|it| it.owns_any(state, &resolution.addresses))
+        {
+            return step.seen(&observed);
+        }
+        observed += &format!(", which is not an address of {host}");
+    }
 
     let remedy = match name {
         Some(name) if visible.is_none() => {
             remedies::share_network(state, source, destination, name.network, name.service)
         }
-        Some(_) if matches!(resolution, Resolution::NoAnswer(_)) => check_resolver(source),
+        Some(_)
+            if resolution.swarm_dns != SwarmDns::Responded
+                || (is_resolved && !resolution.is_from_search) =>
+        {
+            check_resolver(source, destination, resolution)
+        }
         Some(name) => {
             let (reason, remedy) = name.explain_absence(state, source, host);
-            let observed = format!("{observed}, because nothing is ready: {reason}");
+            let observed = format!("{observed}; {reason}");
             return step.seen(&observed).failed(remedy);
         }
         None => {
-            // A near name that the source can resolve is the more probable one.
+            // Prefer a similar name that the source can actually resolve.
             let near = nearest(host, visible_names.iter().map(|it| it.text))
                 .or_else(|| nearest(host, other_names.iter().map(|it| it.text)));
             unknown_name(state, source, destination, near)
         }
     };
-    step.seen(observed).failed(remedy)
+    step.seen(&observed).failed(remedy)
+}
+
+/// The step for a proxy variable that applies to the destination.
+pub(crate) fn proxy_warning(source: &Source, destination: &Destination, variable: &str) -> Step {
+    let host = &destination.host;
+    let configured = format!("{} has {variable}, and {host} is not exempt", source.name());
+    let advice = format!(
+        "HTTP clients in {} send requests for {host} to the proxy instead. If they should connect \
+         directly, add {host} to both no_proxy and NO_PROXY",
+        source.name()
+    );
+    let step = Step::new(StepKind::Proxy, &configured).on(&source.host.name);
+    step.seen("the probes connect directly, so the proxy is not tested")
+        .warning(Remedy::advice(advice))
 }
 
 impl Name<'_> {
@@ -110,6 +149,20 @@ impl Name<'_> {
         let in_network = network.and_then(|it| asked.strip_suffix(&format!(".{it}")));
         let mut forms = [Some(asked.as_str()), in_network].into_iter().flatten();
         forms.any(|it| it == own || without_prefix(it) == own)
+    }
+
+    fn owns_any(&self, state: &State, addresses: &[IpAddr]) -> bool {
+        let mut vips = self.service.iter().flat_map(|it| &it.endpoint.virtual_ips);
+        let mut workloads = Workload::all(state).filter(|workload| match self.service {
+            Some(service) => workload.service == Some(service.id),
+            None => workload
+                .networks
+                .iter()
+                .flat_map(|it| &it.aliases)
+                .any(|it| it == self.text),
+        });
+        vips.any(|it| addresses.contains(&it.addr.addr()))
+            || workloads.any(|it| it.addresses().any(|own| addresses.contains(&own)))
     }
 
     fn describe(&self, asked: &str) -> String {
@@ -129,7 +182,7 @@ impl Name<'_> {
             let reason = "its owner has not declared it ready, or its node is down".to_owned();
             return (
                 reason,
-                Remedy::command("Look at it on its node", "swarm-bin attachment ls"),
+                Remedy::command("Check its state on its node", "swarm-bin attachment ls"),
             );
         };
 
@@ -144,7 +197,7 @@ impl Name<'_> {
             return (format!("{name} has no replica {slot}"), remedy);
         }
 
-        // A task counts as running only after its node has announced it as ready. During an update,
+        // A task is only reported as running after its node has announced it as ready. During an update,
         // it may not be in the network yet.
         let running = tasks.into_iter().find(|task| {
             let attachment = self.network.and_then(|it| task.attachment(it.id));
@@ -152,7 +205,7 @@ impl Name<'_> {
         });
         match running.and_then(|task| Workload::of_task(state, task)) {
             Some(workload) => (
-                format!("the managers know that {workload} runs, but DNS does not"),
+                format!("{workload} is running, but is missing from DNS"),
                 remedies::check_gossip(&workload, &source.host),
             ),
             None => remedies::explain_tasks(state, service),
@@ -247,17 +300,30 @@ fn unknown_name(
     )
 }
 
-/// The server runs in the daemon, and the daemon has just answered the manager.
-fn check_resolver(source: &Source) -> Remedy {
-    Remedy::command(
-        format!(
-            "A firewall in {} must accept all packets on its loopback interface. On {}, look at it",
-            source.name(),
-            source.host.name
-        ),
-        format!(
-            "swarm-bin enter {} -- nft list ruleset",
-            shell_word(source.name())
-        ),
-    )
+/// The remedy for a lookup that was not decided by the swarm's DNS server.
+fn check_resolver(source: &Source, destination: &Destination, resolution: &Resolution) -> Remedy {
+    let name = source.name();
+    if resolution.swarm_dns == SwarmDns::Silent {
+        return Remedy::command(
+            format!(
+                "The cause is unknown. Check whether a firewall in {name} drops packets on its loopback \
+                 interface. On {}, run",
+                source.host.name
+            ),
+            format!("swarm-bin enter {} -- nft list ruleset", shell_word(name)),
+        );
+    }
+
+    if resolution.is_from_search {
+        let absolute = destination.with_host(&format!("{}.", destination.host));
+        return Remedy::command(
+            format!(
+                "A search domain matches first. Set ndots:0 in {name}, or end the name with a dot"
+            ),
+            source.trace_command(&absolute),
+        );
+    }
+    Remedy::advice(format!(
+        "The swarm's own DNS records were not used. Check /etc/hosts and /etc/resolv.conf in {name}"
+    ))
 }

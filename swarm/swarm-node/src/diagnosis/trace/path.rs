@@ -1,25 +1,25 @@
-//! What an address leads to, according to the managers' state.
+//! Works out from the cluster state which backends serve an address, and how they are reached.
 
 use std::net::{IpAddr, SocketAddr};
 
 use swarm_state::{
     NetworkId, State,
     object::{Network, Node, Service},
-    spec::{PortConfig, PublishMode, PublishOn},
+    spec::{PortConfig, Protocol, PublishMode, PublishOn},
 };
 
 use super::{
     Remedy, Step, StepKind,
     denial::Denial,
     destination::Destination,
-    probe::{MAX_ATTEMPTS, Target},
+    probe::MAX_FLOWS,
     remedies,
     source::Source,
     text::list,
     workload::{Host, Workload, find_node, spread},
 };
 
-/// The way that a connection should take.
+/// The path that a connection should take.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
     pub(crate) source: Source,
@@ -30,12 +30,14 @@ pub(crate) struct Path {
     /// The node that selects a backend, and at which the tunnels begin.
     pub(crate) entry: Host,
     pub(crate) backends: Vec<Backend>,
-    /// The number of further backends, which are not probed.
+    /// The number of backends beyond the limit, which are not observed.
     pub(crate) omitted: usize,
     /// The port in the backends.
     pub(crate) target_port: u16,
     pub(crate) service: Option<BackendService>,
     pub(crate) vxlan_port: u16,
+    /// Whether the tunnels hide their contents from a capture.
+    pub(crate) is_encrypted: bool,
     /// A setting that forbids this connection: the step to show if it does fail.
     pub(crate) restriction: Option<Step>,
     pub(crate) denial: Option<Denial>,
@@ -45,15 +47,15 @@ pub(crate) struct Path {
 pub(crate) enum Route {
     /// The virtual IP of a service.
     Vip { network: NetworkId, name: String },
-    /// The own addresses of workloads.
+    /// The workloads' own addresses.
     Direct,
     /// A port of the routing mesh.
     Mesh { ingress: NetworkId },
-    /// A port in the mode `host`.
+    /// A port published with `mode=host`.
     HostPort,
-    /// Another port of a node, which a program of its host may have.
+    /// Any other port of a node, where a process on the host may be listening.
     HostProgram,
-    /// Nothing of the swarm.
+    /// An address outside the swarm.
     Outside,
 }
 
@@ -69,9 +71,9 @@ pub(crate) struct Backend {
 pub(crate) struct BackendService {
     pub(crate) name: String,
     pub(crate) ports: Vec<PortConfig>,
-    /// The states of its tasks and the remedy, for the case that none is ready.
+    /// The explanation and remedy to show if no task is ready.
     pub(crate) absence: (String, Remedy),
-    /// The command for the case that it listens only on loopback.
+    /// The command to suggest if it listens only on loopback.
     pub(crate) listen_everywhere: Option<String>,
 }
 
@@ -96,6 +98,7 @@ impl Path {
             target_port: destination.port,
             service: None,
             vxlan_port: state.cluster().map_or(0, |it| it.data_path_port),
+            is_encrypted: false,
             restriction: None,
             denial: None,
         };
@@ -122,7 +125,7 @@ impl Path {
         }
         if source.is_internal(state) && !addr.is_loopback() {
             let configured = format!(
-                "{}, so it cannot connect to anything outside of them",
+                "{}, so it cannot connect to anything outside them",
                 source.describe_networks(state)
             );
             let remedy = remedies::leave_internal_networks(state, source);
@@ -131,29 +134,24 @@ impl Path {
         Ok(path)
     }
 
-    /// The connections that the source makes. The first one is that of an ordinary client.
-    pub(crate) fn targets(&self) -> Vec<Target> {
-        // The backends of a published port have no addresses that a client could use. With this
-        // number of connections, nearly always each one gets some.
-        let count = match self.route {
-            Route::Mesh { .. } => {
-                (self.backends.len() * ATTEMPTS_PER_BACKEND).clamp(1, MAX_ATTEMPTS)
-            }
-            Route::Vip { .. } | Route::HostPort | Route::HostProgram | Route::Outside => 1,
-            Route::Direct => 0,
+    /// The destination of each flow. The first is the address that an ordinary client uses.
+    pub(crate) fn targets(&self) -> Vec<SocketAddr> {
+        // 64 flows miss a fault that affects one flow in eight once in 5,000 traces. A UDP server
+        // receives every probe, and a server outside the swarm might take a burst for an attack.
+        let mut count = match self.destination.protocol {
+            _ if self.backends.is_empty() => 4,
+            Protocol::Udp => 40,
+            Protocol::Tcp | Protocol::Sctp => 64,
         };
 
-        let ordinary = Target {
-            addr: self.addr,
-            is_pinged: false,
-        };
-        let mut targets = vec![ordinary; count];
+        // Backends behind a published port cannot be addressed, so it takes more flows to hit each.
+        if self.is_published() {
+            count = (self.backends.len() * 8).clamp(count, MAX_FLOWS);
+        }
 
         let direct = self.backends.iter().filter_map(|backend| backend.addr);
-        targets.extend(direct.map(|addr| Target {
-            addr,
-            is_pinged: true,
-        }));
+        let mut targets = vec![self.addr; count];
+        targets.extend(direct.clone().cycle().take(direct.count() * 6));
         targets
     }
 
@@ -195,7 +193,7 @@ impl Path {
             let configured = format!("{addr} is in network {name}");
             let observed = "no service, running task or attachment has this address";
             let remedy = Remedy::command(
-                "Use a name, because the addresses of tasks change. See what this one is",
+                "Use a name, because task addresses change. To look this one up, run",
                 format!("swarm-bin ipam explain {addr}"),
             );
             let step = Step::new(StepKind::Network, &configured).seen(observed);
@@ -222,6 +220,7 @@ impl Path {
             return Ok(());
         }
 
+        self.is_encrypted = network.keys.is_some();
         self.route = match vip_owner {
             Some(_) => Route::Vip {
                 network: network.id,
@@ -235,6 +234,7 @@ impl Path {
 
     fn plan_at_node(&mut self, state: &State, node: &Node) {
         self.entry = node.into();
+        self.route = Route::HostProgram;
 
         for task in state.tasks_on(node.id) {
             if let Some(published) = self.destination.find_published(&task.status.port_status)
@@ -255,6 +255,7 @@ impl Path {
             let workloads = Workload::of_service(state, service.id);
             match state.ingress() {
                 Some(ingress) if published.mode() == PublishMode::Ingress => {
+                    self.is_encrypted = ingress.keys.is_some();
                     self.route = Route::Mesh {
                         ingress: ingress.id,
                     };
@@ -318,10 +319,10 @@ impl Path {
         });
     }
 
-    /// For a port in the mode `host`, at a node without a task of its service.
+    /// Handles a `mode=host` port on a node that runs no task of its service.
     fn restrict_to_nodes_of(&mut self, state: &State, service: &Service, workloads: &[Workload]) {
         let configured = format!(
-            "{} publishes this port in the mode host, and has no running task on {}",
+            "{} publishes this port with mode=host, and has no running task on {}",
             service.spec.name, self.entry.name
         );
         let remedy = match workloads.first() {
@@ -335,17 +336,15 @@ impl Path {
         self.restrict(StepKind::Port, &configured, remedy);
     }
 
-    /// For a port of a node that no service publishes. A program of the host may have it.
+    /// Handles a port that no service publishes, although a process on the host may listen there.
     fn restrict_to_published_ports(&mut self, state: &State) {
-        self.route = Route::HostProgram;
-
         let Destination { port, protocol, .. } = self.destination;
         let mut ports = state.services().values().flat_map(|service| {
             let ports = service.endpoint.ports.iter();
             ports.map(|it| (&service.spec.name, it))
         });
 
-        // The same number with another protocol is as easy to confuse as the target port.
+        // The usual mistakes are using the target port, or the right number with the wrong protocol.
         let similar = ports.find(|(_, it)| {
             it.published_port != 0 && [it.target_port, it.published_port].contains(&port)
         });
@@ -367,22 +366,22 @@ impl Path {
             }
             None => Remedy::advice(format!(
                 "Publish the port with \"docker service update --publish-add \
-                     {port}:TARGET/{protocol} SERVICE\", or check the program on {} that should have it",
+                     {port}:TARGET/{protocol} SERVICE\", or check the process on {} that should listen there",
                 self.entry.name
             )),
         };
         self.restrict(StepKind::Port, &configured, remedy);
     }
 
-    /// For a loopback address in a workload.
+    /// Handles a loopback address inside a workload.
     fn restrict_to_own_sockets(&mut self) {
         let configured = format!(
-            "{} is {} itself, and neither its node nor another task",
+            "{} is {} itself, not its node or another task",
             self.addr.ip(),
             self.source.name()
         );
         let remedy = Remedy::command(
-            "For a program of the host, use the node's address. For a service, use its name",
+            "For a process on the host, use the node's address. For a service, use its name",
             "docker service ls",
         );
         self.restrict(StepKind::Network, &configured, remedy);
@@ -399,4 +398,3 @@ impl Path {
 }
 
 const MAX_BACKENDS: usize = 32;
-const ATTEMPTS_PER_BACKEND: usize = 8;

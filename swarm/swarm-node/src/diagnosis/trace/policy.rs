@@ -1,19 +1,25 @@
 //! What the access policies say about a connection.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
 use overlay_dataplane::{AccessRule, Permission, PortRange, Protocol};
-use swarm_state::{State, object::Service, spec};
+use swarm_state::{NodeId, State, object::Service, spec};
 
 use super::{
     StepKind,
-    denial::Denial,
+    denial::{Denial, Owner},
     path::{Path, Route},
+    probe::Inspection,
+    workload::Workload,
 };
 
-/// The first list on the path that denies the connection. An enforced one goes before an audited one.
-pub(super) fn denial(state: &State, path: &Path) -> Option<Denial> {
+/// The first allow list on the path that denies the connection, preferring enforced to audited ones.
+pub(super) fn denial(
+    state: &State,
+    path: &Path,
+    inspections: &BTreeMap<NodeId, Inspection>,
+) -> Option<Denial> {
     let check = Check {
         state,
         path,
@@ -21,7 +27,7 @@ pub(super) fn denial(state: &State, path: &Path) -> Option<Denial> {
             .source
             .workload
             .as_ref()
-            .and_then(|it| state.service(it.service?)),
+            .and_then(|it| owner_of(state, it, inspections)),
         protocol: match path.destination.protocol {
             spec::Protocol::Tcp => Protocol::Tcp,
             spec::Protocol::Udp => Protocol::Udp,
@@ -31,7 +37,10 @@ pub(super) fn denial(state: &State, path: &Path) -> Option<Denial> {
     let server = path
         .service
         .as_ref()
-        .and_then(|it| state.find_service(&it.name).ok());
+        .and_then(|it| state.find_service(&it.name).ok())
+        .map(|it| service_owner(state, it))
+        .or_else(|| owner_of(state, &path.backends.first()?.workload, inspections));
+    let server = server.as_ref();
 
     let denials = match path.route {
         Route::Vip { .. } | Route::Direct => vec![server.and_then(|it| check.allow_from(it))],
@@ -45,42 +54,75 @@ pub(super) fn denial(state: &State, path: &Path) -> Option<Denial> {
     denials.into_iter().flatten().min_by_key(|it| it.is_audit)
 }
 
+/// Only its own node has the policy of an attachment that belongs to no service.
+fn owner_of<'a>(
+    state: &'a State,
+    workload: &'a Workload,
+    inspections: &BTreeMap<NodeId, Inspection>,
+) -> Option<Owner<'a>> {
+    if let Some(service) = workload.service {
+        return Some(service_owner(state, state.service(service)?));
+    }
+
+    let policy = inspections
+        .get(&workload.host.id)?
+        .policies
+        .get(&workload.id)?;
+    Some(Owner {
+        name: &workload.name,
+        service: None,
+        policy: policy.clone(),
+    })
+}
+
+fn service_owner<'a>(state: &State, service: &'a Service) -> Owner<'a> {
+    Owner {
+        name: &service.spec.name,
+        service: Some(service),
+        policy: state.access_of(service),
+    }
+}
+
 struct Check<'a> {
     state: &'a State,
     path: &'a Path,
-    client: Option<&'a Service>,
+    client: Option<Owner<'a>>,
     protocol: Protocol,
 }
 
 impl Check<'_> {
-    fn allow_from(&self, server: &Service) -> Option<Denial> {
-        self.state.access_of(server).allow_from?;
+    fn allow_from(&self, server: &Owner<'_>) -> Option<Denial> {
+        server.policy.allow_from.as_ref()?;
         self.unlisted_client(server)
     }
 
     /// Either list closes a published port for the workloads that `allow-from` does not name.
-    fn workload_at_port(&self, server: &Service) -> Option<Denial> {
+    fn workload_at_port(&self, server: &Owner<'_>) -> Option<Denial> {
         self.path.source.namespace()?;
-        if !server.spec.access().restricts_published_ports() || self.is_remote_host_port() {
+        if !server.policy.restricts_published_ports() || self.is_remote_host_port() {
             return None;
         }
         self.unlisted_client(server)
     }
 
-    fn unlisted_client(&self, server: &Service) -> Option<Denial> {
+    fn unlisted_client(&self, server: &Owner<'_>) -> Option<Denial> {
         let ports = PortRange::single(self.protocol, self.path.target_port);
-        let Some(client) = self.client else {
+        let Some(client) = self.client.as_ref().and_then(|it| it.service) else {
             let subject = format!("{}, which belongs to no service", self.path.source.name());
             return Some(Denial::new(server, AccessRule::AllowFrom, subject, None));
         };
 
         let name = &client.spec.name;
-        let clients = self.state.access_of(server).allow_from.unwrap_or_default();
-        if client.id == server.id || clients.allows_service(name, ports.protocol, ports.first) {
+        let clients = server.policy.allow_from.clone().unwrap_or_default();
+        if server.service.is_some_and(|it| it.id == client.id)
+            || clients.allows_service(name, ports.protocol, ports.first)
+        {
             return None;
         }
 
-        let peer = self.state.name_for_policy(&server.spec, name);
+        let peer = server.service.map_or(Some(name.as_str()), |it| {
+            self.state.name_for_policy(&it.spec, name)
+        });
         let entry = peer.map(|peer| {
             Permission {
                 peer: peer.to_owned(),
@@ -92,13 +134,13 @@ impl Check<'_> {
         Some(Denial::new(server, AccessRule::AllowFrom, subject, entry))
     }
 
-    /// At another node, a workload or a program arrives with the address of its own node.
-    fn outside_client(&self, server: &Service) -> Option<Denial> {
+    /// Seen from another node, workloads and host processes have their own node's address.
+    fn outside_client(&self, server: &Owner<'_>) -> Option<Denial> {
         let source = &self.path.source;
-        let policy = server.spec.access();
+        let policy = server.policy.clone();
 
         if self.is_remote_host_port() && source.client.is_none() && policy.allow_from.is_some() {
-            let subject = "other nodes at its ports in the mode host".to_owned();
+            let subject = "other nodes on its mode=host ports".to_owned();
             return Some(Denial::new(server, AccessRule::AllowFrom, subject, None));
         }
 
@@ -115,14 +157,14 @@ impl Check<'_> {
     }
 
     fn allow_to(&self) -> Option<Denial> {
-        let client = self.client?;
+        let client = self.client.as_ref()?;
         let to = self.path.addr;
 
         let is_allowed =
             client
-                .spec
-                .access()
-                .allow_to?
+                .policy
+                .allow_to
+                .as_ref()?
                 .allows_address(to.ip(), self.protocol, to.port());
         let uses_gateway = !to.ip().is_loopback()
             && self
@@ -134,7 +176,7 @@ impl Check<'_> {
             .then(|| self.unlisted_address(client, AccessRule::AllowTo, to.ip()))
     }
 
-    fn unlisted_address(&self, owner: &Service, rule: AccessRule, addr: IpAddr) -> Denial {
+    fn unlisted_address(&self, owner: &Owner<'_>, rule: AccessRule, addr: IpAddr) -> Denial {
         let ports = PortRange::single(self.protocol, self.path.addr.port());
         let entry = Permission {
             peer: IpNet::from(addr),

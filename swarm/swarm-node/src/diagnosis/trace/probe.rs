@@ -1,192 +1,315 @@
-//! What a manager lets the nodes do for a trace, and what they have seen.
+//! The requests that a manager sends to nodes during a trace, and the observations they return.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     net::{IpAddr, SocketAddr},
+    ops::RangeInclusive,
 };
 
+use overlay_dataplane::AccessPolicy;
 use serde::{Deserialize, Serialize};
-use swarm_state::{NetworkId, NodeId, TaskId, spec::Protocol};
+use swarm_state::{NetworkId, TaskId, spec::Protocol};
 
-use crate::diagnosis::NodeReport;
+use super::{Direction, cause::Cause};
 
-/// The most connections of one [`Probe::Connect`].
-pub(crate) const MAX_ATTEMPTS: usize = 64;
+/// The maximum number of flows from one source.
+pub(crate) const MAX_FLOWS: usize = 256;
 
-/// `from` is the workload in whose namespace a probe runs; `None` means the host's.
+/// The wire format of a [`Probe`].
+///
+/// A node closes its session on a request it cannot parse. To nodes that predate packet captures,
+/// this looks like a request for zero connections, whose result reads as [`ProbeResult::Unknown`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Envelope {
+    Connect {
+        protocol: Protocol,
+        targets: [(); 0],
+        probe: Box<Probe>,
+    },
+    #[serde(untagged)]
+    Unknown(serde_json::Value),
+}
+
+/// The rounds of a trace, in order. A namespace of `None` is the host's.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Probe {
-    Resolve {
-        from: Option<TaskId>,
-        name: String,
+    Resolve(ResolveRequest),
+    /// Starts capturing the flows.
+    Watch {
+        flows: Flows,
+        namespaces: BTreeSet<Option<TaskId>>,
     },
+    /// Opens one flow to each target.
     Connect {
-        from: Option<TaskId>,
-        protocol: Protocol,
-        targets: Vec<Target>,
+        flows: Flows,
+        namespace: Option<TaskId>,
+        targets: Vec<SocketAddr>,
     },
     Inspect(InspectRequest),
+    /// Asks the host's kernel what it does with a packet.
+    Examine(HostPacket),
 }
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ProbeResult {
-    Resolved(Resolution),
-    /// One attempt for each target.
-    Connected(Vec<Attempt>),
-    Inspected(Inspection),
-    /// The probe could not be sent; with the reason.
+    Lookup {
+        resolution: Option<Resolution>,
+        proxy: Option<String>,
+    },
+    Watching,
+    Attempts(Vec<Attempt>),
+    Inspection(Inspection),
+    Examination(Examination),
+    /// The probe could not be run, for this reason.
     Impossible(String),
+    /// The result of a node with a different version.
+    #[serde(untagged)]
+    Unknown(serde_json::Value),
 }
 
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Resolution {
-    /// At least one address, and who has answered.
-    Found { addresses: Vec<IpAddr>, by: String },
-    /// The resolver has answered without an address; with its response.
-    NotFound(String),
-    /// The query has failed; with the reason.
-    NoAnswer(String),
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct ResolveRequest {
+    /// The workload whose environment applies.
+    pub(crate) workload: Option<TaskId>,
+    pub(crate) namespace: Option<TaskId>,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) needs_dns: bool,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct Target {
-    pub(crate) addr: SocketAddr,
-    /// Whether it also gets pings, which show whether packets of full size arrive.
-    pub(crate) is_pinged: bool,
+/// The outcome of resolving a name.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Resolution {
+    pub(crate) addresses: Vec<IpAddr>,
+    /// Who was asked and what they replied.
+    pub(crate) transcript: String,
+    pub(crate) swarm_dns: SwarmDns,
+    /// Whether the addresses belong to the name with a search domain appended.
+    pub(crate) is_from_search: bool,
 }
 
-/// One connection, or one UDP datagram.
+/// What became of the query for the unmodified name at the swarm's DNS server.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum SwarmDns {
+    #[default]
+    NotAsked,
+    Silent,
+    Responded,
+}
+
+/// Identifies the packets of one trace.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Flows {
+    pub(crate) id: u64,
+    pub(crate) protocol: Protocol,
+    /// Each flow has its own client port, which is the one field that NAT normally preserves.
+    pub(crate) client_ports: RangeInclusive<u16>,
+    /// The address that an ordinary client connects to.
+    pub(crate) to: SocketAddr,
+    pub(crate) vxlan_port: u16,
+    /// Whether the destination is a workload, whose node can answer echoes.
+    pub(crate) has_echoes: bool,
+}
+
+/// The packets that a flow sends, each of which expects a reply.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) enum PacketKind {
+    /// A SYN, or a datagram for the server itself.
+    Opening,
+    SmallEcho,
+    FullSizeEcho,
+}
+
+/// One flow, as its client saw it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Attempt {
     pub(crate) to: SocketAddr,
-    /// By this port, the conntrack entries at both ends are found.
     pub(crate) client_port: u16,
-    pub(crate) reply: Reply,
-    /// The destination after DNAT, from the source's conntrack entry; `None` without an entry.
-    pub(crate) tracked_to: Option<SocketAddr>,
-    /// `None` if no ping was sent, or not even a small one was answered.
-    pub(crate) full_size: Option<FullSizePing>,
+    /// Has an entry for each packet that was sent.
+    pub(crate) replies: BTreeMap<PacketKind, Reply>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Reply {
-    /// The handshake is complete, or a datagram has come back.
     Answered {
         micros: u32,
     },
     /// A reset, or ICMP "port unreachable".
     Refused,
     TimedOut,
-    /// Another error of the socket.
+    /// The client's own kernel has no route.
+    NoRoute,
     Error(String),
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct FullSizePing {
-    /// The size of the IP packet.
-    pub(crate) bytes: u16,
-    pub(crate) is_answered: bool,
-}
-
-/// Asks a node for its view, after the connections.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct InspectRequest {
-    /// Its workloads whose namespaces are read.
-    pub(crate) workloads: Vec<TaskId>,
-    pub(crate) protocol: Protocol,
-    /// The source ports of the connections, and their destination port in the backends.
-    pub(crate) client_ports: BTreeSet<u16>,
-    pub(crate) target_port: u16,
-    /// The nodes to which it sends an echo through the tunnel.
-    pub(crate) peers: BTreeSet<NodeId>,
-    /// The endpoints of which it tells whether its data plane gives them connections.
-    pub(crate) endpoints: Vec<(TaskId, NetworkId)>,
-    /// The packets for which it evaluates the firewall of its host.
-    pub(crate) packets: Vec<HostPacket>,
-}
-
-/// The first packet of a connection or a tunnel, at the firewall of one host.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct HostPacket {
-    pub(crate) passage: Passage,
-    /// `None` if a workload of this host sends it.
-    pub(crate) from: Option<IpAddr>,
-    pub(crate) to: SocketAddr,
-    pub(crate) protocol: Protocol,
-    /// The packets of tunnels bypass conntrack.
-    pub(crate) is_tunnel: bool,
-}
-
-/// What a host does with a packet.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Passage {
-    Received,
-    /// It is for a published port.
-    Published,
-    /// A workload sends it out of the swarm, or to an address that only the host knows as its own.
-    Outbound,
-    Sent,
-}
-
-/// The rule or policy of a host's firewall that drops a packet.
+/// Stops the captures of a trace and asks what the node has seen.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct HostDrop {
-    pub(crate) packet: HostPacket,
-    /// Such as `rule 2 of the chain input (nft, table inet filter)`.
-    pub(crate) rule: String,
-    /// The command that accepts the packet.
-    pub(crate) command: String,
+pub(crate) struct InspectRequest {
+    pub(crate) id: u64,
+    /// The client ports of the flows that had trouble. Only their headers are returned.
+    pub(crate) suspects: BTreeSet<u16>,
+    pub(crate) workloads: Vec<TaskId>,
+    pub(crate) target_port: u16,
+    /// The endpoints whose readiness is reported.
+    pub(crate) endpoints: Vec<(TaskId, NetworkId)>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Inspection {
-    pub(crate) report: NodeReport,
-    /// Virtual machines, and workloads that have ended, are missing.
+    /// By namespace. Captures that failed or overflowed are missing.
+    pub(crate) recordings: Vec<(Option<TaskId>, Recording)>,
+    /// Virtual machines and workloads that have stopped are missing.
     pub(crate) namespaces: BTreeMap<TaskId, Namespace>,
-    /// Whether the echo has returned. Peers to which none can be sent are missing.
-    pub(crate) echoes: BTreeMap<NodeId, bool>,
+    /// The policies of single workloads, which the managers do not store for attachments.
+    pub(crate) policies: BTreeMap<TaskId, AccessPolicy>,
     pub(crate) ready: BTreeSet<TaskId>,
-    pub(crate) drops: Vec<HostDrop>,
+    /// The node's findings that could be related to packet loss.
+    pub(crate) findings: Vec<String>,
 }
 
-/// The inside of a workload's network namespace.
+/// What happened in one namespace while the flows ran.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Recording {
+    /// Sorted by key.
+    pub(crate) sightings: Vec<((PacketId, Tap), Sighting)>,
+    /// The kernel's drop counters that rose, and by how much.
+    pub(crate) drops: BTreeMap<String, u64>,
+    /// Whether an echo went unanswered for a reason that would not affect the server's own replies.
+    pub(crate) cannot_echo: bool,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) struct PacketId {
+    pub(crate) port: u16,
+    pub(crate) kind: PacketKind,
+    pub(crate) direction: Direction,
+}
+
+/// Where in a namespace a packet can be seen.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) enum Tap {
+    /// Handed to the kernel by its sender. This is inferred rather than captured.
+    Sent,
+    Out,
+    TunnelOut,
+    TunnelIn,
+    In,
+    /// Past the firewall, on its way to a socket.
+    Delivered,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Sighting {
+    /// The number of intact copies, including retransmissions. Zero means that all were corrupt.
+    pub(crate) count: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) header: Option<Header>,
+}
+
+/// The outermost addresses of a packet, and the interface it was seen on.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Header {
+    pub(crate) from: SocketAddr,
+    pub(crate) to: SocketAddr,
+    pub(crate) device: Option<String>,
+}
+
+/// The contents of a workload's network namespace.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Namespace {
-    /// The listening sockets of its programs.
+    /// The listening sockets of its processes.
     pub(crate) sockets: Vec<(Protocol, SocketAddr)>,
-    /// The client ports of the connections that have arrived, and whether each was answered.
-    pub(crate) arrivals: BTreeMap<u16, bool>,
     pub(crate) filters: Vec<Filter>,
 }
 
-/// A firewall chain of another program in a namespace.
+/// A firewall chain that a workload has installed in its own namespace.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Filter {
-    pub(crate) direction: Direction,
+    pub(crate) is_inbound: bool,
     /// `ip`, `ip6` or `inet`.
     pub(crate) family: String,
     pub(crate) table: String,
     pub(crate) chain: String,
-    /// Whether it belongs to iptables-legacy, and not to nf_tables.
+    /// Whether it belongs to iptables-legacy rather than nf_tables.
     pub(crate) is_legacy: bool,
 }
 
+/// A packet on its way through one host.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct HostPacket {
+    pub(crate) passage: Passage,
+    /// Without a device, a packet is assumed to arrive on the interface that has its destination.
+    pub(crate) header: Header,
+    pub(crate) protocol: Protocol,
+    /// Tunnel packets bypass conntrack.
+    pub(crate) is_tunnel: bool,
+}
+
+/// What a host should do with a packet.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Direction {
-    Input,
-    Output,
+pub(crate) enum Passage {
+    /// Deliver or forward it, depending on its destination.
+    Received,
+    /// Forward it to a backend.
+    Published,
+    /// Accept it as the reply to an outgoing connection.
+    Returning,
+    Sent,
+    /// Route it back to the client of a published port.
+    Replied,
+    /// Nothing more: it was seen leaving.
+    Departed,
+    /// Receive it, but it was never seen arriving.
+    Expected,
+}
+
+/// What a host's kernel says about a [`HostPacket`].
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Examination {
+    pub(crate) cause: Option<Cause>,
+    /// Something unusual that may well be intended, so it is shown but not blamed.
+    pub(crate) clue: Option<String>,
+}
+
+impl From<Probe> for Envelope {
+    fn from(probe: Probe) -> Self {
+        Self::Connect {
+            protocol: Protocol::Tcp,
+            targets: [],
+            probe: Box::new(probe),
+        }
+    }
+}
+
+impl Attempt {
+    pub(crate) fn opening(&self) -> Option<&Reply> {
+        self.replies.get(&PacketKind::Opening)
+    }
 }
 
 impl Reply {
     pub(crate) const fn is_answered(&self) -> bool {
         matches!(self, Self::Answered { .. })
+    }
+
+    /// Whether the reply came before TCP's first retransmission, which is due after a second.
+    pub(crate) const fn is_prompt(&self) -> bool {
+        matches!(self, Self::Answered { micros: ..950_000 })
+    }
+}
+
+impl Recording {
+    pub(crate) fn sighting(&self, packet: PacketId, tap: Tap) -> Option<&Sighting> {
+        let index = self
+            .sightings
+            .binary_search_by_key(&(packet, tap), |it| it.0);
+        Some(&self.sightings.get(index.ok()?)?.1)
     }
 }
 
@@ -198,6 +321,7 @@ impl fmt::Display for Reply {
             }
             Self::Refused => f.write_str("connection refused"),
             Self::TimedOut => f.write_str("no answer"),
+            Self::NoRoute => f.write_str("no route"),
             Self::Error(error) => f.write_str(error),
         }
     }
@@ -211,5 +335,25 @@ impl fmt::Display for Filter {
             &self.family
         };
         write!(f, "chain {} of table {kind} {}", self.chain, self.table)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_messages_of_other_versions_are_parsed_as_unknown() {
+        let request = r#"{"resolve":{"from":null,"name":"web"}}"#;
+        assert!(matches!(
+            serde_json::from_str(request),
+            Ok(Envelope::Unknown(_))
+        ));
+
+        let result = r#"{"connected":[]}"#;
+        assert!(matches!(
+            serde_json::from_str(result),
+            Ok(ProbeResult::Unknown(_))
+        ));
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn share_network(
     }
 }
 
-/// For an attachment, whose networks only its owner can change.
+/// The remedy for an attachment, whose networks only its owner can change.
 fn attach_source(
     state: &State,
     source: &Source,
@@ -94,7 +94,7 @@ fn attach_source(
     )
 }
 
-/// Gives a source of internal networks a way out.
+/// Gives a source that is only in internal networks a route out of the swarm.
 pub(super) fn leave_internal_networks(state: &State, source: &Source) -> Remedy {
     let advice = "If it may leave the swarm, add a network that is not internal";
     let Some(service) = service_of(state, source) else {
@@ -107,31 +107,31 @@ pub(super) fn leave_internal_networks(state: &State, source: &Source) -> Remedy 
     Remedy::command(advice, commands.join(" && "))
 }
 
-/// For a node that does not answer the managers.
+/// The remedy for a node that does not answer the managers.
 pub(crate) fn check_node(name: &str) -> Remedy {
     Remedy::command(
-        format!("Check that {name} and its daemon run"),
+        format!("Check that {name} and its daemon are running"),
         "docker node ls",
     )
 }
 
-/// For a workload that is ready, although another node does not know that.
+/// The remedy for a workload that is ready, although another node has not learned of it.
 pub(super) fn check_gossip(workload: &Workload, other: &Host) -> Remedy {
     let advice = format!(
-        "{workload} is ready, but the gossip has not told {}. Allow 7946/tcp and 7946/udp between \
-         both nodes, and check that both run",
+        "{workload} is ready, but gossip has not reached {}. The cause is unknown. Check that both \
+         nodes are up, and that 7946/tcp and 7946/udp get through between them",
         other.name
     );
     Remedy::command(advice, "swarm-bin doctor")
 }
 
-/// Why the tasks of a service get no connections as far as the managers know, and what to do.
+/// Why the tasks of a service receive no connections according to the cluster state, and what to do.
 pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy) {
     let name = &service.spec.name;
     if !service.spec.has_image() {
         let advice = "Start a container as its member, or make a drained one ready on its node";
         let remedy = Remedy::command(advice, format!("docker service ps {name}"));
-        return (format!("{name} has no member that serves"), remedy);
+        return (format!("{name} has no member that is ready"), remedy);
     }
     if service.spec.replicas() == Some(0) {
         let remedy = Remedy::command("Start a task", format!("docker service scale {name}=1"));
@@ -158,15 +158,15 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
         reasons.push(format!("{}: {}{detail}", task.name, status.state));
     }
     if reasons.is_empty() {
-        reasons.push(format!("{name} has no task that runs"));
+        reasons.push(format!("{name} has no running task"));
     }
 
     let remedy = if last_failure.is_some_and(|task| task.status.state == TaskState::Failed) {
         let command = format!("docker service logs --tail 20 {name}");
-        Remedy::command("Read why its program fails", command)
+        Remedy::command("Check its logs for the reason", command)
     } else {
         let command = format!("docker service ps --no-trunc {name}");
-        Remedy::command("Remove what keeps its tasks from running", command)
+        Remedy::command("Find out what keeps its tasks from running", command)
     };
     (list(reasons), remedy)
 }
@@ -202,7 +202,7 @@ fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String
     Some(option)
 }
 
-/// The word with `0.0.0.0`, if its value is a loopback address, alone or with this port.
+/// Substitutes `0.0.0.0` if the value of the word is a loopback address, alone or with this port.
 fn without_loopback(word: &str, port: u16) -> Option<String> {
     let value = word.rsplit('=').next()?;
     let host = value.strip_suffix(&format!(":{port}")).unwrap_or(value);
@@ -210,7 +210,7 @@ fn without_loopback(word: &str, port: u16) -> Option<String> {
     is_loopback.then(|| word.replace(value, &value.replace(host, "0.0.0.0")))
 }
 
-/// For a service in the network `host`, which cannot be added to another network.
+/// The remedy for a service in the network `host`, which cannot be added to another network.
 fn use_node_address(
     state: &State,
     source: &Source,
@@ -231,14 +231,14 @@ fn use_node_address(
     )
 }
 
-/// For a source that is in the network of a host, or outside of the swarm.
+/// The remedy for a source that is in a host's network or outside the swarm.
 fn use_published_port(
     source: &Source,
     destination: &Destination,
     service: Option<&Service>,
 ) -> Remedy {
     let Some(service) = service else {
-        return Remedy::advice("Only workloads of an overlay network reach its addresses");
+        return Remedy::advice("Only workloads in an overlay network can reach its addresses");
     };
 
     let name = &service.spec.name;
@@ -264,7 +264,7 @@ fn use_published_port(
     )
 }
 
-/// The service whose specification decides on the networks of the source.
+/// The service whose specification determines the source's networks.
 fn service_of<'a>(state: &'a State, source: &Source) -> Option<&'a Service> {
     let workload = source.workload.as_ref()?;
     if workload.kind != WorkloadKind::Task {
@@ -273,7 +273,7 @@ fn service_of<'a>(state: &'a State, source: &Source) -> Option<&'a Service> {
     state.service(workload.service?)
 }
 
-/// No command if the network exists.
+/// The command that creates a network, unless it already exists.
 fn network_create(state: &State, name: &str) -> Vec<String> {
     if state.networks().values().any(|it| it.spec.name == name) {
         return Vec::new();

@@ -15,7 +15,7 @@ use super::{
 /// One place from which probes are sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
-    /// What the operator has typed.
+    /// The source as the operator typed it.
     pub(crate) term: String,
     pub(crate) host: Host,
     /// `None` if the host itself connects.
@@ -25,7 +25,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// At least one source. A service has one on each of its nodes, up to a limit, because a tunnel
+    /// Returns at least one source. A service has one on each of its nodes, up to a limit, because a tunnel
     /// may fail for only one of them.
     pub(crate) fn find(
         state: &State,
@@ -79,7 +79,7 @@ impl Source {
         (workload.kind != WorkloadKind::HostTask).then_some(workload.id)
     }
 
-    /// Its name in texts.
+    /// The name to use in messages.
     pub(super) fn name(&self) -> &str {
         self.workload.as_ref().map_or(&self.term, |it| &it.name)
     }
@@ -113,7 +113,7 @@ impl Source {
         !networks.is_empty() && networks.iter().all(|it| it.spec.internal)
     }
 
-    /// Such as `web.1 is in network front`.
+    /// For example `web.1 is in network front`.
     pub(super) fn describe_networks(&self, state: &State) -> String {
         let networks = self.networks(state);
         let names = networks.iter().map(|network| {
@@ -136,9 +136,9 @@ impl Source {
     pub(crate) fn step(&self, state: &State, all: &[Self]) -> Step {
         let host = &self.host.name;
         if let Some(client) = self.client {
-            let configured = format!("{client} is a client outside of the swarm");
+            let configured = format!("{client} is a client outside the swarm");
             let observed = format!(
-                "{host} connects in its place. That does not show the client's routes, a firewall \
+                "{host} connects in its place. This does not test the client's routes, a firewall \
                  in front of the nodes, or rules for its address in forward chains"
             );
             return Step::new(StepKind::Source, &configured)
@@ -199,7 +199,7 @@ fn not_found(state: &State, term: &str) -> RequestError {
         ),
         Some(service) => format!("source {term:?} not found; did you mean service {service}?"),
         None => format!(
-            "source {term:?} not found; name a service, a running task, an attachment, a node, or \
+            "source {term:?} not found; specify a service, a running task, an attachment, a node, or \
              the address of a client"
         ),
     };

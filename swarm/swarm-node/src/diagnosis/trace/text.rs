@@ -1,8 +1,8 @@
-//! Helpers for the texts of steps.
+//! Formats the messages of a trace.
 
 use std::fmt::Display;
 
-/// Joins items with commas. Of a long list it names the first ones, and counts the others.
+/// Joins items with commas. A long list is cut short with "and N more".
 pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
     let first = items.by_ref().take(MAX_LISTED).map(|it| it.to_string());

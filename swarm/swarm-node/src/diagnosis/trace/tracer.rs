@@ -1,18 +1,27 @@
-//! Runs a trace: asks the nodes in three rounds, and has their answers judged.
+//! Runs a trace in rounds: resolve the name, start the captures, send the flows, collect the
+//! captures, and examine the hop at which packets were lost.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    ops::RangeInclusive,
+    sync::{LazyLock, Mutex, PoisonError},
+};
 
 use futures_util::future::{join_all, try_join_all};
-use swarm_state::{NodeId, RequestError, State};
+use swarm_state::{NodeId, RequestError, State, TaskId, spec::Protocol};
 
 use super::{
     Remedy, Step, StepKind, Trace, TraceRequest,
     destination::Destination,
-    judge::{self, Evidence},
+    judge::Evidence,
     names,
     path::Path,
     policy,
-    probe::{Attempt, Inspection, MAX_ATTEMPTS, Probe, ProbeResult, Resolution},
+    probe::{
+        Attempt, Flows, InspectRequest, Inspection, MAX_FLOWS, Probe, ProbeResult, Reply,
+        ResolveRequest,
+    },
     remedies,
     source::Source,
 };
@@ -33,7 +42,7 @@ pub(crate) trait Swarm: Sync {
 pub(crate) struct Tracer<'a, S>(pub(crate) &'a S);
 
 impl<S: Swarm> Tracer<'_, S> {
-    /// The trace of the first source that fails, or else that of the first source.
+    /// Traces from every source, and returns the worst result.
     pub(crate) async fn trace(&self, request: &TraceRequest) -> Result<Trace, RequestError> {
         let destination: Destination = request.destination.parse()?;
         let sources = self
@@ -54,7 +63,12 @@ impl<S: Swarm> Tracer<'_, S> {
         });
 
         let traces = try_join_all(traces).await?.into_iter();
-        let worst = traces.min_by_key(|trace| trace.connected);
+        let worst = traces.min_by_key(|it| {
+            (
+                it.connected,
+                it.steps.iter().all(|step| step.remedy.is_none()),
+            )
+        });
         Ok(worst.expect("there is at least one source"))
     }
 
@@ -65,8 +79,7 @@ impl<S: Swarm> Tracer<'_, S> {
         destination: &Destination,
         steps: &mut Vec<Step>,
     ) -> Result<(), RequestError> {
-        let (step, addresses) = self.resolve(source, destination).await?;
-        steps.push(step);
+        let addresses = self.resolve(source, destination, steps).await?;
 
         // Clients fall back to IPv4, so a name with both IP versions works if that one does.
         let Some(&addr) = addresses.iter().min_by_key(|addr| addr.is_ipv6()) else {
@@ -83,78 +96,204 @@ impl<S: Swarm> Tracer<'_, S> {
             }
         };
 
-        path.denial = self.0.read(|state| policy::denial(state, &path));
+        let targets = path.targets();
+        let flows = Flows {
+            id: rand::random(),
+            protocol: destination.protocol,
+            client_ports: client_ports(targets.len(), [destination.port, path.target_port]),
+            to: path.addr,
+            vxlan_port: path.vxlan_port,
+            has_echoes: !path.backends.is_empty(),
+        };
+        let id = flows.id;
+        let watching = self.watch(&path, &flows).await;
 
         let probe = Probe::Connect {
-            from: source.namespace(),
-            protocol: destination.protocol,
-            targets: path.targets(),
+            flows,
+            namespace: source.namespace(),
+            targets,
         };
-        let result = self.0.probe(source.host.id, probe).await?;
-        let Some(ProbeResult::Connected(mut attempts)) = result else {
-            steps.push(cannot_probe(source, result));
-            return Ok(());
+        let mut attempts = match self.0.probe(source.host.id, probe).await? {
+            Some(ProbeResult::Attempts(attempts)) if !attempts.is_empty() => attempts,
+            result => {
+                steps.push(cannot_probe(source, result));
+                return Ok(());
+            }
         };
-        attempts.truncate(MAX_ATTEMPTS);
+        attempts.truncate(MAX_FLOWS);
 
-        let evidence = Evidence {
-            inspections: self.inspect(&path, &attempts).await,
+        let inspections = self.inspect(&path, id, &attempts, watching).await;
+        path.denial = self
+            .0
+            .read(|state| policy::denial(state, &path, &inspections));
+        let mut evidence = Evidence {
             path,
             attempts,
+            inspections,
+            examinations: Vec::new(),
         };
+
+        let answers = evidence.questions().into_iter().map(|question| async move {
+            let probe = Probe::Examine(question.packet.clone());
+            let ProbeResult::Examination(answer) =
+                self.0.probe(question.host.id, probe).await.ok()??
+            else {
+                return None;
+            };
+            Some((question, answer))
+        });
+        evidence.examinations = join_all(answers).await.into_iter().flatten().collect();
+
         steps.extend(evidence.judge());
         Ok(())
     }
 
-    /// The step of DNS, and the addresses of the destination; none if that step has failed.
+    /// Adds the steps up to DNS. Returns the destination's addresses, or none if a step failed.
     async fn resolve(
         &self,
         source: &Source,
         destination: &Destination,
-    ) -> Result<(Step, Vec<IpAddr>), RequestError> {
-        if let Some((step, addr)) = self.0.read(|state| names::without_dns(state, destination)) {
-            return Ok((step, vec![addr]));
+        steps: &mut Vec<Step>,
+    ) -> Result<Vec<IpAddr>, RequestError> {
+        let literal = self.0.read(|state| names::without_dns(state, destination));
+        let probe = Probe::Resolve(ResolveRequest {
+            workload: source.workload.as_ref().map(|it| it.id),
+            namespace: source.namespace(),
+            host: destination.host.clone(),
+            port: destination.port,
+            needs_dns: literal.is_none(),
+        });
+        let result = self.0.probe(source.host.id, probe).await?;
+        let Some(ProbeResult::Lookup { resolution, proxy }) = result else {
+            steps.push(cannot_probe(source, result));
+            return Ok(Vec::new());
+        };
+
+        if destination.protocol == Protocol::Tcp {
+            steps.extend(proxy.map(|it| names::proxy_warning(source, destination, &it)));
+        }
+        if let Some((step, addr)) = literal {
+            steps.push(step);
+            return Ok(vec![addr]);
         }
 
-        let probe = Probe::Resolve {
-            from: source.namespace(),
-            name: destination.host.clone(),
-        };
-        let result = self.0.probe(source.host.id, probe).await?;
-        let Some(ProbeResult::Resolved(resolution)) = result else {
-            return Ok((cannot_probe(source, result), Vec::new()));
-        };
-
+        let mut resolution = resolution.unwrap_or_default();
+        resolution.addresses.truncate(MAX_ADDRESSES);
         let step = self
             .0
             .read(|state| names::judge(state, source, destination, &resolution));
-        let Resolution::Found { mut addresses, .. } = resolution else {
-            return Ok((step, Vec::new()));
-        };
-        addresses.truncate(MAX_ADDRESSES);
-        Ok((step, addresses))
+        if step.has_failed() {
+            resolution.addresses.clear();
+        }
+        steps.push(step);
+        Ok(resolution.addresses)
     }
 
-    /// Nodes that do not answer are missing.
-    async fn inspect(&self, path: &Path, attempts: &[Attempt]) -> BTreeMap<NodeId, Inspection> {
-        let questions = judge::questions(path, attempts).into_iter();
-        let answers = questions.map(|(node, request)| async move {
-            let result = self.0.probe(node, Probe::Inspect(request)).await;
-            let Ok(Some(ProbeResult::Inspected(inspection))) = result else {
-                return None;
+    /// Starts the captures. Returns the nodes that responded, each with its workloads on the path.
+    async fn watch(&self, path: &Path, flows: &Flows) -> Vec<(NodeId, Vec<TaskId>)> {
+        let mut nodes = BTreeMap::from([
+            (path.entry.id, Vec::new()),
+            (path.source.host.id, Vec::new()),
+        ]);
+        for workload in path
+            .backends
+            .iter()
+            .map(|it| &it.workload)
+            .chain(&path.source.workload)
+        {
+            nodes.entry(workload.host.id).or_default().push(workload.id);
+        }
+
+        let answers = nodes.into_iter().map(|(node, workloads)| async move {
+            let namespaces = workloads.iter().copied().map(Some).chain([None]).collect();
+            let probe = Probe::Watch {
+                flows: flows.clone(),
+                namespaces,
             };
-            Some((node, inspection))
+            let result = self.0.probe(node, probe).await.ok()??;
+            matches!(result, ProbeResult::Watching).then_some((node, workloads))
+        });
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+
+    async fn inspect(
+        &self,
+        path: &Path,
+        id: u64,
+        attempts: &[Attempt],
+        nodes: Vec<(NodeId, Vec<TaskId>)>,
+    ) -> BTreeMap<NodeId, Inspection> {
+        let suspects: BTreeSet<u16> = attempts
+            .iter()
+            .filter(|it| !it.replies.values().all(Reply::is_prompt))
+            .map(|it| it.client_port)
+            .collect();
+        let endpoints: Vec<_> = path
+            .backends
+            .iter()
+            .filter_map(|it| Some((it.workload.id, path.balanced_network()?)))
+            .collect();
+
+        let answers = nodes.into_iter().map(|(node, workloads)| {
+            let probe = Probe::Inspect(InspectRequest {
+                id,
+                suspects: suspects.clone(),
+                workloads,
+                target_port: path.target_port,
+                endpoints: endpoints.clone(),
+            });
+            async move {
+                let ProbeResult::Inspection(inspection) =
+                    self.0.probe(node, probe).await.ok()??
+                else {
+                    return None;
+                };
+                Some((node, inspection))
+            }
         });
         join_all(answers).await.into_iter().flatten().collect()
     }
 }
 
-/// The step for a source that has not sent its probe.
+/// Allocates ports in rotation, so that concurrent traces do not count each other's packets and a
+/// new trace does not inherit the conntrack entries of the previous one.
+fn client_ports(count: usize, server_ports: [u16; 2]) -> RangeInclusive<u16> {
+    static NEXT: LazyLock<Mutex<u16>> =
+        LazyLock::new(|| Mutex::new(rand::random_range(FIRST_CLIENT_PORT..u16::MAX)));
+
+    let count = u16::try_from(count.clamp(1, MAX_FLOWS)).unwrap_or(1);
+    let mut next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        let first = if next.checked_add(count).is_some() {
+            *next
+        } else {
+            FIRST_CLIENT_PORT
+        };
+        *next = first + count;
+
+        let ports = first..=*next - 1;
+        if !server_ports.iter().any(|it| ports.contains(it)) {
+            return ports;
+        }
+    }
+}
+
+/// The step for a source that could not run a probe.
 fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
     let node = &source.host.name;
     let (observed, remedy) = if let Some(ProbeResult::Impossible(reason)) = result {
         let advice = "Try again, or trace from another workload of the same network";
         (reason, Remedy::advice(advice))
+    } else if let Some(ProbeResult::Unknown(_)) = result {
+        (
+            format!("{node} or the leader runs a different version"),
+            Remedy::advice("Finish upgrading the swarm"),
+        )
+    } else if result.is_some() {
+        (
+            format!("{node} sent no probes"),
+            Remedy::advice("Try again"),
+        )
     } else {
         let observed = format!("{node} does not answer the managers");
         (observed, remedies::check_node(node))
@@ -165,5 +304,7 @@ fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
     step.on(node).failed(remedy)
 }
 
-/// More than a DNS response can have.
+/// Above Linux's default range of ephemeral ports, and above the ports of the periodic tunnel probes.
+const FIRST_CLIENT_PORT: u16 = 61_100;
+/// More than fit into a DNS response.
 const MAX_ADDRESSES: usize = 1024;

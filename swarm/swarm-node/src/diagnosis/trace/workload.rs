@@ -8,7 +8,7 @@ use swarm_state::{
     spec::NetworkTarget,
 };
 
-/// A task whose program has started, or an attachment.
+/// A task whose process has started, or an attachment.
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
     pub(crate) id: TaskId,
@@ -38,7 +38,7 @@ pub(crate) struct Host {
 }
 
 impl Workload {
-    /// The workloads that a term of the user names: those of a service, or else a task by its name
+    /// The workloads that match the user's term: all those of a service, or else a task by its name
     /// or a prefix of its id, or an attachment by its name or owner. They are ordered by name.
     pub(crate) fn find(state: &State, term: &str) -> Vec<Self> {
         if let Some(service) = state.services().values().find(|it| it.spec.name == term) {

@@ -38,6 +38,7 @@ use crate::{
     diagnosis::{
         Diagnostics,
         findings::{Finding, leader_contact::SessionFailure, status_message::StatusMessage},
+        trace::runner::watch::Watches,
     },
     gossip::members,
     rpc::{
@@ -61,6 +62,7 @@ pub(super) struct Session {
     pub(super) network: Arc<NodeNetwork>,
     pub(super) reports: Arc<Reports>,
     pub(super) diagnostics: Arc<Diagnostics>,
+    pub(super) watches: Arc<Watches>,
     pub(super) spawner: Spawner,
     pub(super) machine: Mutex<WorkerSession>,
     /// Whether the node has never saved an assignment, and so has no networks in the kernel.
@@ -372,6 +374,7 @@ impl Session {
     ) -> impl Future<Output = ()> + use<> {
         let answer = questions::answer(
             Arc::clone(&self.diagnostics),
+            Arc::clone(&self.watches),
             self.cluster.clone(),
             Arc::clone(&self.network),
             question,

@@ -5,13 +5,17 @@ use std::sync::Arc;
 use swarm_io::blocking;
 
 use crate::{
-    diagnosis::{Diagnostics, trace::runner},
+    diagnosis::{
+        Diagnostics,
+        trace::runner::{self, watch::Watches},
+    },
     rpc::questions::{Answer, Question},
     worker::{cluster::ClusterView, name_files::name_files, network::NodeNetwork},
 };
 
 pub(super) async fn answer(
     diagnostics: Arc<Diagnostics>,
+    watches: Arc<Watches>,
     cluster: ClusterView,
     network: Arc<NodeNetwork>,
     question: Question,
@@ -23,7 +27,7 @@ pub(super) async fn answer(
         }
         Question::Trace(probe) => {
             let files = move |id| name_files(&cluster, &network, id);
-            Answer::Trace(runner::run(&diagnostics, files, probe).await)
+            Answer::Trace(runner::run(&diagnostics, watches, files, probe).await)
         }
     }
 }

@@ -8,12 +8,13 @@ import { badge, facts } from "./parts.js";
 
 const OUTCOMES = {
   ok: { tone: "good", symbol: "✓" },
+  warning: { tone: "warning", symbol: "!" },
   failed: { tone: "bad", symbol: "✕" },
   skipped: { tone: "plain", symbol: "–" },
 };
 
 /** The names of steps that are not ordinary words. */
-const ACRONYMS = { dns: "DNS", vip: "VIP", mtu: "MTU" };
+const ACRONYMS = { dns: "DNS", vip: "VIP" };
 
 export function traceView() {
   const { result, error } = state.trace;
@@ -73,7 +74,9 @@ function field(name, label, placeholder, suggestions) {
 }
 
 function path({ source, destination, connected, steps }) {
-  const verdict = connected ? badge("good", "connected") : badge("bad", "not connected");
+  const hasWarning = steps.some((step) => step.outcome === "warning");
+  const success = hasWarning ? badge("warning", "connected, with warnings") : badge("good", "connected");
+  const verdict = connected ? success : badge("bad", "not connected");
   const places = groupedByNode(steps).map((group) =>
     h(
       "li.place",

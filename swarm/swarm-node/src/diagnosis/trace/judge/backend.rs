@@ -12,7 +12,6 @@ use crate::diagnosis::trace::{
 pub(super) fn judge_address(evidence: &Evidence) -> Option<Step> {
     let path = &evidence.path;
     let service = &path.service.as_ref()?.name;
-    let attempt = evidence.client_attempts().next()?;
 
     let (kind, configured) = match &path.route {
         Route::Vip { name, .. } => (
@@ -34,18 +33,14 @@ pub(super) fn judge_address(evidence: &Evidence) -> Option<Step> {
     };
     let step = Step::new(kind, &configured).on(&path.entry.name);
 
-    let dnat = attempt.tracked_to.filter(|to| *to != attempt.to);
-    let selected = path.backends.iter().find(|it| it.addr == dnat);
-    if let Some((to, backend)) = dnat.zip(selected) {
-        let observed = format!("conntrack: DNAT to {to}, which is {}", backend.workload);
-        return Some(step.seen(&observed));
-    }
-
-    let mut attempts = evidence.client_attempts();
+    let mut attempts = evidence.attempts.iter().filter(|it| it.to == path.addr);
     Some(match attempts.find_map(|it| evidence.receiver(it)) {
-        Some(backend) => step.seen(&format!("conntrack: it arrives in {}", backend.workload)),
+        Some(backend) => step.seen(&format!(
+            "a connection to it arrived at {}",
+            backend.workload
+        )),
         None => step
-            .seen(&format!("no conntrack entry; {}", attempt.reply))
+            .seen("no connection to it was seen at a backend")
             .skipped(),
     })
 }
@@ -55,38 +50,38 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let serving = evidence.serving();
 
     let mut configured = match path.backends.as_slice() {
-        [] => "no task runs".to_owned(),
+        [] => "no task is running".to_owned(),
         backends => list(backends.iter().map(|it| &it.workload)),
     };
     if path.omitted > 0 {
-        configured += &format!("; {} further ones are not probed", path.omitted);
+        configured += &format!("; {} more are not probed", path.omitted);
     }
     let step = Step::new(StepKind::Backend, &configured);
 
     if path.balanced_network().is_none() {
-        return Some(step.seen("no load balancer is on the way"));
+        return Some(step.seen("no load balancer is involved"));
     }
     let entry = &path.entry.name;
     if !evidence.inspections.contains_key(&path.entry.id) {
         return Some(
-            step.seen(&format!("{entry} does not tell which are ready"))
+            step.seen(&format!("{entry} did not report which are ready"))
                 .skipped(),
         );
     }
     if !serving.is_empty() {
         let ready = serving.len();
         let all = path.backends.len();
-        return Some(step.seen(&format!("{entry} has {ready} of {all} as ready")));
+        return Some(step.seen(&format!("{entry} considers {ready} of {all} ready")));
     }
 
-    // A task waits for its published port before it is ready. Then the port is the cause.
-    let none_ready = format!("{entry} has none as ready");
+    // A task only becomes ready once it listens on its target port, so a wrong port is the real cause.
+    let none_ready = format!("{entry} considers none ready");
     let is_published = matches!(path.route, Route::Mesh { .. });
     if is_published && super::socket::has_wrong_socket(evidence) {
         return Some(step.seen(&none_ready).skipped());
     }
 
-    // The managers learn only some seconds later that a node is down.
+    // It takes the managers a few seconds to notice that a node is down.
     let mut hosts = path.backends.iter().map(|it| &it.workload.host);
     if let Some(host) = hosts.find(|it| !evidence.inspections.contains_key(&it.id)) {
         let observed = format!("{none_ready}; {} does not answer the managers", host.name);
@@ -104,7 +99,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     Some(step.seen(&format!("{none_ready}; {reason}")).failed(remedy))
 }
 
-/// Whether a backend of another node counts as ready there, although not at the entry node.
+/// Whether the backend's own node considers it ready, although the entry node does not.
 fn is_unannounced(evidence: &Evidence, backend: &Backend) -> bool {
     let own_node = evidence.inspections.get(&backend.workload.host.id);
     own_node.is_some_and(|it| it.ready.contains(&backend.workload.id))

@@ -1,165 +1,159 @@
-//! Turns what the probes have seen into steps. Each module judges one of them.
+//! Turns the observations of a trace into its steps.
 
 mod backend;
-mod firewall;
-mod host_firewall;
-mod reply;
+mod client;
+mod explain;
+mod hops;
 mod socket;
 #[cfg(test)]
 mod tests;
-mod tunnel;
+mod traffic;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use swarm_state::{NodeId, spec::Protocol};
+use swarm_state::{NodeId, TaskId};
 
 use super::{
-    Remedy, Step, StepKind,
+    Checkpoint, Direction, Step, StepKind,
     path::{Backend, Path, Route},
-    probe::{Attempt, InspectRequest, Inspection, Namespace, Reply},
+    probe::{
+        Attempt, Examination, HostPacket, Inspection, Namespace, PacketId, Recording, Reply, Tap,
+    },
     remedies,
     workload::{Host, Workload},
 };
-use crate::diagnosis::findings::Cause;
 
-/// A path, and everything that was seen on it.
+/// A path, and everything that was observed along it.
 #[derive(Debug)]
 pub(crate) struct Evidence {
     pub(crate) path: Path,
     pub(crate) attempts: Vec<Attempt>,
-    /// Nodes that have not answered are missing.
+    /// Nodes that did not respond are missing.
     pub(crate) inspections: BTreeMap<NodeId, Inspection>,
+    /// The answers to [`questions`](Self::questions).
+    pub(crate) examinations: Vec<(Question, Examination)>,
 }
 
-/// What each node on the path is asked after these attempts.
-pub(crate) fn questions(path: &Path, attempts: &[Attempt]) -> BTreeMap<NodeId, InspectRequest> {
-    let backends = path.backends.iter().map(|backend| &backend.workload);
-    let workloads = backends.clone().chain(&path.source.workload);
-    let backend_nodes: BTreeSet<NodeId> = backends.clone().map(|it| it.host.id).collect();
+/// A packet to ask a host about.
+#[derive(Debug)]
+pub(crate) struct Question {
+    topic: Topic,
+    pub(crate) host: Host,
+    pub(crate) packet: HostPacket,
+}
 
-    let mut questions = BTreeMap::new();
-    for &node in backend_nodes
-        .iter()
-        .chain([&path.entry.id, &path.source.host.id])
-    {
-        let own = workloads.clone().filter(|it| it.host.id == node);
-        let mut request = InspectRequest {
-            workloads: own.map(|it| it.id).collect(),
-            protocol: path.destination.protocol,
-            client_ports: attempts.iter().map(|it| it.client_port).collect(),
-            target_port: path.target_port,
-            packets: host_firewall::packets_at(path, node),
-            ..InspectRequest::default()
-        };
-
-        if node == path.entry.id {
-            request.peers = &backend_nodes - &BTreeSet::from([node]);
-        }
-        if let Some(network) = path.balanced_network() {
-            request.endpoints = backends.clone().map(|it| (it.id, network)).collect();
-        }
-        questions.insert(node, request);
-    }
-    questions
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Topic {
+    Loss,
+    Client,
+    /// The node that connects in place of an outside client.
+    StandIn,
 }
 
 impl Evidence {
-    /// The steps after DNS, up to the first one that has failed.
+    /// The follow-up questions that the observations raise.
+    pub(crate) fn questions(&self) -> Vec<Question> {
+        let port = self.attempts.first().map_or(0, |it| it.client_port);
+        let mut questions = client::questions(&self.path, port);
+
+        let journeys = hops::journeys(self);
+        if let Some(journey) = hops::worst_hop(&journeys).first() {
+            questions.extend(explain::questions(&self.path, journey));
+        }
+        questions.retain(|it| self.inspections.contains_key(&it.host.id));
+        questions
+    }
+
+    /// The steps after DNS, up to the first one that failed.
     pub(crate) fn judge(&self) -> Vec<Step> {
+        let [request, reply] = traffic::judge(self, &hops::journeys(self));
         if let Some(step) = self
             .denial()
             .or_else(|| self.silent_entry())
-            .or_else(|| self.restriction())
+            .or_else(|| self.restriction(&request))
         {
             return vec![step];
         }
 
-        let judges: &[fn(&Self) -> Option<Step>] = match self.path.route {
-            Route::HostProgram | Route::Outside => &[firewall::judge, reply::judge],
-            Route::Vip { .. } | Route::Direct | Route::Mesh { .. } | Route::HostPort => &[
-                backend::judge_address,
-                backend::judge,
-                tunnel::judge,
-                tunnel::judge_mtu,
-                firewall::judge,
-                socket::judge,
-                reply::judge,
-            ],
-        };
-
         let audited = self.path.denial.iter().filter(|it| it.is_audit);
         let mut steps: Vec<Step> = audited.map(|it| it.step("")).collect();
-        for step in judges.iter().filter_map(|judge| judge(self)) {
-            let has_failed = step.has_failed();
-            steps.push(step);
-            if has_failed {
-                break;
-            }
+        steps.extend(client::judge(self));
+
+        // Without a backend or a socket, it does not matter what became of the packets.
+        if !matches!(self.path.route, Route::HostProgram | Route::Outside) {
+            steps.extend(backend::judge_address(self));
+            steps.extend(backend::judge(self));
+            steps.extend(socket::judge(self));
+        }
+        steps.extend([request, reply]);
+
+        if let Some(failed) = steps.iter().position(Step::has_failed) {
+            steps.truncate(failed + 1);
         }
         steps
     }
 
-    /// The failed step, if a policy denies the connection and nothing has passed it.
+    /// The failed step, if a policy denies the connection and no packet got through.
     fn denial(&self) -> Option<Step> {
         let denial = self.path.denial.as_ref().filter(|it| !it.is_audit)?;
         if self.path.source.client.is_some() {
-            return Some(denial.step("no probe can have this client's address"));
+            return Some(denial.step("no probe can use this client's address"));
         }
 
-        let attempt = self.attempts.first()?;
-        (!self.has_any_passed()).then(|| denial.step(&format!("{}: {}", attempt.to, attempt.reply)))
+        let reply = self.attempts.first()?.opening()?;
+        (!self.has_any_passed()).then(|| denial.step(&format!("{}: {reply}", self.path.addr)))
     }
 
     /// The failed step, if the destination is a node that answers neither the source nor the managers.
     fn silent_entry(&self) -> Option<Step> {
         let entry = &self.path.entry;
-        let attempt = self.attempts.first()?;
+        let reply = self.attempts.first()?.opening()?;
         if entry.id == self.path.source.host.id
             || self.inspections.contains_key(&entry.id)
-            || attempt.reply == Reply::Refused
+            || *reply == Reply::Refused
             || self.has_any_passed()
         {
             return None;
         }
 
-        let configured = format!("{} is node {}", attempt.to.ip(), entry.name);
-        let observed = format!("{}, and it does not answer the managers", attempt.reply);
+        let configured = format!("{} is node {}", self.path.addr.ip(), entry.name);
+        let observed = format!("{reply}, and the node does not answer the managers");
         let remedy = remedies::check_node(&entry.name);
         let step = Step::new(StepKind::Port, &configured).on(&entry.name);
         Some(step.seen(&observed).failed(remedy))
     }
 
-    /// A restriction is the cause only if nothing has passed it.
-    fn restriction(&self) -> Option<Step> {
+    /// The failed step, if a setting forbids the connection and the packets stopped where it applies.
+    fn restriction(&self, request: &Step) -> Option<Step> {
         let step = self.path.restriction.clone()?;
-        if self.has_any_passed() {
-            return None;
-        }
+        let reply = self.attempts.first()?.opening()?;
 
-        // A backend has sent this refusal. Restrictions of its port drop packets.
-        let attempt = self.attempts.first()?;
-        if self.path.is_published() && attempt.reply == Reply::Refused {
-            return None;
-        }
-
-        // A port that no service publishes may be open, but behind the host's firewall.
-        if matches!(self.path.route, Route::HostProgram)
-            && step.kind == StepKind::Port
-            && let Some(dropped) = host_firewall::judge(self)
+        let has_stopped_at_entry = request.loss.is_some_and(|it| {
+            it.last_seen <= Checkpoint::EntryHost && it.first_missed > Checkpoint::EntryHost
+        });
+        let fits = if self.path.is_published() {
+            has_stopped_at_entry
+        } else {
+            *reply == Reply::Refused
+        };
+        if self.has_any_passed()
+            || (step.kind == StepKind::Port && (!fits || request.cause.is_some()))
         {
-            return Some(dropped);
+            return None;
         }
-
-        Some(step.seen(&format!("{}: {}", attempt.to, attempt.reply)))
+        Some(step.seen(&format!("{}: {reply}", self.path.addr)))
     }
 
-    /// Whether any attempt was answered, or has arrived in a backend.
+    /// Whether any flow was answered, or got past the firewall of a backend.
     fn has_any_passed(&self) -> bool {
-        let mut attempts = self.attempts.iter();
-        attempts.any(|it| it.reply.is_answered() || self.receiver(it).is_some())
+        self.attempts.iter().any(|attempt| {
+            let mut backends = self.path.backends.iter();
+            attempt.replies.values().any(Reply::is_answered)
+                || backends.any(|it| self.has_seen(it, attempt, Tap::Delivered))
+        })
     }
 
-    /// The backends that get connections. Without the word of the entry node, all count.
+    /// The backends that receive connections, or all of them if the entry node did not respond.
     fn serving(&self) -> Vec<&Backend> {
         let mut backends = Vec::from_iter(&self.path.backends);
         if self.path.balanced_network().is_some()
@@ -170,75 +164,46 @@ impl Evidence {
         backends
     }
 
-    /// The attempts to the address that an ordinary client uses.
-    fn client_attempts(&self) -> impl Iterator<Item = &Attempt> {
-        self.attempts.iter().filter(|it| it.to == self.path.addr)
-    }
-
-    fn failed_client_attempts(&self) -> impl Iterator<Item = &Attempt> {
-        self.client_attempts().filter(|it| !self.has_succeeded(it))
-    }
-
-    fn direct_attempt(&self, backend: &Backend) -> Option<&Attempt> {
-        self.attempts.iter().find(|it| Some(it.to) == backend.addr)
-    }
-
-    /// The backend that has a conntrack entry of this attempt.
+    /// The backend that a flow arrived at.
     fn receiver(&self, attempt: &Attempt) -> Option<&Backend> {
-        let mut backends = self.path.backends.iter();
-        backends.find(|backend| self.arrival(backend, attempt).is_some())
+        self.path
+            .backends
+            .iter()
+            .find(|it| self.has_seen(it, attempt, Tap::In))
     }
 
-    /// Whether the backend has answered an attempt; `None` if that has not arrived.
-    fn arrival(&self, backend: &Backend, attempt: &Attempt) -> Option<bool> {
-        let namespace = self.namespace(&backend.workload)?;
-        namespace.arrivals.get(&attempt.client_port).copied()
+    fn has_seen(&self, backend: &Backend, attempt: &Attempt, tap: Tap) -> bool {
+        let mut packets = attempt.replies.keys().map(|&kind| PacketId {
+            port: attempt.client_port,
+            kind,
+            direction: Direction::Request,
+        });
+        self.recording_of(backend)
+            .is_some_and(|recording| packets.any(|it| recording.sighting(it, tap).is_some()))
     }
 
-    /// A UDP server need not answer a datagram that it does not understand. Its arrival is enough.
-    fn has_succeeded(&self, attempt: &Attempt) -> bool {
-        let is_ignored = self.path.destination.protocol == Protocol::Udp
-            && attempt.reply == Reply::TimedOut
-            && self
-                .receiver(attempt)
-                .is_some_and(|backend| self.arrival(backend, attempt) == Some(false));
-        attempt.reply.is_answered() || is_ignored
-    }
-
-    /// Whether an attempt has succeeded at this backend.
-    fn is_reached(&self, backend: &Backend) -> bool {
-        match self.direct_attempt(backend) {
-            Some(attempt) => self.has_succeeded(attempt),
-            None => self
-                .client_attempts()
-                .any(|it| self.has_succeeded(it) && self.arrival(backend, it).is_some()),
-        }
-    }
-
-    /// Whether an answer of this backend has reached the source.
+    /// Whether a response from this backend's own server has reached the source.
     fn has_answered(&self, backend: &Backend) -> bool {
-        let mut answered = self.attempts.iter().filter(|it| it.reply.is_answered());
-        answered.any(|it| Some(it.to) == backend.addr || self.arrival(backend, it).is_some())
+        let mut answered = self
+            .attempts
+            .iter()
+            .filter(|it| it.opening().is_some_and(Reply::is_answered));
+        answered.any(|it| Some(it.to) == backend.addr || self.has_seen(backend, it, Tap::In))
     }
 
-    /// A failed attempt that was, or may have been, for this backend.
-    fn failed_attempt(&self, backend: &Backend) -> Option<&Attempt> {
-        if self.is_reached(backend) {
-            return None;
-        }
+    fn recording(&self, node: NodeId, namespace: Option<TaskId>) -> Option<&Recording> {
+        let mut recordings = self.inspections.get(&node)?.recordings.iter();
+        Some(&recordings.find(|it| it.0 == namespace)?.1)
+    }
 
-        if let Some(attempt) = self.direct_attempt(backend) {
-            return Some(attempt);
-        }
+    fn recording_of(&self, backend: &Backend) -> Option<&Recording> {
+        self.recording(backend.workload.host.id, Some(backend.workload.id))
+    }
 
-        // An attempt that has arrived nowhere may have been for any backend.
-        let arrived = self
-            .failed_client_attempts()
-            .find(|it| self.arrival(backend, it).is_some());
-        arrived.or_else(|| {
-            self.failed_client_attempts()
-                .find(|it| self.receiver(it).is_none())
-        })
+    fn answers(&self, topic: Topic) -> impl Iterator<Item = &(Question, Examination)> {
+        self.examinations
+            .iter()
+            .filter(move |it| it.0.topic == topic)
     }
 
     fn namespace(&self, workload: &Workload) -> Option<&Namespace> {
@@ -246,25 +211,9 @@ impl Evidence {
         inspection.namespaces.get(&workload.id)
     }
 
-    /// A finding of a host that can explain lost packets, as a remedy.
-    fn finding(&self, host: &Host) -> Option<Remedy> {
-        let mut findings = self.inspections.get(&host.id)?.report.findings.iter();
-        let finding = findings.find(|it| CAUSES_OF_LOSS.contains(&it.cause))?;
-        Some(Remedy::advice(format!("{} reports: {finding}", host.name)))
-    }
-
-    /// Such as `5432/tcp`: the port in the backends.
+    /// The backends' port, such as `5432/tcp`.
     fn target_port(&self) -> String {
         let path = &self.path;
         format!("{}/{}", path.target_port, path.destination.protocol)
     }
 }
-
-/// Findings about a tunnel are not among them: they may be about another peer.
-const CAUSES_OF_LOSS: &[Cause] = &[
-    Cause::HostFirewall,
-    Cause::ForwardingDisabled,
-    Cause::FullConntrack,
-    Cause::FullNeighbourTable,
-    Cause::DataPlaneFailure,
-];

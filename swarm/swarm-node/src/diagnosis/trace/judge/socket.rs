@@ -10,7 +10,10 @@ use crate::diagnosis::trace::{
 };
 
 pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
-    let configured = format!("connections arrive at port {}", evidence.target_port());
+    let configured = format!(
+        "the backends must listen on port {}",
+        evidence.target_port()
+    );
     let step = Step::new(StepKind::Socket, &configured);
 
     let examined = examined(evidence);
@@ -51,7 +54,7 @@ pub(super) fn has_wrong_socket(evidence: &Evidence) -> bool {
     faulty(evidence).any(|backend| !sockets(evidence, backend).is_empty())
 }
 
-/// The backends that get connections; if there are none, those that are not ready.
+/// The backends that receive connections, or all of them if none is ready.
 fn examined(evidence: &Evidence) -> Vec<&Backend> {
     let serving = evidence.serving();
     if serving.is_empty() {
@@ -61,7 +64,7 @@ fn examined(evidence: &Evidence) -> Vec<&Backend> {
 }
 
 fn faulty(evidence: &Evidence) -> impl Iterator<Item = &Backend> {
-    // An answer counts more than the list: a workload may forward the port elsewhere.
+    // A backend that responded is fine even without a socket, because it may forward the port.
     examined(evidence).into_iter().filter(|backend| {
         let is_known = evidence.namespace(&backend.workload).is_some();
         is_known && !evidence.has_answered(backend) && !listens(evidence, backend)
@@ -122,7 +125,7 @@ fn explain(evidence: &Evidence, backend: &Backend) -> (String, Remedy) {
     }
 
     let problem = if all.is_empty() {
-        "listens on no port".to_owned()
+        "does not listen on any port".to_owned()
     } else {
         let others = all
             .iter()
@@ -132,12 +135,12 @@ fn explain(evidence: &Evidence, backend: &Backend) -> (String, Remedy) {
 
     let path = &evidence.path;
     let advice = format!(
-        "Let its program listen on port {}, at all addresses",
+        "Make the application listen on port {} on all addresses",
         path.target_port
     );
     let remedy = match &path.service {
         Some(service) => Remedy::command(
-            format!("{advice}. Its output may tell why it does not"),
+            format!("{advice}. Its logs may show why it does not"),
             format!("docker service logs --tail 20 {}", service.name),
         ),
         None => Remedy::advice(advice),
@@ -145,7 +148,7 @@ fn explain(evidence: &Evidence, backend: &Backend) -> (String, Remedy) {
     (problem, remedy)
 }
 
-/// For a backend whose sockets have the right port, but these wrong addresses.
+/// Explains sockets that have the right port but are bound to the wrong addresses.
 fn explain_address(evidence: &Evidence, bound: &[SocketAddr]) -> (String, Remedy) {
     let path = &evidence.path;
     let everywhere = if path.addr.is_ipv4() {
@@ -154,7 +157,7 @@ fn explain_address(evidence: &Evidence, bound: &[SocketAddr]) -> (String, Remedy
         "[::]"
     };
     let advice = format!(
-        "Let its program listen at {everywhere}:{}",
+        "Make the application listen on {everywhere}:{}",
         path.target_port
     );
 
@@ -173,7 +176,7 @@ fn explain_address(evidence: &Evidence, bound: &[SocketAddr]) -> (String, Remedy
     (problem, Remedy::advice(advice))
 }
 
-/// Lets the client or the published port use one of the ports that are open.
+/// Suggests pointing the client, or the published port, at a port that is open.
 fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Option<Remedy> {
     let path = &evidence.path;
     let Destination { port, protocol, .. } = path.destination;
@@ -191,7 +194,9 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
     {
         let meant = path.destination.with_port(published.target_port);
         return Some(Remedy::command(
-            format!("{port} is the published port, which only nodes have. Use the target port"),
+            format!(
+                "{port} is the published port, which is only open on the nodes. Use the target port"
+            ),
             path.source.trace_command(&meant),
         ));
     }
@@ -204,7 +209,7 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
         },
     };
     let command = path.source.trace_command(&meant);
-    Some(Remedy::command("Use a port on which it listens", command))
+    Some(Remedy::command("Use a port that it listens on", command))
 }
 
 fn republish(service: &str, published: &PortConfig, target: u16) -> Remedy {
@@ -218,7 +223,7 @@ fn republish(service: &str, published: &PortConfig, target: u16) -> Remedy {
     let new = format!("{unchanged},target={target}");
 
     Remedy::command(
-        "Publish the port on which it listens",
+        "Publish the port that it listens on",
         format!("docker service update --publish-rm {old} --publish-add {new} {service}"),
     )
 }

@@ -7,9 +7,12 @@ use swarm_state::{NetworkId, NodeId, TaskId, spec::Protocol};
 
 use super::Evidence;
 use crate::diagnosis::trace::{
-    Outcome, Remedy, Step, StepKind,
+    Checkpoint, Direction, Outcome, Remedy, Step, StepKind,
     path::{Backend, BackendService, Path, Route},
-    probe::{Attempt, Direction, Filter, FullSizePing, Inspection, Namespace, Reply},
+    probe::{
+        Attempt, Filter, Inspection, Namespace, PacketId, PacketKind, Recording, Reply, Sighting,
+        Tap,
+    },
     source::Source,
     workload::{Host, Workload, WorkloadKind},
 };
@@ -22,8 +25,8 @@ fn a_healthy_connection_passes_all_steps() {
         steps.iter().all(|it| it.outcome == Outcome::Ok),
         "{steps:#?}"
     );
-    assert_eq!(steps.len(), 7);
-    assert!(steps[0].observed.ends_with("which is db.1 on a"));
+    assert_eq!(steps.len(), 5);
+    assert!(steps[0].observed.ends_with("arrived at db.1 on a"));
 }
 
 #[test]
@@ -31,8 +34,12 @@ fn one_unreachable_backend_fails_although_the_virtual_ip_has_answered() {
     let mut evidence = healthy();
     lose_request(&mut evidence);
 
-    let step = failure(&evidence, StepKind::Reply);
-    assert_eq!(step.observed, "db.2 on b: no answer");
+    let step = failure(&evidence, StepKind::Request);
+    assert!(
+        step.observed
+            .contains("not at the socket layer of db.2 on b"),
+        "{step:?}"
+    );
 }
 
 #[test]
@@ -45,19 +52,71 @@ fn a_backend_that_is_not_ready_may_fail() {
 }
 
 #[test]
-fn the_arrival_of_the_request_tells_the_direction_in_which_a_tunnel_is_blocked() {
+fn a_loss_is_located_at_its_hop_and_has_no_cause_without_evidence() {
+    use Checkpoint::*;
+    let there = [
+        ClientSocket,
+        ClientInterface,
+        EntryTunnel,
+        ServerTunnel,
+        ServerInterface,
+        ServerSocket,
+    ];
+    let round_trip = Vec::from_iter(there.iter().chain(there.iter().rev().skip(1)).copied());
+
+    for seen in 0..10 {
+        let mut evidence = healthy();
+        lose_after(&mut evidence, PacketKind::Opening, seen);
+
+        let step = failure(
+            &evidence,
+            if seen < 5 {
+                StepKind::Request
+            } else {
+                StepKind::Reply
+            },
+        );
+        let loss = step.loss.unwrap();
+        assert_eq!(
+            [loss.last_seen, loss.first_missed],
+            round_trip[seen..seen + 2]
+        );
+        assert_eq!(step.cause, None);
+    }
+}
+
+#[test]
+fn a_counter_is_a_cause_only_at_the_hop_of_the_loss() {
+    for (seen, cause) in [(2, None), (3, Some("corruption")), (4, None)] {
+        let mut evidence = healthy();
+        recording(&mut evidence, 'b', None)
+            .drops
+            .insert("UdpInCsumErrors".to_owned(), 9);
+        lose_after(&mut evidence, PacketKind::Opening, seen);
+
+        assert_eq!(
+            failure(&evidence, StepKind::Request).cause.as_deref(),
+            cause
+        );
+    }
+}
+
+#[test]
+fn a_handshake_that_needed_a_second_syn_is_a_loss_but_a_slow_one_is_not() {
     let mut evidence = healthy();
-    inspection(&mut evidence, 'a')
-        .echoes
-        .insert(node('b'), false);
+    set_reply(&mut evidence, Reply::Answered { micros: 1_100_000 });
+    assert!(!evidence.judge().iter().any(Step::has_failed));
 
-    evidence.attempts[2].reply = Reply::TimedOut;
-    let observed = failure(&evidence, StepKind::Tunnel).observed;
-    assert!(observed.contains("from b to 4789/udp of a"), "{observed}");
-
-    lose_request(&mut evidence);
-    let observed = failure(&evidence, StepKind::Tunnel).observed;
-    assert!(observed.contains("from a to 4789/udp of b"), "{observed}");
+    for ((_, tap), sighting) in &mut recording(&mut evidence, 'a', Some(9)).sightings {
+        sighting.count += u8::from(*tap == Tap::Out);
+    }
+    assert_eq!(
+        failure(&evidence, StepKind::Request)
+            .loss
+            .unwrap()
+            .first_missed,
+        Checkpoint::EntryTunnel
+    );
 }
 
 #[test]
@@ -66,31 +125,43 @@ fn a_node_that_does_not_answer_matters_only_if_its_backend_fails() {
     evidence.inspections.remove(&node('b'));
     assert!(!evidence.judge().iter().any(Step::has_failed));
 
-    evidence.attempts[2].reply = Reply::TimedOut;
-    assert_eq!(failure(&evidence, StepKind::Tunnel).node.unwrap(), "b");
+    let mut evidence = healthy();
+    lose_request(&mut evidence);
+    evidence.inspections.remove(&node('b'));
+    let remedy = failure(&evidence, StepKind::Request).remedy.unwrap();
+    assert!(remedy.contains("Check that b and"), "{remedy}");
 }
 
 #[test]
 fn a_connection_fails_if_only_small_packets_pass() {
     let mut evidence = healthy();
-    evidence.attempts[2].full_size.as_mut().unwrap().is_answered = false;
+    lose_after(&mut evidence, PacketKind::FullSizeEcho, 2);
 
-    failure(&evidence, StepKind::Mtu);
+    assert!(
+        failure(&evidence, StepKind::Request)
+            .observed
+            .contains("only the full-size")
+    );
 }
 
 #[test]
-fn a_firewall_is_blamed_only_for_a_packet_that_it_filters() {
+fn a_firewall_is_suspected_only_for_a_packet_that_it_filters() {
     let mut evidence = healthy();
     namespace(&mut evidence).filters.push(filter("input"));
     assert!(!evidence.judge().iter().any(Step::has_failed));
 
     // The request has passed it.
-    evidence.attempts[2].reply = Reply::TimedOut;
-    failure(&evidence, StepKind::Reply);
+    lose_after(&mut evidence, PacketKind::Opening, 5);
+    assert!(
+        !failure(&evidence, StepKind::Reply)
+            .remedy
+            .unwrap()
+            .contains("firewall")
+    );
 
     lose_request(&mut evidence);
     assert_eq!(
-        command(&evidence, StepKind::Firewall),
+        command(&evidence, StepKind::Request),
         "swarm-bin enter db.2 -- nft insert rule inet own input tcp dport 5432 accept"
     );
 }
@@ -101,7 +172,7 @@ fn a_task_cannot_put_its_own_commands_into_a_remedy() {
     lose_request(&mut evidence);
     namespace(&mut evidence).filters.push(filter("x; reboot"));
 
-    assert!(!command(&evidence, StepKind::Firewall).contains("reboot"));
+    assert!(!command(&evidence, StepKind::Request).contains("reboot"));
 }
 
 #[test]
@@ -112,7 +183,7 @@ fn a_missing_socket_is_described_by_those_that_exist() {
         ("0.0.0.0:3306", "but on 3306/tcp; 1 of 2 backends"),
     ] {
         let mut evidence = healthy();
-        evidence.attempts[2].reply = Reply::Refused;
+        set_reply(&mut evidence, Reply::Refused);
         namespace(&mut evidence).sockets = vec![(Protocol::Tcp, addr(socket))];
         namespace(&mut evidence).filters.push(filter("input"));
 
@@ -125,8 +196,7 @@ fn a_missing_socket_is_described_by_those_that_exist() {
 fn a_datagram_that_arrives_at_a_socket_needs_no_answer() {
     let mut evidence = healthy();
     evidence.path.destination.protocol = Protocol::Udp;
-    evidence.attempts[2].reply = Reply::TimedOut;
-    namespace(&mut evidence).arrivals.insert(2, false);
+    lose_after(&mut evidence, PacketKind::Opening, 5);
     failure(&evidence, StepKind::Socket);
 
     namespace(&mut evidence).sockets = vec![(Protocol::Udp, addr("[::]:5432"))];
@@ -181,48 +251,123 @@ fn healthy() -> Evidence {
             listen_everywhere: None,
         }),
         vxlan_port: 4789,
+        is_encrypted: false,
         restriction: None,
         denial: None,
     };
 
     // The client port of an attempt is its index.
-    let attempts = (0..).zip(path.targets()).map(|(client_port, it)| Attempt {
-        to: it.addr,
+    let targets = [path.addr, addr("10.0.1.1:5432"), addr("10.0.1.2:5432")];
+    let attempts = (0..).zip(targets).map(|(client_port, to)| Attempt {
+        to,
         client_port,
-        reply: Reply::Answered { micros: 100 },
-        tracked_to: backends[usize::from(client_port == 2)].addr,
-        full_size: it.is_pinged.then_some(FullSizePing {
-            bytes: 1450,
-            is_answered: true,
-        }),
+        replies: KINDS
+            .map(|kind| (kind, Reply::Answered { micros: 100 }))
+            .into(),
     });
 
     let inspections = [(1, 'a'), (2, 'b')].map(|(slot, host)| {
         let namespace = Namespace {
             sockets: vec![(Protocol::Tcp, addr("0.0.0.0:5432"))],
-            arrivals: [(u16::from(slot), true)].into(),
+
             filters: Vec::new(),
         };
         let inspection = Inspection {
             namespaces: [(task(slot), namespace)].into(),
-            echoes: [(node('b'), true)].into(),
+            recordings: [None, Some(task(slot)), Some(task(9))]
+                .map(|it| (it, Recording::default()))
+                .into(),
             ready: [task(1), task(2)].into(),
             ..Inspection::default()
         };
         (node(host), inspection)
     });
 
-    Evidence {
+    let mut evidence = Evidence {
         attempts: attempts.collect(),
         inspections: inspections.into(),
+        examinations: Vec::new(),
         path,
+    };
+    for port in 0..3 {
+        for kind in KINDS {
+            record(&mut evidence, port, kind, 10);
+        }
+    }
+    evidence
+}
+
+const KINDS: [PacketKind; 2] = [PacketKind::Opening, PacketKind::FullSizeEcho];
+
+/// Records a packet at the first `seen` taps of its round trip, and at no others.
+fn record(evidence: &mut Evidence, port: u16, kind: PacketKind, seen: usize) {
+    let client = ('a', Some(9));
+    let server = if port == 2 {
+        ('b', Some(2))
+    } else {
+        ('a', Some(1))
+    };
+    let legs = [
+        (Direction::Request, client, server),
+        (Direction::Reply, server, client),
+    ];
+    let taps = legs.into_iter().flat_map(|(direction, from, to)| {
+        let taps = [
+            (from, Tap::Out),
+            ((from.0, None), Tap::TunnelOut),
+            ((to.0, None), Tap::TunnelIn),
+            (to, Tap::In),
+            (to, Tap::Delivered),
+        ];
+        taps.map(|(place, tap)| {
+            (
+                place,
+                (
+                    PacketId {
+                        port,
+                        kind,
+                        direction,
+                    },
+                    tap,
+                ),
+            )
+        })
+    });
+
+    for (index, ((host, slot), key)) in taps.enumerate() {
+        let sightings = &mut recording(evidence, host, slot).sightings;
+        sightings.retain(|it| it.0 != key);
+        sightings.extend((index < seen).then_some((
+            key,
+            Sighting {
+                count: 1,
+                header: None,
+            },
+        )));
+        sightings.sort_by_key(|it| it.0);
     }
 }
 
-/// The connection to `db.2` times out, and leaves no conntrack entry there.
+/// Loses a packet of the flow to `db.2`.
+fn lose_after(evidence: &mut Evidence, kind: PacketKind, seen: usize) {
+    evidence.attempts[2].replies.insert(kind, Reply::TimedOut);
+    record(evidence, 2, kind, seen);
+}
+
+/// The SYN reaches the interface of `db.2`, but not its socket.
 fn lose_request(evidence: &mut Evidence) {
-    evidence.attempts[2].reply = Reply::TimedOut;
-    namespace(evidence).arrivals.clear();
+    lose_after(evidence, PacketKind::Opening, 4);
+}
+
+fn set_reply(evidence: &mut Evidence, reply: Reply) {
+    evidence.attempts[2]
+        .replies
+        .insert(PacketKind::Opening, reply);
+}
+
+fn recording(evidence: &mut Evidence, host: char, slot: Option<u8>) -> &mut Recording {
+    let mut recordings = inspection(evidence, host).recordings.iter_mut();
+    &mut recordings.find(|it| it.0 == slot.map(task)).unwrap().1
 }
 
 /// The last step, which must have failed and be of this kind.
@@ -247,7 +392,7 @@ fn inspection(evidence: &mut Evidence, host: char) -> &mut Inspection {
     evidence.inspections.get_mut(&node(host)).unwrap()
 }
 
-/// That of `db.2`.
+/// The namespace of `db.2`.
 fn namespace(evidence: &mut Evidence) -> &mut Namespace {
     let namespaces = &mut inspection(evidence, 'b').namespaces;
     namespaces.get_mut(&task(2)).unwrap()
@@ -255,7 +400,7 @@ fn namespace(evidence: &mut Evidence) -> &mut Namespace {
 
 fn filter(chain: &str) -> Filter {
     Filter {
-        direction: Direction::Input,
+        is_inbound: true,
         family: "inet".to_owned(),
         table: "own".to_owned(),
         chain: chain.to_owned(),

@@ -1,142 +1,284 @@
-//! Opens connections as a client does, and closes them without sending anything.
+//! Sends the flows of a trace from the calling thread's namespace.
+//!
+//! It takes many flows to notice a fault that affects only some, but that many connections would
+//! overflow the accept queue of a small server. So only the first flow to each address completes its
+//! handshake. The others stay half-open, and the server's application never learns of them.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Read as _},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    thread,
-    time::Duration,
+    os::fd::AsFd as _,
+    slice,
+    time::{Duration, Instant},
 };
 
-use overlay_linux::conntrack::Entry;
+use nix::libc;
+use overlay_linux::{
+    capture::{self, Capture},
+    link::IpVersion,
+};
 use socket2::{Domain, Socket, Type};
-use swarm_state::{TaskId, spec::Protocol};
+use swarm_state::spec::Protocol;
 
-use super::{inspect::conntrack_entries, ping, resolve, run_in};
+use super::{
+    packet::{self, Packet, RST, SMALL_ECHO_LEN},
+    resolve, transport,
+};
 use crate::{
     clock,
-    diagnosis::{
-        LocalNode,
-        trace::probe::{Attempt, MAX_ATTEMPTS, Reply, Target},
+    diagnosis::trace::{
+        Direction,
+        probe::{Attempt, Flows, MAX_FLOWS, PacketKind, Reply},
     },
 };
 
-/// Makes all attempts at the same time.
-pub(super) async fn run(
-    node: &LocalNode,
-    from: Option<TaskId>,
-    protocol: Protocol,
-    mut targets: Vec<Target>,
-) -> io::Result<Vec<Attempt>> {
-    targets.truncate(MAX_ATTEMPTS);
-    let settings = from.and_then(|id| node.data_plane.settings(id.as_str()));
-    let mtu = settings.map(|it| it.mtu);
-
-    run_in(node, from, move || {
-        // New threads are in the namespace of the one that starts them.
-        let mut attempts = thread::scope(|scope| {
-            let mut threads = Vec::new();
-            for target in targets {
-                let builder = thread::Builder::new();
-                threads.push(builder.spawn_scoped(scope, move || attempt(protocol, target, mtu))?);
-            }
-
-            let results = threads.into_iter().filter_map(|it| it.join().ok());
-            results.collect::<io::Result<Vec<Attempt>>>()
-        })?;
-
-        if from.is_some() {
-            add_conntrack_entries(protocol, &mut attempts);
-        }
-        Ok(attempts)
-    })
-    .await?
+struct Flow<'a> {
+    flows: &'a Flows,
+    socket: Socket,
+    /// Packets that await their reply are recorded as timed out.
+    attempt: Attempt,
+    start: Instant,
+    /// Whether the server's application takes part in this flow.
+    is_real: bool,
+    syn_ack: Option<Vec<u8>>,
 }
 
-fn attempt(protocol: Protocol, target: Target, mtu: Option<u16>) -> io::Result<Attempt> {
-    let to = target.addr;
-    let (kind, exchange): (_, fn(&Socket, SocketAddr) -> io::Result<()>) = match protocol {
-        Protocol::Udp => (Type::DGRAM, exchange_datagram),
-        Protocol::Tcp | Protocol::Sctp => (Type::STREAM, handshake),
-    };
+pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attempt>> {
+    let version = IpVersion::of(flows.to.ip());
+    let mut capture = Capture::at_sockets(&flows.client_ports, version, transport(flows.protocol))?;
+    let mut waiting = flows.client_ports.clone().zip(targets).take(MAX_FLOWS);
 
-    // The port is selected first, because a socket loses it when its connection fails.
-    let any: IpAddr = if to.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let socket = Socket::new(Domain::for_address(to), kind, None)?;
-    socket.bind(&SocketAddr::new(any, 0).into())?;
-    let client_port = socket.local_addr()?.as_socket().map_or(0, |it| it.port());
-
+    let mut contacted = Vec::new();
+    let mut running: Vec<Flow<'_>> = Vec::new();
+    let mut attempts = Vec::new();
     let start = clock::instant();
-    let result = exchange(&socket, to);
-    let reply = reply(result, clock::instant().duration_since(start));
-    drop(socket);
+    let mut last_start = start;
 
-    let full_size = match mtu {
-        Some(mtu) if target.is_pinged && reply.is_answered() => {
-            ping::full_size(to.ip(), mtu, client_port)
+    loop {
+        // Read the clock before the replies, so that a delay of this thread is not taken for a loss.
+        let now = clock::instant();
+        for captured in std::iter::from_fn(|| capture.receive()).take(MAX_FLOWS * 8) {
+            if let Some(packet) = Packet::parse(&captured.bytes)
+                && let Some(flow) = running
+                    .iter_mut()
+                    .find(|it| it.attempt.client_port == packet.to.port())
+            {
+                flow.receive(&packet, &captured.bytes);
+            }
         }
-        Some(_) | None => None,
-    };
+        attempts.extend(
+            running
+                .extract_if(.., |flow| flow.poll(now))
+                .map(Flow::close),
+        );
 
-    Ok(Attempt {
-        to,
-        client_port,
-        reply,
-        tracked_to: None,
-        full_size,
-    })
+        // Flows run one at a time unless replies are late, which keeps the server's SYN queue short.
+        if (running.is_empty() || now >= last_start + FLOW_INTERVAL)
+            && now < start + TIMEOUT
+            && let Some((port, &to)) = waiting.next()
+        {
+            match Flow::open(flows, port, to, !contacted.contains(&to)) {
+                Ok(flow) => running.push(flow),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => continue,
+                Err(error) => return Err(error),
+            }
+            contacted.push(to);
+            last_start = now;
+        } else if running.is_empty() {
+            attempts.sort_by_key(|it| it.client_port);
+            return Ok(attempts);
+        } else {
+            // ICMP errors show only on the flows' own sockets, which are checked at this interval.
+            let is_sending = now < last_start + 2 * FLOW_INTERVAL;
+            let interval = if is_sending {
+                FLOW_INTERVAL
+            } else {
+                10 * FLOW_INTERVAL
+            };
+            Capture::wait(slice::from_ref(&capture), interval);
+        }
+    }
 }
 
-fn handshake(socket: &Socket, to: SocketAddr) -> io::Result<()> {
-    socket.connect_timeout(&to.into(), TIMEOUT)
+impl<'a> Flow<'a> {
+    fn open(flows: &'a Flows, client_port: u16, to: SocketAddr, is_real: bool) -> io::Result<Self> {
+        let is_udp = flows.protocol == Protocol::Udp;
+        let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
+        let any: IpAddr = if to.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
+
+        let socket = Socket::new(Domain::for_address(to), kind.nonblocking(), None)?;
+        socket.bind(&SocketAddr::new(any, client_port).into())?;
+        if !is_real {
+            capture::discard_input(socket.as_fd())?;
+        }
+
+        let mut flow = Self {
+            flows,
+            socket,
+            attempt: Attempt {
+                to,
+                client_port,
+                replies: BTreeMap::new(),
+            },
+            start: clock::instant(),
+            is_real,
+            syn_ack: None,
+        };
+        let reply = match flow
+            .socket
+            .connect(&to.into())
+            .map_err(|it| (it.raw_os_error(), it))
+        {
+            Ok(()) if is_udp => {
+                flow.send_datagrams();
+                return Ok(flow);
+            }
+            Ok(()) | Err((Some(libc::EINPROGRESS), _)) => Reply::TimedOut,
+            Err((Some(libc::ENETUNREACH | libc::EHOSTUNREACH), _)) => Reply::NoRoute,
+            Err((_, error)) => failure(&error),
+        };
+        flow.attempt.replies.insert(PacketKind::Opening, reply);
+        Ok(flow)
+    }
+
+    fn send_datagrams(&mut self) {
+        if self.is_real || !self.flows.has_echoes {
+            let payload = match self.attempt.to.port() {
+                resolve::DNS_PORT => resolve::query(0, "localhost", resolve::TYPE_A),
+                _ => b"\n".to_vec(),
+            };
+            self.send_datagram(PacketKind::Opening, &payload);
+        } else {
+            for (kind, len) in self.echoes(8, None) {
+                self.send_datagram(kind, &packet::echo(Direction::Request, len));
+            }
+        }
+    }
+
+    fn send_datagram(&mut self, kind: PacketKind, payload: &[u8]) {
+        self.attempt.replies.insert(kind, Reply::TimedOut);
+        if let Err(error) = self.socket.send(payload) {
+            self.attempt.replies.insert(kind, failure(&error));
+        }
+    }
+
+    /// The payload lengths of the echoes.
+    fn echoes(&self, header_len: usize, mss: Option<usize>) -> [(PacketKind, usize); 2] {
+        // A published port of this very host has the MTU of loopback, although its backends do not.
+        let ip = self.attempt.to.ip();
+        let mtu = capture::path_mtu(self.socket.as_fd(), IpVersion::of(ip)).ok();
+        let mtu = mtu.filter(|it| *it <= JUMBO_MTU).unwrap_or(1500);
+
+        let fitting = mtu.saturating_sub(header_len + if ip.is_ipv4() { 20 } else { 40 });
+        let full_size = fitting.min(mss.unwrap_or(fitting)).max(SMALL_ECHO_LEN + 1);
+        [
+            (PacketKind::SmallEcho, SMALL_ECHO_LEN),
+            (PacketKind::FullSizeEcho, full_size),
+        ]
+    }
+
+    fn receive(&mut self, packet: &Packet<'_>, bytes: &[u8]) {
+        if packet.from != self.attempt.to {
+            return;
+        }
+        if packet.has_flag(RST) && self.syn_ack.is_none() {
+            return self.settle(PacketKind::Opening, Reply::Refused);
+        }
+        let Some(id) = packet
+            .identify(self.flows)
+            .filter(|id| packet.is_intact(*id))
+        else {
+            return;
+        };
+
+        // A real flow is only answered once its own socket says so.
+        if !self.is_real || id.kind != PacketKind::Opening {
+            self.settle(id.kind, self.answered());
+        }
+
+        if packet.has_flag(packet::SYN)
+            && self.syn_ack.replace(bytes.to_vec()).is_none()
+            && self.flows.has_echoes
+            && !self.is_real
+        {
+            for (kind, len) in self.echoes(20, packet.mss()) {
+                let result = packet.send_echo(Direction::Request, len);
+                let reply = result.map_or_else(|it| failure(&it), |()| Reply::TimedOut);
+                self.attempt.replies.insert(kind, reply);
+            }
+        }
+    }
+
+    /// Checks the flow's socket, and returns whether the flow is finished.
+    fn poll(&mut self, now: Instant) -> bool {
+        let result = if self.flows.protocol == Protocol::Udp {
+            self.socket.read(&mut [0]).map(drop)
+        } else if let Ok(Some(error)) = self.socket.take_error() {
+            Err(error)
+        } else {
+            self.socket.peer_addr().map(drop)
+        };
+
+        match result.map_err(|it| (it.raw_os_error(), it)) {
+            Err((Some(libc::EAGAIN | libc::ENOTCONN), _)) => {}
+            // A server may accept a connection and reset it straight away.
+            Ok(()) | Err((Some(libc::ECONNRESET | libc::EPIPE), _)) => {
+                self.settle(PacketKind::Opening, self.answered())
+            }
+            // Path MTU discovery is working as it should. Later flows use the new MTU.
+            Err((Some(libc::EMSGSIZE), _)) => {
+                drop(self.attempt.replies.remove(&PacketKind::FullSizeEcho))
+            }
+            Err((_, error)) => self.settle(PacketKind::Opening, failure(&error)),
+        }
+        now >= self.start + TIMEOUT
+            || self
+                .attempt
+                .replies
+                .values()
+                .all(|it| *it != Reply::TimedOut)
+    }
+
+    /// Records the reply to a packet, if that is still waiting for one.
+    fn settle(&mut self, kind: PacketKind, reply: Reply) {
+        if let Some(pending @ Reply::TimedOut) = self.attempt.replies.get_mut(&kind) {
+            *pending = reply;
+        }
+    }
+
+    fn answered(&self) -> Reply {
+        let time = clock::instant().duration_since(self.start);
+        Reply::Answered {
+            micros: time.as_micros().try_into().unwrap_or(u32::MAX),
+        }
+    }
+
+    fn close(self) -> Attempt {
+        // Without a reset, the server and conntrack would hold on to the half-open connection.
+        if !self.is_real
+            && let Some(syn_ack) = self.syn_ack.as_deref().and_then(Packet::parse)
+        {
+            let _ = syn_ack.respond(RST, &[]);
+        }
+        self.attempt
+    }
 }
 
-fn exchange_datagram(mut socket: &Socket, to: SocketAddr) -> io::Result<()> {
-    let payload = if to.port() == resolve::DNS_PORT {
-        resolve::query(0, "localhost", resolve::TYPE_A)
-    } else {
-        b"\n".to_vec()
-    };
-
-    socket.connect(&to.into())?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.send(&payload)?;
-    socket.read(&mut [0]).map(drop)
-}
-
-fn reply(result: io::Result<()>, time: Duration) -> Reply {
-    let Err(error) = result else {
-        let micros = time.as_micros().try_into().unwrap_or(u32::MAX);
-        return Reply::Answered { micros };
-    };
-
+fn failure(error: &io::Error) -> Reply {
     if error.kind() == io::ErrorKind::ConnectionRefused {
         Reply::Refused
-    } else if [io::ErrorKind::TimedOut, io::ErrorKind::WouldBlock].contains(&error.kind()) {
-        Reply::TimedOut
     } else {
         Reply::Error(error.to_string())
     }
 }
 
-/// Reads the destinations after DNAT. Without conntrack they stay unknown.
-fn add_conntrack_entries(protocol: Protocol, attempts: &mut [Attempt]) {
-    let entries = conntrack_entries(protocol, |entry| attempts.iter().any(|it| is_of(entry, it)));
-
-    for attempt in attempts {
-        let entry = entries.iter().find(|entry| is_of(entry, attempt));
-        attempt.tracked_to = entry.map(|it| it.translated_destination().unwrap_or(attempt.to));
-    }
-}
-
-fn is_of(entry: &Entry, attempt: &Attempt) -> bool {
-    let original = entry.original;
-    let to = SocketAddr::new(original.destination, original.destination_port);
-    original.source_port == attempt.client_port && to == attempt.to
-}
-
-/// Linux repeats a SYN after one second.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits both the time for starting flows and the life of each, so that the result reaches the
+/// manager before it gives up. It leaves room for one retransmitted SYN.
+const TIMEOUT: Duration = Duration::from_millis(1600);
+const FLOW_INTERVAL: Duration = Duration::from_millis(3);
+const JUMBO_MTU: usize = 9216;

@@ -1,23 +1,28 @@
-//! Runs the probes of a trace. They use blocking sockets, on threads in the source's namespace.
+//! Runs the probes of a trace on a node, using blocking sockets on threads inside the namespaces.
 //!
-//! Each probe ends before the manager stops waiting for its answer.
+//! Every probe finishes before the manager stops waiting for its result.
 
 mod connect;
-mod host_firewall;
+mod examine;
 mod inspect;
-mod ping;
+pub(crate) mod packet;
+mod process;
+mod proxy;
 pub(crate) mod resolve;
+pub(crate) mod watch;
 
 use std::{io, sync::Arc};
 
 use overlay_dataplane::NetNs;
+use overlay_linux::firewall::Transport;
 use swarm_io::blocking;
-use swarm_state::TaskId;
+use swarm_state::{TaskId, spec::Protocol};
 
-use super::probe::{Probe, ProbeResult};
+use self::watch::Watches;
+use super::probe::{Envelope, Probe, ProbeResult};
 use crate::diagnosis::{Diagnostics, LocalNode};
 
-/// The files with which the programs of a workload resolve names.
+/// The files that a workload's processes use to resolve names.
 #[derive(Debug)]
 pub(crate) struct NameFiles {
     pub(crate) resolv_conf: String,
@@ -27,31 +32,48 @@ pub(crate) struct NameFiles {
 /// Runs a probe. `name_files` may block.
 pub(crate) async fn run(
     diagnostics: &Diagnostics,
+    watches: Arc<Watches>,
     name_files: impl FnOnce(TaskId) -> NameFiles + Send + 'static,
-    probe: Probe,
+    envelope: Envelope,
 ) -> ProbeResult {
+    let Envelope::Connect { probe, .. } = envelope else {
+        return ProbeResult::Impossible(
+            "the node and the managers run different versions".to_owned(),
+        );
+    };
+
     let node = &diagnostics.node;
-    let result = match probe {
-        Probe::Resolve { from, name } => {
-            let resolution = resolve::run(node, name_files, from, name).await;
-            resolution.map(ProbeResult::Resolved)
+    let result = match *probe {
+        Probe::Resolve(request) => resolve::run(node, name_files, request).await,
+        Probe::Watch { flows, namespaces } => {
+            for namespace in namespaces {
+                // A namespace that cannot be watched has no recording, and is reported as unobserved.
+                let watches = Arc::clone(&watches);
+                let flows = flows.clone();
+                let _ = run_in(node, namespace, move || watches.start(flows, namespace)).await;
+            }
+            Ok(ProbeResult::Watching)
         }
         Probe::Connect {
-            from,
-            protocol,
+            flows,
+            namespace,
             targets,
         } => {
-            let attempts = connect::run(node, from, protocol, targets).await;
-            attempts.map(ProbeResult::Connected)
+            let attempts = run_in(node, namespace, move || connect::run(&flows, &targets));
+            attempts.await.flatten().map(ProbeResult::Attempts)
         }
-        Probe::Inspect(request) => Ok(ProbeResult::Inspected(
-            inspect::run(diagnostics, request).await,
+        Probe::Inspect(request) => Ok(ProbeResult::Inspection(
+            inspect::run(diagnostics, watches, request).await,
         )),
+        Probe::Examine(packet) => {
+            let examination = run_in(node, None, move || examine::run(packet).unwrap_or_default());
+            examination.await.map(ProbeResult::Examination)
+        }
     };
     result.unwrap_or_else(|error| ProbeResult::Impossible(error.to_string()))
 }
 
-/// Runs `work` in the namespace of a workload, or in that of the host.
+/// Runs `work` in a workload's network namespace, or in the host's.
 async fn run_in<R: Send + 'static>(
     node: &LocalNode,
     workload: Option<TaskId>,
@@ -60,8 +82,17 @@ async fn run_in<R: Send + 'static>(
     let netns = match workload {
         None => Arc::new(NetNs::current()?),
         Some(id) => node.netns(id).ok_or_else(|| {
-            io::Error::other("it has ended, or it is a virtual machine, which cannot be entered")
+            io::Error::other(
+                "the workload has stopped, or is a virtual machine and cannot be entered",
+            )
         })?,
     };
     blocking(move || netns.run(work)).await
+}
+
+const fn transport(protocol: Protocol) -> Transport {
+    match protocol {
+        Protocol::Udp => Transport::Udp,
+        Protocol::Tcp | Protocol::Sctp => Transport::Tcp,
+    }
 }

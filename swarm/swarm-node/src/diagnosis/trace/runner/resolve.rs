@@ -1,4 +1,5 @@
-//! Resolves a name as a program of the source does: `/etc/hosts`, DNS, and the search domains.
+//! Resolves a name the way glibc would in the source: `/etc/hosts` first, then DNS with the search
+//! domains in the order that `ndots` selects.
 
 use std::{
     io::{self, Read as _},
@@ -11,10 +12,16 @@ use swarm_io::blocking;
 use swarm_state::TaskId;
 use tokio::time::timeout;
 
-use super::{NameFiles, run_in};
+use super::{NameFiles, process::Process, proxy, run_in};
 use crate::{
     clock,
-    diagnosis::{LocalNode, trace::probe::Resolution},
+    diagnosis::{
+        LocalNode,
+        trace::{
+            probe::{ProbeResult, Resolution, ResolveRequest, SwarmDns},
+            text::list,
+        },
+    },
 };
 
 pub(super) const DNS_PORT: u16 = 53;
@@ -29,68 +36,202 @@ struct Response {
     addresses: Vec<IpAddr>,
 }
 
+/// The settings of `resolv.conf`, after the environment has overridden them.
+#[derive(Debug)]
+struct Resolver {
+    servers: Vec<IpAddr>,
+    search: Vec<String>,
+    ndots: usize,
+}
+
+/// `name_files` supplies the files of a workload whose own cannot be read.
 pub(super) async fn run(
     node: &LocalNode,
     name_files: impl FnOnce(TaskId) -> NameFiles + Send + 'static,
-    from: Option<TaskId>,
-    name: String,
-) -> io::Result<Resolution> {
-    let Some(id) = from else {
-        let lookup = run_in(node, None, move || resolve_on_host(&name));
-        let silence = Resolution::NoAnswer("the host's resolver does not answer".to_owned());
-        return timeout(TIMEOUT, lookup).await.unwrap_or(Ok(silence));
+    request: ResolveRequest,
+) -> io::Result<ProbeResult> {
+    let ResolveRequest {
+        workload,
+        namespace,
+        host,
+        port,
+        needs_dns,
+    } = request;
+
+    let local = node.clone();
+    let (environment, files) = blocking(move || {
+        let process = workload.and_then(|id| Process::of_workload(&local, id));
+        let own_files = process.and_then(|it| {
+            Some(NameFiles {
+                resolv_conf: it.file("/etc/resolv.conf")?,
+                hosts: it.file("/etc/hosts")?,
+            })
+        });
+        let environment = process.map(Process::environment).unwrap_or_default();
+        (environment, own_files.or_else(|| namespace.map(name_files)))
+    })
+    .await;
+    let proxy = proxy::find(&environment, &host, port);
+
+    let settings = namespace.and_then(|id| node.data_plane.settings(id.as_str()));
+    let swarm_server = settings.map(|it| it.dns_server);
+    let resolution = match files {
+        _ if !needs_dns => None,
+        Some(files) => {
+            let resolver = Resolver::new(&files.resolv_conf, &environment);
+            let lookup = move || resolver.resolve(&host, &files.hosts, swarm_server);
+            Some(run_in(node, namespace, lookup).await?)
+        }
+        None => Some(resolve_on_host(node, host).await),
     };
-
-    let files = blocking(move || name_files(id)).await;
-    let addresses = listed_addresses(&files.hosts, &name);
-    if !addresses.is_empty() {
-        let by = "/etc/hosts".to_owned();
-        return Ok(Resolution::Found { addresses, by });
-    }
-
-    let server = values(&files.resolv_conf, "nameserver")
-        .find_map(|it| it.parse().ok())
-        .unwrap_or(overlay_dataplane::dns::SERVER_ADDR.into());
-    let mut names = vec![name.clone()];
-    if !name.ends_with('.') {
-        let domains = values(&files.resolv_conf, "search");
-        names.extend(domains.map(|domain| format!("{name}.{domain}")));
-    }
-    run_in(node, from, move || resolve_at(server, &names)).await
+    Ok(ProbeResult::Lookup { resolution, proxy })
 }
 
-fn resolve_on_host(name: &str) -> Resolution {
-    match (name, 0).to_socket_addrs() {
-        Ok(found) => Resolution::Found {
-            addresses: found.map(|it| it.ip()).collect(),
-            by: "the host's resolver".to_owned(),
-        },
-        Err(error) => Resolution::NotFound(format!("the host's resolver: {error}")),
+async fn resolve_on_host(node: &LocalNode, name: String) -> Resolution {
+    let lookup = run_in(node, None, move || (name, 0).to_socket_addrs());
+    let transcript = match timeout(TIMEOUT, lookup).await {
+        Ok(Ok(Ok(found))) => {
+            return answer_of("the host's resolver", found.map(|it| it.ip()).collect());
+        }
+        Ok(Ok(Err(error)) | Err(error)) => format!("the host's resolver: {error}"),
+        Err(_) => "the host's resolver does not respond".to_owned(),
+    };
+    Resolution {
+        transcript,
+        ..Resolution::default()
     }
 }
 
-/// The addresses of the first of these names that has any; otherwise the failure of the first.
-fn resolve_at(server: IpAddr, names: &[String]) -> Resolution {
-    let deadline = clock::instant() + TIMEOUT;
+fn answer_of(origin: &str, addresses: Vec<IpAddr>) -> Resolution {
+    Resolution {
+        transcript: format!("{origin} answers {}", list(&addresses)),
+        addresses,
+        ..Resolution::default()
+    }
+}
 
-    let mut first_failure = None;
-    for name in names {
-        let failure = match ask(server, name, deadline) {
-            Ok(Response { addresses, .. }) if !addresses.is_empty() => {
-                let by = server.to_string();
-                return Resolution::Found { addresses, by };
-            }
-            Ok(Response { code, .. }) => {
-                Resolution::NotFound(format!("{server} answers {}", describe_code(code)))
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                Resolution::NoAnswer(format!("{server} does not answer"))
-            }
-            Err(error) => Resolution::NoAnswer(format!("{server}: {error}")),
+impl Resolver {
+    fn new(resolv_conf: &str, environment: &[(String, String)]) -> Self {
+        let overrides = environment
+            .iter()
+            .filter_map(|(name, value)| match name.as_str() {
+                "LOCALDOMAIN" => Some(("search", value.as_str())),
+                "RES_OPTIONS" => Some(("options", value.as_str())),
+                _ => None,
+            });
+        let lines = resolv_conf
+            .lines()
+            .filter_map(|it| it.split_once([' ', '\t']));
+
+        // Name servers add up, but for the other settings the last one wins.
+        let mut resolver = Self {
+            servers: Vec::new(),
+            search: Vec::new(),
+            ndots: 1,
         };
-        first_failure.get_or_insert(failure);
+        for (keyword, value) in lines.chain(overrides) {
+            let mut words = value.split_ascii_whitespace();
+            match keyword {
+                "nameserver" => resolver
+                    .servers
+                    .extend(words.next().and_then(|it| it.parse::<IpAddr>().ok())),
+                "search" | "domain" => {
+                    resolver.search = words.take(MAX_DOMAINS).map(str::to_owned).collect()
+                }
+                "options" => {
+                    let ndots = words
+                        .rev()
+                        .find_map(|it| it.strip_prefix("ndots:")?.parse().ok());
+                    resolver.ndots = ndots.unwrap_or(resolver.ndots);
+                }
+                _ => {}
+            }
+        }
+
+        resolver.servers.truncate(MAX_SERVERS);
+        if resolver.servers.is_empty() {
+            resolver.servers.push([127, 0, 0, 1].into());
+        }
+        resolver
     }
-    first_failure.unwrap_or(Resolution::NotFound(String::new()))
+
+    /// The names to query, in order.
+    fn candidates(&self, name: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        if !name.ends_with('.') {
+            names.extend(
+                self.search
+                    .iter()
+                    .map(|domain| format!("{name}.{domain}").trim_end_matches('.').to_owned()),
+            );
+        }
+
+        let position = if name.matches('.').count() >= self.ndots {
+            0
+        } else {
+            names.len()
+        };
+        names.insert(position, name.to_owned());
+        names
+    }
+
+    fn resolve(&self, name: &str, hosts: &str, swarm_server: Option<IpAddr>) -> Resolution {
+        let listed = listed_addresses(hosts, name);
+        if !listed.is_empty() {
+            return answer_of("/etc/hosts", listed);
+        }
+
+        let deadline = clock::instant() + TIMEOUT;
+        let mut resolution = Resolution::default();
+        let mut events = Vec::new();
+
+        'names: for candidate in self.candidates(name) {
+            for (index, &server) in self.servers.iter().enumerate() {
+                // A silent server must leave time for the next one.
+                let now = clock::instant();
+                let shares = u32::try_from(self.servers.len() - index).unwrap_or(1);
+                if now >= deadline {
+                    break 'names;
+                }
+                let result = ask(server, &candidate, now + (deadline - now) / shares);
+
+                let mut event = format!("{server} {}", describe(&result));
+                if candidate != name {
+                    event += &format!(
+                        " for {candidate} (a search domain, with ndots:{})",
+                        self.ndots
+                    );
+                } else if Some(server) == swarm_server {
+                    resolution.swarm_dns = if result.is_ok() {
+                        SwarmDns::Responded
+                    } else {
+                        SwarmDns::Silent
+                    };
+                }
+
+                match result {
+                    Ok(Response { addresses, .. }) if !addresses.is_empty() => {
+                        events.push(event);
+                        resolution.addresses = addresses;
+                        resolution.is_from_search = candidate != name;
+                        break 'names;
+                    }
+                    // A miss in a search domain is routine, and not worth showing.
+                    Ok(Response {
+                        code: NO_ERROR | NXDOMAIN,
+                        ..
+                    }) => {
+                        events.extend((candidate == name).then_some(event));
+                        continue 'names;
+                    }
+                    Ok(_) | Err(_) => events.push(event),
+                }
+            }
+        }
+
+        resolution.transcript = events.join("; ");
+        resolution
+    }
 }
 
 /// Asks for the addresses of both IP versions. The id of each query is its type.
@@ -126,7 +267,7 @@ fn ask(server: IpAddr, name: &str, deadline: Instant) -> io::Result<Response> {
     Ok(merged)
 }
 
-/// A query with recursion ([RFC 1035 §4.1]). It accepts a long response, for `tasks.NAME`.
+/// Builds a recursive query ([RFC 1035 §4.1]), with EDNS because `tasks.NAME` can have many addresses.
 ///
 /// [RFC 1035 §4.1]: https://www.rfc-editor.org/rfc/rfc1035#section-4.1
 pub(super) fn query(id: u16, name: &str, kind: u16) -> Vec<u8> {
@@ -195,28 +336,29 @@ fn skip_name(mut bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn describe_code(code: u8) -> String {
-    match code {
-        0 => "without an address".to_owned(),
-        2 => "SERVFAIL".to_owned(),
-        3 => "NXDOMAIN".to_owned(),
-        5 => "REFUSED".to_owned(),
-        _ => format!("with the error {code}"),
-    }
-}
+fn describe(result: &io::Result<Response>) -> String {
+    let response = match result {
+        Ok(response) => response,
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            return "does not respond".to_owned();
+        }
+        Err(error) => return format!("cannot be queried: {error}"),
+    };
 
-/// The words after a keyword of `resolv.conf`.
-fn values<'a>(resolv_conf: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a str> {
-    let lines = resolv_conf
-        .lines()
-        .filter_map(move |it| it.strip_prefix(keyword));
-    lines.flat_map(str::split_ascii_whitespace)
+    match response.code {
+        _ if !response.addresses.is_empty() => format!("answers {}", list(&response.addresses)),
+        NO_ERROR => "answers without an address".to_owned(),
+        2 => "answers SERVFAIL".to_owned(),
+        NXDOMAIN => "answers NXDOMAIN".to_owned(),
+        5 => "answers REFUSED".to_owned(),
+        code => format!("answers with error {code}"),
+    }
 }
 
 /// The addresses of a name in the content of `/etc/hosts`.
 fn listed_addresses(hosts: &str, name: &str) -> Vec<IpAddr> {
     let addresses = hosts.lines().filter_map(|line| {
-        let mut words = line.split_ascii_whitespace();
+        let mut words = line.split('#').next()?.split_ascii_whitespace();
         let addr = words.next()?.parse().ok()?;
         words
             .any(|it| it.eq_ignore_ascii_case(name))
@@ -231,11 +373,16 @@ pub(crate) fn fuzz(input: &[u8]) {
     let _ = parse_response(input);
 
     let text = String::from_utf8_lossy(input);
-    let _ = values(&text, "search").count();
+    let _ = Resolver::new(&text, &[]).candidates("web");
     let _ = listed_addresses(&text, "web");
 }
 
 const TIMEOUT: Duration = Duration::from_millis(2500);
+/// `MAXNS` in glibc.
+const MAX_SERVERS: usize = 3;
+const MAX_DOMAINS: usize = 32;
+const NO_ERROR: u8 = 0;
+const NXDOMAIN: u8 = 3;
 const RECURSION_DESIRED: u16 = 0x0100;
 const CLASS_INTERNET: u16 = 1;
 const TYPE_OPT: u16 = 41;
@@ -256,6 +403,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn ndots_decides_whether_the_search_domains_come_first() {
+        let file = "search old\nsearch a b\noptions ndots:0 ndots:1";
+        let resolver = Resolver::new(file, &[]);
+        assert_eq!(resolver.candidates("web"), ["web.a", "web.b", "web"]);
+        assert_eq!(
+            resolver.candidates("1.web"),
+            ["1.web", "1.web.a", "1.web.b"]
+        );
+        assert_eq!(resolver.candidates("web."), ["web."]);
+
+        let variables = [("RES_OPTIONS", "ndots:2"), ("LOCALDOMAIN", "c")];
+        let resolver = Resolver::new(file, &variables.map(|(a, b)| (a.into(), b.into())));
+        assert_eq!(resolver.candidates("1.web"), ["1.web.c", "1.web"]);
+    }
+
+    #[test]
     fn another_implementation_reads_the_query_and_writes_the_response() {
         let mut message = Message::from_vec(&query(7, "www.example.com", TYPE_A)).unwrap();
         let name = message.queries[0].name().clone();
@@ -271,7 +434,7 @@ mod tests {
         assert_eq!(response.id, 7);
         assert_eq!(response.addresses, [IpAddr::from([192, 0, 2, 1])]);
 
-        // The record of EDNS, at the end, is not read.
+        // The parser never reads the trailing EDNS record.
         for len in 0..packet.len() - 11 {
             assert_eq!(parse_response(&packet[..len]), None);
         }

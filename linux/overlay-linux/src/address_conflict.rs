@@ -1,0 +1,95 @@
+//! Detects a second owner of an IPv4 address with an ARP probe ([RFC 5227 §2.1]).
+//!
+//! [RFC 5227 §2.1]: https://www.rfc-editor.org/rfc/rfc5227#section-2.1
+
+use std::{
+    io,
+    net::Ipv4Addr,
+    os::fd::{AsFd as _, AsRawFd as _},
+    thread,
+    time::Duration,
+};
+
+use nix::{
+    ifaddrs::getifaddrs,
+    sys::socket::{
+        AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, bind, recv, send, socket,
+    },
+};
+use overlay_core::MacAddr;
+
+use crate::socket_option::{FilterInstruction, attach_filter};
+
+/// The MAC address of another machine that claims `addr` on the link of `device`. Blocks for 200 ms.
+///
+/// # Errors
+/// The device is not an Ethernet interface, or the process lacks `CAP_NET_RAW`.
+pub fn other_owner(device: &str, addr: Ipv4Addr) -> io::Result<Option<MacAddr>> {
+    let links: Vec<_> = getifaddrs()?
+        .filter_map(|it| Some((*it.address?.as_link_addr()?, it.interface_name)))
+        .collect();
+    let found = links
+        .iter()
+        .find(|(link, name)| name == device && link.hatype() == nix::libc::ARPHRD_ETHER);
+    let (link, _) = found.ok_or(io::ErrorKind::NotFound)?;
+    let mac = link.addr().ok_or(io::ErrorKind::NotFound)?;
+
+    // In classic BPF: accept ARP whose sender has this address.
+    let filter = [
+        (0x28, 0, 12),
+        (0x15, 3, 0x0806),
+        (0x20, 0, 28),
+        (0x15, 1, addr.to_bits()),
+        (0x06, 0, 64),
+        (0x06, 0, 0),
+    ];
+    let filter = filter.map(|(code, if_false, operand)| FilterInstruction {
+        code,
+        if_true: 0,
+        if_false,
+        operand,
+    });
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let fd = socket(
+        AddressFamily::Packet,
+        SockType::Raw,
+        flags,
+        SockProtocol::EthAll,
+    )?;
+    attach_filter(fd.as_fd(), &filter)?;
+    bind(fd.as_raw_fd(), link)?;
+
+    // The sender's IP address is zero, so that the probe changes no ARP table.
+    let probe: [&[u8]; 7] = [
+        &[0xff; 6],
+        &mac,
+        &ARP_PREFIX,
+        &[0, 1],
+        &mac,
+        &[0; 10],
+        &addr.octets(),
+    ];
+    send(fd.as_raw_fd(), &probe.concat(), MsgFlags::empty())?;
+    thread::sleep(Duration::from_millis(200));
+
+    for _ in 0..MAX_FRAMES {
+        let mut frame = [0; 32];
+        if recv(fd.as_raw_fd(), &mut frame, MsgFlags::empty()).is_err() {
+            break;
+        }
+
+        // This host's other interfaces on the same link reply too.
+        let [.., a, b, c, d, e, f, _, _, _, _] = frame;
+        let owner = [a, b, c, d, e, f];
+        let is_claim =
+            frame.get(12..20) == Some(&ARP_PREFIX[..]) && frame.ends_with(&addr.octets());
+        if is_claim && links.iter().all(|it| it.0.addr() != Some(owner)) {
+            return Ok(Some(owner.into()));
+        }
+    }
+    Ok(None)
+}
+
+/// The EtherType of ARP, followed by the types and lengths of Ethernet and IPv4 addresses.
+const ARP_PREFIX: [u8; 8] = [0x08, 0x06, 0, 1, 0x08, 0, 6, 4];
+const MAX_FRAMES: usize = 256;

@@ -1,0 +1,107 @@
+//! Checks an outside client. No probe can use its address, so the node that it contacts is asked
+//! what would happen to its packets.
+
+use std::net::SocketAddr;
+
+use super::{Evidence, Question, Topic};
+use crate::diagnosis::trace::{
+    Remedy, Step, StepKind,
+    cause::Cause,
+    path::{Path, Route},
+    probe::{Header, HostPacket, Passage},
+};
+
+pub(super) fn questions(path: &Path, client_port: u16) -> Vec<Question> {
+    let arrival = match path.route {
+        _ if path.source.client.is_none() => return Vec::new(),
+        Route::Mesh { .. } | Route::HostPort => Passage::Published,
+        Route::HostProgram => Passage::Received,
+        Route::Vip { .. } | Route::Direct | Route::Outside => return Vec::new(),
+    };
+
+    let source = &path.source;
+    let subjects = [
+        (Topic::Client, source.client, arrival),
+        (Topic::Client, source.client, Passage::Replied),
+        (Topic::Client, source.client, Passage::Expected),
+        (
+            Topic::StandIn,
+            source.host.addr.filter(|_| source.host.id != path.entry.id),
+            arrival,
+        ),
+    ];
+    let questions = subjects.into_iter().filter_map(|(topic, addr, passage)| {
+        let client = SocketAddr::new(
+            addr.filter(|it| it.is_ipv4() == path.addr.is_ipv4())?,
+            client_port,
+        );
+        let (from, to) = if passage == Passage::Replied {
+            (path.addr, client)
+        } else {
+            (client, path.addr)
+        };
+        let header = Header {
+            from,
+            to,
+            device: None,
+        };
+        let packet = HostPacket {
+            passage,
+            header,
+            protocol: path.destination.protocol,
+            is_tunnel: false,
+        };
+        Some(Question {
+            topic,
+            host: path.entry.clone(),
+            packet,
+        })
+    });
+    questions.collect()
+}
+
+/// Returns a step only if something stands in the client's way.
+pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
+    let path = &evidence.path;
+    let entry = &path.entry.name;
+    let configured = format!("{} connects to {}", path.source.client?, path.addr);
+    let step = Step::new(StepKind::Client, &configured).on(entry);
+    let mut step = step.seen(&format!(
+        "{entry} checked its own configuration for this client, and found an obstacle"
+    ));
+
+    let of_stand_in = evidence
+        .answers(Topic::StandIn)
+        .find_map(|(_, it)| it.cause.as_ref());
+    let mut causes = evidence
+        .answers(Topic::Client)
+        .filter_map(|(_, it)| it.cause.clone());
+
+    // A rule that appears to drop the probes, although they passed, comes after DNAT and is harmless.
+    let refuted = of_stand_in
+        .filter(|_| evidence.has_any_passed())
+        .map(Cause::name);
+    let Some(mut cause) = causes.find(|it| Some(it.name()) != refuted) else {
+        let clue = evidence
+            .answers(Topic::Client)
+            .find_map(|(_, it)| it.clue.as_ref())?;
+        return Some(step.warning(Remedy::advice(format!(
+            "{entry} {clue}. Check that this route reaches the client"
+        ))));
+    };
+
+    // Whether the other causes affect this client depends on the network in front of the node.
+    let Cause::FirewallRule { command, .. } = &mut cause else {
+        return Some(step.warning(cause.remedy(entry, "")));
+    };
+
+    // The next trace would fail again unless the stand-in is accepted as well.
+    if let Some(Cause::FirewallRule {
+        command: second, ..
+    }) = of_stand_in
+    {
+        *command += &format!(" && {second}");
+    }
+    step.cause = Some(cause.name().to_owned());
+    Some(step.failed(cause.remedy(entry, "")))
+}

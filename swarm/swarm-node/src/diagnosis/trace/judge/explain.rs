@@ -1,0 +1,358 @@
+//! Looks for the cause of a loss, but only at the hop where the packets disappeared.
+
+use std::net::SocketAddr;
+
+use overlay_dataplane::host::GATEWAY_BRIDGE;
+use swarm_state::spec::Protocol;
+
+use super::{
+    Evidence, Question, Topic,
+    hops::{Journey, Stop},
+};
+use crate::diagnosis::trace::{
+    Checkpoint, Direction, Remedy,
+    cause::Cause,
+    path::{Path, Route},
+    probe::{Filter, Header, HostPacket, PacketKind, Passage, Reply, Tap},
+    remedies,
+    text::{is_plain, list, shell_word},
+};
+
+/// What to ask the hosts in the gap about a lost packet.
+pub(super) fn questions(path: &Path, journey: &Journey<'_>) -> Vec<Question> {
+    let gap = journey.gap();
+    let uses_gateway = !matches!(path.route, Route::Vip { .. } | Route::Direct);
+    let is_first = journey.kind == PacketKind::Opening || journey.attempt.opening().is_none();
+
+    let mut questions = Vec::new();
+    let mut ask = |at: &Stop<'_>, passage, header: Option<Header>| {
+        let is_tunnel = matches!(at.tap, Tap::TunnelIn | Tap::TunnelOut);
+        let protocol = if is_tunnel {
+            Protocol::Udp
+        } else {
+            path.destination.protocol
+        };
+        questions.extend(header.map(|header| Question {
+            topic: Topic::Loss,
+            host: at.host.clone(),
+            packet: HostPacket {
+                passage,
+                header,
+                protocol,
+                is_tunnel,
+            },
+        }));
+    };
+
+    for (from, to) in gap.iter().zip(gap.iter().skip(1)) {
+        let header = from
+            .header
+            .cloned()
+            .or_else(|| expected_header(path, journey, from));
+        let with_device = |device: Option<&str>| {
+            header.clone().map(|it| Header {
+                device: device.map(str::to_owned),
+                ..it
+            })
+        };
+        let arrival = if path.is_published() && from.host.id == path.entry.id {
+            Passage::Published
+        } else {
+            Passage::Received
+        };
+        let is_request = from.direction == Direction::Request;
+
+        // Firewall rules are evaluated for a new connection, which says nothing about later packets.
+        match (from.workload, from.tap) {
+            (None, Tap::Out | Tap::TunnelOut) => {
+                ask(from, Passage::Departed, header.clone());
+                if to.host.id != from.host.id {
+                    ask(to, Passage::Expected, with_device(None));
+                } else {
+                    ask(
+                        to,
+                        Passage::Expected,
+                        header.as_ref().map(|it| Header {
+                            from: it.to,
+                            to: it.from,
+                            device: None,
+                        }),
+                    );
+                }
+            }
+            (None, Tap::TunnelIn) => ask(from, Passage::Received, header),
+            (None, Tap::In) if !is_request => ask(from, Passage::Returning, header),
+            (None, Tap::In) if is_first => ask(from, arrival, header),
+            (None, Tap::Sent) if is_first && is_request && to.tap != Tap::TunnelOut => {
+                ask(from, Passage::Sent, header)
+            }
+            (Some(_), Tap::Out) if is_first && is_request && uses_gateway => {
+                ask(from, arrival, with_device(Some(GATEWAY_BRIDGE)))
+            }
+            _ => {}
+        }
+        if to.tap == Tap::TunnelOut {
+            ask(to, Passage::Sent, expected_header(path, journey, to));
+        }
+    }
+    questions
+}
+
+/// The header that a packet should have at a stop that has not captured it.
+fn expected_header(path: &Path, journey: &Journey<'_>, stop: &Stop<'_>) -> Option<Header> {
+    let vtep = |tap| {
+        let mut stops = journey.stops.iter();
+        stops
+            .find(|it| it.tap == tap && it.direction == stop.direction)?
+            .host
+            .vtep
+    };
+    let (from, to) = match stop.tap {
+        Tap::TunnelIn | Tap::TunnelOut => (
+            SocketAddr::new(vtep(Tap::TunnelOut)?, TUNNEL_SOURCE_PORT),
+            SocketAddr::new(vtep(Tap::TunnelIn)?, path.vxlan_port),
+        ),
+        Tap::Sent => (
+            SocketAddr::new(stop.host.addr?, journey.attempt.client_port),
+            path.addr,
+        ),
+        Tap::In | Tap::Out | Tap::Delivered => return None,
+    };
+    (from.is_ipv4() == to.is_ipv4() && !to.ip().is_loopback()).then_some(Header {
+        from,
+        to,
+        device: None,
+    })
+}
+
+/// The cause of the losses at one hop with its remedy, if there is evidence for one.
+pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'static str, Remedy)> {
+    let journey = lost.first().filter(|it| !it.reply.is_prompt())?;
+    let [last, .., missed] = journey.gap() else {
+        return None;
+    };
+    let found =
+        |cause: Cause, at: &Stop<'_>| Some((cause.name(), cause.remedy(&at.place(), &enter(at))));
+
+    let corrupt = lost
+        .iter()
+        .filter(|it| it.gap().iter().any(|stop| stop.is_corrupt))
+        .count();
+    if corrupt * 2 > lost.len() {
+        return found(
+            Cause::Corruption {
+                packets: corrupt as u64,
+            },
+            missed,
+        );
+    }
+    if *journey.reply == Reply::NoRoute {
+        return found(
+            Cause::NoRoute {
+                to: journey.attempt.to.ip(),
+            },
+            last,
+        );
+    }
+    for (question, examination) in evidence.answers(Topic::Loss) {
+        if let Some(cause) = &examination.cause {
+            return Some((cause.name(), cause.remedy(&question.host.name, "")));
+        }
+    }
+
+    // Counters include other traffic, so one must account for every lost packet to be evidence.
+    let counter = |name| {
+        last.recording?
+            .drops
+            .get(name)
+            .copied()
+            .filter(|it| *it >= lost.len() as u64)
+    };
+    if last.tap == Tap::TunnelIn {
+        return found(
+            Cause::Corruption {
+                packets: counter("UdpInCsumErrors")?,
+            },
+            last,
+        );
+    }
+    if last.checkpoint == Checkpoint::ServerSocket
+        && journey.kind == PacketKind::Opening
+        && evidence.path.destination.protocol == Protocol::Tcp
+    {
+        return found(
+            Cause::FullAcceptQueue {
+                overflows: counter("ListenOverflows")?,
+            },
+            last,
+        );
+    }
+    None
+}
+
+/// Further observations at the hop, none of which proves a cause.
+pub(super) fn clues(evidence: &Evidence, gap: &[Stop<'_>]) -> Vec<String> {
+    let mut clues = Vec::new();
+    for (question, examination) in evidence.answers(Topic::Loss) {
+        clues.extend(
+            examination
+                .clue
+                .iter()
+                .map(|it| format!("{} {it}", question.host.name)),
+        );
+    }
+
+    for stop in gap {
+        let node = &stop.host.name;
+        match evidence.inspections.get(&stop.host.id) {
+            Some(it) => clues.extend(
+                it.findings
+                    .first()
+                    .map(|it| format!("{node} reports: {it}")),
+            ),
+            None => clues.push(format!(
+                "{node} does not answer the managers, or runs another version"
+            )),
+        }
+
+        match stop.recording {
+            None => clues.push(format!("packets could not be captured in {}", stop.name())),
+            Some(_) if stop.count.is_none() => {
+                clues.push("packets cannot be followed inside an encrypted tunnel".to_owned())
+            }
+            Some(_) => {}
+        }
+        let drops = stop.recording.into_iter().flat_map(|it| &it.drops);
+        clues.extend(
+            drops.map(|(name, count)| format!("{name} rose by {count} in {}", stop.name())),
+        );
+    }
+    clues.sort();
+    clues.dedup();
+    clues
+}
+
+/// What to check when the cause is unknown. `pattern` lists suspects that fit the kind of loss.
+pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern: &str) -> Remedy {
+    let path = &evidence.path;
+    let gap @ [last, .., missed] = journey.gap() else {
+        return Remedy::advice("Run the trace again");
+    };
+    if let Some(silent) = gap
+        .iter()
+        .find(|it| !evidence.inspections.contains_key(&it.host.id))
+    {
+        return remedies::check_node(&silent.host.name);
+    }
+
+    let place = last.place();
+    let to = journey.attempt.to;
+    let has_left_swarm = last.direction != missed.direction;
+    let is_in_one_workload = last.workload.is_some() && last.name() == missed.name();
+
+    Remedy::advice(if journey.reply.is_prompt() {
+        format!(
+            "Check {place} and the next hop for NAT rules, transparent proxies and other owners of {to}"
+        )
+    } else if *journey.reply == Reply::Refused
+        && (matches!(path.route, Route::Outside) || last.checkpoint == Checkpoint::ServerSocket)
+    {
+        format!(
+            "Check that a server listens at {to} for this IP version, and that no firewall rejects the connection"
+        )
+    } else if has_left_swarm && path.destination.protocol == Protocol::Udp {
+        "The server may simply ignore the test datagram. Send a real request with \"swarm-bin enter\"".to_owned()
+    } else if has_left_swarm {
+        format!(
+            "Check {pattern}the server at {to}, and the routes and firewalls between it and {place} in both directions"
+        )
+    } else if last.host.id != missed.host.id {
+        let is_tunnel = gap.iter().any(|it| it.tap == Tap::TunnelOut);
+        let traffic = if is_tunnel {
+            format!("VXLAN on {}/udp", path.vxlan_port)
+        } else {
+            format!("port {}", to.port())
+        };
+        format!(
+            "Check {pattern}how the routers, firewalls and virtual switches from {} to {} treat {traffic}",
+            last.host.name, missed.host.name
+        )
+    } else if is_in_one_workload {
+        return check_own_firewall(evidence, last, missed).unwrap_or_else(|| {
+            Remedy::advice(format!("Check the routes, neighbours and tc filters inside {place}, using \"swarm-bin enter\""))
+        });
+    } else {
+        format!(
+            "Check the firewall, routes, tc filters and eBPF programs of {}",
+            last.host.name
+        )
+    })
+}
+
+/// A workload's rules are untrusted and not evaluated, so its chains are only suspects.
+fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -> Option<Remedy> {
+    let path = &evidence.path;
+    let other_family = if path.addr.is_ipv4() { "ip6" } else { "ip" };
+    let mut filters = Vec::from_iter(&evidence.namespace(last.workload?)?.filters);
+    filters
+        .retain(|it| it.is_inbound == (missed.tap == Tap::Delivered) && it.family != other_family);
+    filters.first()?;
+
+    let protocol = path.destination.protocol;
+    let field = if last.direction == Direction::Reply {
+        "sport"
+    } else {
+        "dport"
+    };
+    let port = if last.checkpoint <= Checkpoint::ClientInterface {
+        path.addr.port()
+    } else {
+        path.target_port
+    };
+
+    let enter = enter(last);
+    let commands = filters.iter().take(MAX_COMMANDS).map(|filter| {
+        let Filter {
+            family,
+            table,
+            chain,
+            ..
+        } = filter;
+
+        // The workload chose these names, and the operator will run the command as root.
+        if ![family, table, chain].iter().all(|name| is_plain(name)) {
+            format!("{enter}nft list ruleset")
+        } else if filter.is_legacy {
+            let program = if family == "ip6" { "ip6" } else { "ip" };
+            format!(
+                "{enter}{program}tables-legacy -I {chain} -p {protocol} --{field} {port} -j ACCEPT"
+            )
+        } else {
+            format!(
+                "{enter}nft insert rule {family} {table} {chain} {protocol} {field} {port} accept"
+            )
+        }
+    });
+
+    let advice = format!(
+        "{} has its own firewall at that point ({}). To see whether it is responsible, run on {}",
+        last.name(),
+        list(&filters),
+        last.host.name
+    );
+    Some(Remedy::command(
+        advice,
+        Vec::from_iter(commands).join(" && "),
+    ))
+}
+
+fn enter(stop: &Stop<'_>) -> String {
+    let prefix = stop
+        .workload
+        .map(|it| format!("swarm-bin enter {} -- ", shell_word(&it.name)));
+    prefix.unwrap_or_default()
+}
+
+const MAX_COMMANDS: usize = 4;
+/// The real port is a hash of the inner flow. This is the first of the possible ones.
+const TUNNEL_SOURCE_PORT: u16 = overlay_linux::link::Vxlan::SOURCE_PORTS.start;

@@ -1,0 +1,356 @@
+//! Follows each packet from checkpoint to checkpoint, and finds where it was last seen.
+//!
+//! This module only establishes what happened. [`explain`](super::explain) looks for the reason.
+
+use std::{collections::BTreeMap, fmt};
+
+use swarm_state::spec::Protocol;
+
+use super::Evidence;
+use crate::diagnosis::trace::{
+    Checkpoint, Direction,
+    path::{Backend, Route},
+    probe::{Attempt, Header, PacketId, PacketKind, Recording, Reply, Tap},
+    workload::{Host, Workload},
+};
+
+/// The round trip of one packet and its reply.
+pub(super) struct Journey<'a> {
+    pub(super) attempt: &'a Attempt,
+    pub(super) kind: PacketKind,
+    pub(super) reply: &'a Reply,
+    pub(super) stops: Vec<Stop<'a>>,
+    pub(super) fate: Fate,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Fate {
+    Completed,
+    /// The reply arrived, but after the client had given up.
+    Late,
+    /// The indexes of the last stop that saw the packet, and of the first that is known not to have.
+    Lost(usize, usize),
+}
+
+/// A checkpoint in one direction, and what was seen there.
+#[derive(Clone, Copy)]
+pub(super) struct Stop<'a> {
+    pub(super) checkpoint: Checkpoint,
+    pub(super) direction: Direction,
+    pub(super) tap: Tap,
+    pub(super) host: &'a Host,
+    /// `None` in the namespace of the host.
+    pub(super) workload: Option<&'a Workload>,
+    pub(super) recording: Option<&'a Recording>,
+    /// The number of intact copies, or `None` if this stop could not be observed.
+    pub(super) count: Option<u8>,
+    pub(super) is_corrupt: bool,
+    pub(super) header: Option<&'a Header>,
+}
+
+/// The journeys of all packets whose fate says something about the connection.
+pub(super) fn journeys(evidence: &Evidence) -> Vec<Journey<'_>> {
+    let serving = evidence.serving();
+    let mut journeys = Vec::new();
+
+    for attempt in &evidence.attempts {
+        let backend = intended_backend(evidence, &serving, attempt);
+        let is_idle =
+            backend.is_some_and(|it| !serving.iter().any(|other| std::ptr::eq(*other, it)));
+        if is_idle && attempt.to != evidence.path.addr {
+            continue;
+        }
+
+        for (&kind, reply) in &attempt.replies {
+            if kind != PacketKind::Opening
+                && !backend.is_some_and(|it| can_echo(evidence, it, attempt))
+            {
+                continue;
+            }
+
+            let stops = stops(evidence, backend, attempt.client_port, kind);
+            let mut journey = Journey {
+                attempt,
+                kind,
+                reply,
+                stops,
+                fate: Fate::Completed,
+            };
+            journey.fate = journey.find_fate(evidence.path.destination.protocol);
+            journeys.push(journey);
+        }
+    }
+    journeys
+}
+
+/// The journeys that end at the hop with the most losses.
+pub(super) fn worst_hop<'j, 'a>(journeys: &'j [Journey<'a>]) -> Vec<&'j Journey<'a>> {
+    let mut by_hop = BTreeMap::<_, Vec<_>>::new();
+    for journey in journeys {
+        if let [last, .., missed] = journey.gap() {
+            let key = [last, missed].map(|it| (it.direction, it.checkpoint, it.name()));
+            by_hop.entry(key).or_default().push(journey);
+        }
+    }
+    by_hop
+        .into_values()
+        .max_by_key(Vec::len)
+        .unwrap_or_default()
+}
+
+impl<'a> Journey<'a> {
+    /// The stops from the last one that saw the packet to the first that did not. Any in between
+    /// were not observed.
+    pub(super) fn gap(&self) -> &[Stop<'a>] {
+        let Fate::Lost(last, missed) = self.fate else {
+            return &[];
+        };
+        self.stops.get(last..=missed).unwrap_or_default()
+    }
+
+    fn find_fate(&self, protocol: Protocol) -> Fate {
+        let (requests, replies) = self.stops.split_at(self.stops.len() / 2);
+
+        // A response to a request that never reached the backend has come from somewhere else.
+        let has_missed_backend = requests
+            .iter()
+            .any(|it| it.checkpoint == Checkpoint::ServerInterface && it.count == Some(0));
+        if self.reply.is_answered() && !has_missed_backend {
+            let repeated =
+                first_shortfall(requests, 0).or_else(|| first_shortfall(replies, requests.len()));
+            return repeated
+                .filter(|_| !self.reply.is_prompt())
+                .unwrap_or(Fate::Completed);
+        }
+
+        let credible = if self.reply.is_answered() {
+            requests
+        } else {
+            &self.stops
+        };
+        let Some((last, stop)) = credible
+            .iter()
+            .enumerate()
+            .rfind(|(_, it)| it.count > Some(0))
+        else {
+            return Fate::Lost(0, 1);
+        };
+
+        // A UDP server need not respond to a datagram that it does not understand.
+        let may_be_ignored = protocol == Protocol::Udp && self.kind == PacketKind::Opening;
+        if may_be_ignored
+            && *self.reply == Reply::TimedOut
+            && stop.checkpoint == Checkpoint::ServerSocket
+            && stop.workload.is_some()
+        {
+            return Fate::Completed;
+        }
+
+        // The client's socket ignores a reply from any other address than the one it contacted.
+        let end = self.stops.len() - 1;
+        if last == end {
+            let is_from_server = stop.header.is_none_or(|it| it.from == self.attempt.to);
+            return if is_from_server {
+                Fate::Late
+            } else {
+                Fate::Lost(end - 1, end)
+            };
+        }
+
+        let mut later = self.stops.iter().enumerate().skip(last + 1);
+        Fate::Lost(
+            last,
+            later
+                .find(|(_, it)| it.count.is_some())
+                .map_or(end, |it| it.0),
+        )
+    }
+}
+
+/// For a handshake that succeeded after a retransmission: the hop that lost one of the copies.
+fn first_shortfall(stops: &[Stop<'_>], offset: usize) -> Option<Fate> {
+    let mut captured = (offset..)
+        .zip(stops)
+        .filter(|(_, it)| it.tap != Tap::Sent && it.count > Some(0));
+    let (mut last, first) = captured.next()?;
+
+    for (index, stop) in captured {
+        if stop.count < first.count {
+            return Some(Fate::Lost(last, index));
+        }
+        last = index;
+    }
+    None
+}
+
+/// The backend that a flow reached, or was on its way to.
+fn intended_backend<'a>(
+    evidence: &'a Evidence,
+    serving: &[&'a Backend],
+    attempt: &Attempt,
+) -> Option<&'a Backend> {
+    let path = &evidence.path;
+    let packet = PacketId {
+        port: attempt.client_port,
+        kind: *attempt.replies.keys().next()?,
+        direction: Direction::Request,
+    };
+    let destination = |host, namespace, tap| {
+        let sighting = evidence.recording(host, namespace)?.sighting(packet, tap)?;
+        Some(sighting.header.as_ref()?.to)
+    };
+
+    // A VIP is translated before the packet leaves its source.
+    let translated = destination(path.source.host.id, path.source.namespace(), Tap::Out);
+    let addressed = path.backends.iter().find(|it| {
+        it.addr
+            .is_some_and(|it| it == attempt.to || Some(it) == translated)
+    });
+    let known = addressed.or_else(|| evidence.receiver(attempt));
+    if known.is_some() || path.omitted > 0 {
+        return known;
+    }
+
+    // Otherwise take the backend that saw the fewest packets, on the node that the tunnel led to.
+    let vtep = destination(path.entry.id, None, Tap::TunnelOut).map(|it| it.ip());
+    serving.iter().copied().min_by_key(|it| {
+        (
+            it.workload.host.vtep != vtep,
+            evidence.recording_of(it).map(|it| it.sightings.len()),
+        )
+    })
+}
+
+/// Echoes are not answered for a virtual machine, or for a workload that forwards the port.
+fn can_echo(evidence: &Evidence, backend: &Backend, attempt: &Attempt) -> bool {
+    let Some(recording) = evidence.recording_of(backend).filter(|it| !it.cannot_echo) else {
+        return false;
+    };
+
+    if attempt.opening().is_some() {
+        return evidence.has_seen(backend, attempt, Tap::Delivered);
+    }
+    recording
+        .sightings
+        .iter()
+        .any(|((_, tap), _)| *tap == Tap::Delivered)
+        || !evidence.has_answered(backend)
+}
+
+fn stops<'a>(
+    evidence: &'a Evidence,
+    backend: Option<&'a Backend>,
+    port: u16,
+    kind: PacketKind,
+) -> Vec<Stop<'a>> {
+    let path = &evidence.path;
+    let client = path.source.namespace().and(path.source.workload.as_ref());
+    let source = &path.source.host;
+    let entry = &path.entry;
+
+    let mut places = vec![(Checkpoint::ClientSocket, source, client)];
+    if client.is_some() {
+        places.push((Checkpoint::ClientInterface, source, client));
+    }
+    if entry.id != source.id || matches!(path.route, Route::Outside) {
+        places.push((Checkpoint::ClientHost, source, None));
+    }
+    if entry.id != source.id {
+        places.push((Checkpoint::EntryHost, entry, None));
+    }
+    if let Some(Backend { workload, .. }) = backend {
+        if workload.host.id != entry.id {
+            places.push((Checkpoint::EntryTunnel, entry, None));
+            places.push((Checkpoint::ServerTunnel, &workload.host, None));
+        }
+        places.push((Checkpoint::ServerInterface, &workload.host, Some(workload)));
+        places.push((Checkpoint::ServerSocket, &workload.host, Some(workload)));
+    } else if matches!(path.route, Route::HostProgram) {
+        places.push((Checkpoint::ServerSocket, entry, None));
+    }
+
+    let there = places.iter().map(|it| (Direction::Request, it));
+    let back = places.iter().rev().map(|it| (Direction::Reply, it));
+
+    let mut stops: Vec<Stop<'_>> = Vec::new();
+    for (direction, &(checkpoint, host, workload)) in there.chain(back) {
+        let tap = tap_at(checkpoint, direction);
+        let recording = evidence.recording(host.id, workload.map(|it| it.id));
+        let sighting = recording.and_then(|it| {
+            it.sighting(
+                PacketId {
+                    port,
+                    kind,
+                    direction,
+                },
+                tap,
+            )
+        });
+
+        let count = match tap {
+            // A reply is due for each request that was delivered.
+            Tap::Sent => stops.last().map_or(Some(1), |it| it.count),
+            Tap::TunnelIn | Tap::TunnelOut if path.is_encrypted => None,
+            Tap::In | Tap::Out | Tap::TunnelIn | Tap::TunnelOut | Tap::Delivered => {
+                recording.map(|_| sighting.map_or(0, |it| it.count))
+            }
+        };
+        stops.push(Stop {
+            checkpoint,
+            direction,
+            tap,
+            host,
+            workload,
+            recording,
+            count,
+            is_corrupt: sighting.is_some_and(|it| it.count == 0),
+            header: sighting.and_then(|it| it.header.as_ref()),
+        });
+    }
+    stops
+}
+
+const fn tap_at(checkpoint: Checkpoint, direction: Direction) -> Tap {
+    let (request, reply) = match checkpoint {
+        Checkpoint::ClientSocket => (Tap::Sent, Tap::Delivered),
+        Checkpoint::ClientInterface | Checkpoint::ClientHost => (Tap::Out, Tap::In),
+        Checkpoint::EntryTunnel => (Tap::TunnelOut, Tap::TunnelIn),
+        Checkpoint::ServerTunnel => (Tap::TunnelIn, Tap::TunnelOut),
+        Checkpoint::EntryHost | Checkpoint::ServerInterface => (Tap::In, Tap::Out),
+        Checkpoint::ServerSocket => (Tap::Delivered, Tap::Sent),
+    };
+    match direction {
+        Direction::Request => request,
+        Direction::Reply => reply,
+    }
+}
+
+impl<'a> Stop<'a> {
+    pub(super) fn name(&self) -> &'a str {
+        self.workload.map_or(&self.host.name, |it| &it.name)
+    }
+
+    /// For example `web.1 on node01`.
+    pub(super) fn place(&self) -> String {
+        self.workload
+            .map_or_else(|| self.host.name.clone(), Workload::to_string)
+    }
+}
+
+impl fmt::Display for Stop<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = self.place();
+        match self.tap {
+            Tap::Sent | Tap::Delivered => write!(f, "at the socket layer of {place}"),
+            Tap::Out => write!(f, "leaving {place}"),
+            Tap::In => write!(f, "arriving at {place}"),
+            Tap::TunnelOut => write!(f, "leaving {place} in the tunnel"),
+            Tap::TunnelIn => write!(f, "arriving at {place} in the tunnel"),
+        }?;
+
+        match self.header.and_then(|it| it.device.as_ref()) {
+            Some(device) => write!(f, " ({device})"),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The steps `request` and `reply`: how many packets passed each checkpoint, and where the rest went.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Evidence, explain,
+    hops::{self, Fate, Journey},
+};
+use crate::diagnosis::trace::{
+    Direction, Loss, Outcome, Remedy, Step, StepKind,
+    probe::{Attempt, PacketKind, Reply, Tap},
+    text::list,
+};
+
+/// Returns the steps of both directions.
+pub(super) fn judge(evidence: &Evidence, journeys: &[Journey<'_>]) -> [Step; 2] {
+    let path = &evidence.path;
+    let flows = flow_count(journeys.iter());
+    let sizes = if journeys
+        .iter()
+        .any(|it| it.kind == PacketKind::FullSizeEcho)
+    {
+        "with small and full-size packets"
+    } else {
+        "without data; full-size packets are not tested"
+    };
+    let configured = format!(
+        "{flows} flows to port {}/{}, {sizes}",
+        path.addr.port(),
+        path.destination.protocol
+    );
+    let mut request =
+        Step::new(StepKind::Request, &configured).seen(&counts(journeys, Direction::Request));
+
+    let configured = "replies must return; the application's own protocol is not tested";
+    let mut reply =
+        Step::new(StepKind::Reply, configured).seen(&counts(journeys, Direction::Reply));
+
+    let lost = hops::worst_hop(journeys);
+    if let Some(journey) = lost.first()
+        && let [last, .., missed] = journey.gap()
+    {
+        let step = if last.direction == Direction::Request {
+            &mut request
+        } else {
+            &mut reply
+        };
+        *step = with_loss(step.clone(), evidence, journey, &lost, journeys);
+        step.loss = Some(Loss {
+            last_seen: last.checkpoint,
+            first_missed: missed.checkpoint,
+        });
+    } else {
+        reply = with_result(reply, evidence, journeys);
+    }
+    [request, reply]
+}
+
+/// For example `6 sent, 6 left web.1, 6 left node01, 4 reached node02, 4 reached db.1, 4 delivered`.
+fn counts(journeys: &[Journey<'_>], direction: Direction) -> String {
+    let mut totals = BTreeMap::<_, (usize, BTreeSet<&str>)>::new();
+    for stop in journeys.iter().flat_map(|it| &it.stops) {
+        if stop.direction == direction
+            && let Some(count) = stop.count
+        {
+            let (total, names) = totals.entry((stop.checkpoint, stop.tap)).or_default();
+            *total += usize::from(count > 0);
+            names.insert(stop.name());
+        }
+    }
+
+    let texts = totals.into_iter().map(|((_, tap), (total, names))| {
+        let names = list(names).replace(", ", "/");
+        match tap {
+            Tap::Sent if direction == Direction::Reply => format!("{total} due"),
+            Tap::Sent => format!("{total} sent"),
+            Tap::Out | Tap::TunnelOut => format!("{total} left {names}"),
+            Tap::In | Tap::TunnelIn => format!("{total} reached {names}"),
+            Tap::Delivered => format!("{total} delivered"),
+        }
+    });
+    let mut texts = Vec::from_iter(texts);
+    if direction == Direction::Reply {
+        texts.reverse();
+    }
+    texts.join(", ")
+}
+
+/// `journey` is an example of the `lost` ones, which all end at the same hop.
+fn with_loss(
+    step: Step,
+    evidence: &Evidence,
+    journey: &Journey<'_>,
+    lost: &[&Journey<'_>],
+    all: &[Journey<'_>],
+) -> Step {
+    let gap @ [last, .., missed] = journey.gap() else {
+        return step;
+    };
+    let same_way = all.iter().filter(|it| {
+        gap.iter()
+            .all(|stop| it.stops.iter().any(|it| it.name() == stop.name()))
+    });
+    let flows = flow_count(same_way);
+    let affected = flow_count(lost.iter().copied());
+
+    let (packets, pattern) = if lost.iter().all(|it| it.kind == PacketKind::FullSizeEcho) {
+        ("only the full-size packets", "the MTU of each link, and ")
+    } else if affected < flows {
+        (
+            "packets",
+            "for a lossy link or a bad member of a bond or ECMP group, and ",
+        )
+    } else {
+        ("packets", "")
+    };
+    let absence = if last.direction == missed.direction {
+        "not"
+    } else {
+        "no reply was seen"
+    };
+    let result = match journey.reply {
+        reply if reply.is_prompt() => {
+            "an answer that was not seen to come from the backend".to_owned()
+        }
+        Reply::Answered { .. } => "an answer after a retransmission".to_owned(),
+        reply @ (Reply::Refused | Reply::TimedOut | Reply::NoRoute | Reply::Error(_)) => {
+            reply.to_string()
+        }
+    };
+
+    let mut observed = vec![format!(
+        "{}. In {affected} of {flows} flows, {packets} were seen {last}, but {absence} {missed}. Result: {result}",
+        step.observed
+    )];
+    observed.extend(explain::clues(evidence, gap));
+    let mut step = step.seen(&observed.join("; "));
+    if last.host.id == missed.host.id {
+        step = step.on(&last.host.name);
+    }
+
+    if let Some((cause, remedy)) = explain::cause(evidence, lost) {
+        step.cause = Some(cause.to_owned());
+        return step.failed(remedy);
+    }
+    let mut remedy = explain::what_to_check(evidence, journey, pattern);
+    remedy.advice.insert_str(0, "The cause is unknown. ");
+    step = step.failed(remedy);
+
+    // Healthy networks lose the odd packet, so one flow is tolerated if many others like it worked.
+    let alike = all
+        .iter()
+        .filter(|it| it.kind == journey.kind && it.fate == Fate::Completed);
+    if flow_count(all.iter().filter(|it| !it.gap().is_empty())) == 1
+        && flows > 1
+        && alike.count() >= MANY_FLOWS
+    {
+        step.outcome = Outcome::Warning;
+    }
+    step
+}
+
+/// Completes the step `reply` when no packet was lost.
+fn with_result(step: Step, evidence: &Evidence, journeys: &[Journey<'_>]) -> Step {
+    let late = journeys.iter().filter(|it| it.fate == Fate::Late).count();
+    let answer = evidence
+        .attempts
+        .iter()
+        .filter_map(Attempt::opening)
+        .find(|it| it.is_answered());
+    let mut observed = match answer {
+        _ if late > 0 => format!(
+            "{}; {late} arrived after the probe had timed out",
+            step.observed
+        ),
+        Some(answer) => format!("{}; {answer}", step.observed),
+        None => format!("{}; the application itself did not respond", step.observed),
+    };
+
+    let serving = evidence.serving();
+    if !serving.is_empty() {
+        let reached = serving.iter().filter(|backend| {
+            evidence
+                .attempts
+                .iter()
+                .any(|it| evidence.has_seen(backend, it, Tap::In))
+        });
+        observed += &format!(
+            "; seen at {} of {} backends",
+            reached.count(),
+            serving.len()
+        );
+    }
+
+    let step = step.seen(&observed);
+    let remedy =
+        Remedy::advice("The cause of the delay is unknown. Check the load on the nodes and links");
+    match late {
+        _ if late == journeys.len() => step.failed(remedy),
+        0 => step,
+        _ => step.warning(remedy),
+    }
+}
+
+fn flow_count<'j, 'a: 'j>(journeys: impl Iterator<Item = &'j Journey<'a>>) -> usize {
+    BTreeSet::from_iter(journeys.map(|it| it.attempt.client_port)).len()
+}
+
+const MANY_FLOWS: usize = 30;

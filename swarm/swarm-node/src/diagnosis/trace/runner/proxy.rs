@@ -1,0 +1,90 @@
+//! Decides whether an HTTP client would send a request to a proxy instead of its destination.
+//!
+//! There is no standard for these variables, and curl, Python and Go disagree on whether the upper-
+//! or lower-case spelling wins. A proxy is therefore reported if either spelling would select it.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+/// The variable that applies, as `NAME=HOST:PORT`. Credentials never leave the node.
+pub(super) fn find(environment: &[(String, String)], host: &str, port: u16) -> Option<String> {
+    let spellings = |wanted: &'static str| {
+        environment
+            .iter()
+            .filter(move |(name, value)| name.eq_ignore_ascii_case(wanted) && !value.is_empty())
+    };
+
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    let mut exemptions = spellings("no_proxy").peekable();
+    if exemptions.peek().is_some() && exemptions.all(|(_, list)| exempts(list, &host, port)) {
+        return None;
+    }
+
+    let names: &[&'static str] = match port {
+        80 => &["http_proxy", "all_proxy"],
+        443 => &["https_proxy", "all_proxy"],
+        _ => &["http_proxy", "https_proxy", "all_proxy"],
+    };
+    let (name, url) = names.iter().copied().flat_map(spellings).next()?;
+    let server = url.rsplit('@').next()?;
+    let server = server.split_once("://").map_or(server, |it| it.1);
+    Some(format!("{name}={}", server.split(['/', '?']).next()?))
+}
+
+fn exempts(list: &str, host: &str, port: u16) -> bool {
+    let list = list.to_ascii_lowercase();
+    let addr = host.parse::<IpAddr>().ok();
+
+    list == "*"
+        || list.split(',').map(str::trim).any(|entry| {
+            let entry = entry.strip_suffix(&format!(":{port}")).unwrap_or(entry);
+            let entry = entry.trim_matches(['.', '[', ']']);
+
+            // Clients do not resolve a name to compare it with a subnet.
+            entry == host
+                || match addr {
+                    Some(addr) => entry.parse::<IpNet>().is_ok_and(|it| it.contains(&addr)),
+                    None => host.ends_with(&format!(".{entry}")),
+                }
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_applies_unless_the_host_is_exempt() {
+        for (variables, host, applies) in [
+            ("http_proxy=p", "api", true),
+            ("ALL_PROXY=p", "api", true),
+            ("HTTPS_PROXY=p http_proxy=", "api", false),
+            ("HTTP_PROXY=p no_proxy=*", "api", false),
+            ("HTTP_PROXY=p NO_PROXY=db,API:80", "api", false),
+            ("HTTP_PROXY=p NO_PROXY=.api", "tasks.api", false),
+            ("HTTP_PROXY=p NO_PROXY=pi,api:81,10.0.0.0/8,", "api", true),
+            ("HTTP_PROXY=p NO_PROXY=10.0.0.0/8", "10.0.1.2", false),
+            ("HTTP_PROXY=p NO_PROXY=api no_proxy=db", "api", true),
+        ] {
+            assert_eq!(proxy(variables, host).is_some(), applies, "{variables}");
+        }
+    }
+
+    #[test]
+    fn credentials_are_removed() {
+        assert_eq!(
+            proxy("http_proxy=http://me:s/e@cret@p:3128/", "api").unwrap(),
+            "http_proxy=p:3128"
+        );
+    }
+
+    fn proxy(variables: &str, host: &str) -> Option<String> {
+        let pairs = variables.split(' ').filter_map(|it| it.split_once('='));
+        find(
+            &Vec::from_iter(pairs.map(|(a, b)| (a.into(), b.into()))),
+            host,
+            80,
+        )
+    }
+}
