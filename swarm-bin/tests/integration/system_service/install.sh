@@ -12,7 +12,8 @@ sed 's|/usr/bin/swarm-bin|/usr/local/bin/swarm-bin|' /root/swarm-bin.service > s
 ln -s ../swarm-bin.service ../networking.service multi-user.target.wants
 
 unit() { name=$1; shift; printf '%s\n' '[Unit]' "$@" > "$name"; }
-unit sysinit.target DefaultDependencies=no Wants=systemd-journald.service After=systemd-journald.service
+unit local-fs.target DefaultDependencies=no Conflicts=shutdown.target
+unit sysinit.target 'Wants=local-fs.target systemd-journald.service' 'After=local-fs.target systemd-journald.service'
 unit basic.target Requires=sysinit.target After=sysinit.target
 unit multi-user.target Requires=basic.target After=basic.target AllowIsolate=yes
 unit network.target

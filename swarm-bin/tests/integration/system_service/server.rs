@@ -41,7 +41,7 @@ impl Server {
             "power",
             &format!("CGROUP={cgroup} sh /root/power.sh on {}", machine.addr),
         );
-        self.eventually("systemctl is-active swarm-bin");
+        self.eventually("systemctl is-active swarm-bin; journalctl --flush");
     }
 
     /// Starts `poweroff` or `reboot`, and waits until systemd has exited.

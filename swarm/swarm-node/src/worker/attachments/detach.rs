@@ -88,7 +88,9 @@ pub(super) async fn disconnect(attachments: &Attachments, entry: &Entry) {
 
 /// Removes the attachments whose devices are gone.
 pub(super) async fn sweep(attachments: &Attachments) {
+    // A host that shuts down may unmount a namespace while the workload in it is still finishing requests.
     let mut gone = attachments.all();
+    gone.retain(|entry| !entry.state.borrow().is_evacuated);
     let gone = blocking(move || {
         gone.retain(|entry| entry.status().is_some() && entry.device.is_gone());
         gone
