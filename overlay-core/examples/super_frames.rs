@@ -1,5 +1,5 @@
-//! Cuts a super-frame of 10 kB from the kernel into segments, and joins them again as a receiver
-//! does.
+//! Splits a 10 kB super-frame into segments as a sender would, then coalesces them as a receiver
+//! would.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
@@ -14,8 +14,8 @@ use overlay_core::wire::{
 };
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // A read from a TAP device returns a frame and an offload header, which says what is left to
-    // do.
+    // Reading from a TAP device returns a frame and an offload header, which describes the checksum
+    // and segmentation work that the kernel has left to us.
     let frame = tcp_frame(&[0x5a; 10_000])?;
     let segmentation = Segmentation {
         kind: SegmentKind::Tcp4,
@@ -36,8 +36,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         segmentation.size
     );
 
-    // The sender (GSO). A driver passes headers and payload to one system call without copying
-    // them.
+    // Sender side (GSO). A real driver would use a vectored write instead of copying the headers
+    // and payload into one buffer.
     let mut segments = segment(&frame, offload, SegmentChecksums::Complete)?;
     let mut buffer = [0; MAX_HEADER_LEN];
     let mut sent = Vec::new();
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         sent.push([headers, payload].concat());
     }
 
-    // The receiver (GRO). It tells the coalescer in which of its buffers each segment is.
+    // Receiver side (GRO). The coalescer only records which buffer holds each segment.
     let mut coalescer = Coalescer::new(VerifiedChecksum::Inner);
     for (buffer, segment) in (0..).zip(&sent) {
         print_segment(segment)?;

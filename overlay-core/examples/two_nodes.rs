@@ -1,5 +1,5 @@
-//! Two nodes in memory: one requests a MAC address and sends a frame to the other one. A datagram
-//! from an unknown address is dropped.
+//! Connects two nodes in memory. One resolves a MAC address and sends a frame to the other, which
+//! also drops a datagram from an unknown sender.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
@@ -41,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         );
     }
 
-    // The forwarding table (FDB) decides to which node a frame is sent.
+    // The forwarding table (FDB) determines which node the frame is sent to.
     let mut frame = frame_from_web(DB_MAC, EtherType::IPV4, b"a packet");
     let verdict = first.handle_frame(now, PORT, Offload::NONE, &mut frame);
     let Verdict::Send { outer, frame } = verdict else {
@@ -55,7 +55,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         outer.vteps, header.vni, outer.source_port
     );
 
-    // A real program sends these bytes over UDP.
+    // A real application would send these bytes over UDP.
     let mut datagram = [&header.to_bytes()[..], frame].concat();
     let verdict = second.handle_datagram(now, FIRST_NODE, Ecn::NotEct, &mut datagram);
     if let Verdict::Deliver { ports, frame } = verdict {
@@ -66,7 +66,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         );
     }
 
-    // Only the VTEPs of a network may send into it.
+    // Only VTEPs that belong to the network may send into it.
     let stranger = IpAddr::from([203, 0, 113, 9]);
     let verdict = second.handle_datagram(now, stranger, Ecn::NotEct, &mut datagram);
     if let Verdict::Drop(reason) = verdict {

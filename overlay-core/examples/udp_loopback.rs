@@ -1,4 +1,4 @@
-//! Two tunnel endpoints on loopback: an ARP request gets a reply, and a frame is sent over UDP.
+//! Runs two tunnel endpoints on loopback, resolves an address with ARP and sends a frame over UDP.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::{
@@ -19,7 +19,7 @@ const PORT: PortId = PortId::new(1);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // A free port; real nodes use 4789.
+    // Pick any free port. Real nodes use 4789.
     let first_addr = UdpSocket::bind("127.0.0.1:0").await?.local_addr()?;
     let second_addr = SocketAddr::new([127, 0, 0, 2].into(), first_addr.port());
     let first = Driver::bind(first_addr, first_addr.port()).await?;

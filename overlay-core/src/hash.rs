@@ -2,8 +2,8 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 /// Hasher state for tables whose keys come from the configuration or from authenticated peers.
 ///
-/// It has no secret, so an attacker who could choose the keys could make all of them collide.
-/// Tables of learned MAC addresses use the standard hasher.
+/// The hash is not keyed, so an attacker who controls the keys could make them all collide. For
+/// that reason, learned MAC addresses use the standard hasher instead.
 pub(crate) type FastHash = BuildHasherDefault<FastHasher>;
 
 /// Folds each word into the state with one wide multiplication.
@@ -48,7 +48,7 @@ impl Hasher for FastHasher {
         self.add(word);
     }
 
-    /// Ignores the length of an array: all keys of a table have the same.
+    /// Skips the length prefix of arrays, because all keys in a table have the same length.
     #[inline]
     fn write_usize(&mut self, _: usize) {}
 

@@ -1,5 +1,8 @@
-//! VXLAN tunnel endpoints without I/O: packet formats, forwarding, segmentation offload and
+//! Building blocks for VXLAN in user space: packet formats, forwarding, segmentation offload and
 //! encryption.
+//!
+//! Start with [`Vtep`], the tunnel endpoint of one node. It does no I/O: you pass in the frames and
+//! datagrams you receive, and it returns a [`Verdict`] that tells you what to do with each.
 //!
 //! ```text
 //!   local interface ── handle_frame(port, frame) ──▶ ┌──────┐ ──▶ Deliver: to ports of this node
@@ -9,20 +12,16 @@
 //!   configuration ── set_network(vni, Network) ────────▲
 //! ```
 //!
-//! | module | content |
-//! |---|---|
-//! | the root | [`Vtep`], which forwards the frames of isolated networks; [`Vni`], [`MacAddr`] |
-//! | [`wire`] | packet headers: Ethernet, ARP, IPv4, IPv6, ICMP, TCP, UDP, VXLAN; checksums |
-//! | [`offload`] | segmentation and coalescing of super-frames (GSO, GRO) |
-//! | [`rewrite`] | MSS clamping |
-//! | [`mtu`] | the MTU inside the tunnel |
-//! | `seal` (feature) | encryption of datagrams |
-//! | `tokio` (feature) | a driver with one UDP socket |
+//! The packet path never allocates, reads the clock or panics on network input. Its parts can also
+//! be used on their own: [`wire`] parses and writes headers, [`offload`] implements GSO and GRO,
+//! [`rewrite`] clamps the TCP MSS, and [`mtu`] computes the MTU inside a tunnel.
 //!
-//! The packet path does not allocate and reads no clock. No input from the network causes a panic.
+//! # Feature flags
 //!
-//! Without the default feature `std`, the crate needs `core` and `alloc` only, and [`Vtep`] and
-//! `seal` are missing.
+//! - `std` (default): [`Vtep`] and its types. Without it, the crate needs only `core` and `alloc`.
+//! - `seal`: the `seal` module, which encrypts datagrams using `ring`.
+//! - `serde`: serialisation of addresses, identifiers and network configuration.
+//! - `tokio`: the `tokio` module, a simple driver on one UDP socket.
 #![cfg_attr(not(feature = "std"), no_std)]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -19,7 +19,7 @@ use core::{
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct MacAddr([u8; 6]);
 
-/// The text is not a MAC address.
+/// The error returned when a string is not a valid MAC address.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("not a MAC address: expected six pairs of hexadecimal digits, as in 02:42:0a:00:00:02")]
 pub struct MacAddrError;
@@ -36,7 +36,7 @@ impl MacAddr {
         Self(octets)
     }
 
-    /// The address that Docker gives to an interface with this IPv4 address: `02:42`, then its
+    /// Derives a MAC address from an IPv4 address the way Docker does: `02:42` followed by the four
     /// octets.
     #[must_use]
     pub const fn from_ipv4(addr: Ipv4Addr) -> Self {
@@ -68,18 +68,20 @@ impl MacAddr {
     #[must_use]
     pub const fn link_local(self) -> Ipv6Addr {
         let [a, b, c, d, e, f] = self.0;
+
+        // Modified EUI-64: flip the universal/local bit and insert ff:fe in the middle.
         let interface_id = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
         Ipv6Addr::from_bits(0xfe80 << 112 | interface_id as u128)
     }
 
-    /// Whether this is a multicast address. The broadcast address is one.
+    /// Whether this is a multicast address, which includes the broadcast address.
     #[must_use]
     pub const fn is_multicast(self) -> bool {
         let [first, ..] = self.0;
         first & 1 == 1
     }
 
-    /// Whether this can be the address of an interface: neither multicast nor zero.
+    /// Whether this is a valid interface address, meaning neither multicast nor all zeros.
     #[must_use]
     pub const fn is_unicast(self) -> bool {
         let [a, b, c, d, e, f] = self.0;

@@ -7,14 +7,14 @@
 
 use crate::wire::{EthernetHeader, IpVersion, Ipv4Header, Ipv6Header, UdpHeader, VxlanHeader};
 
-/// The smallest MTU with which a link can have IPv6 ([RFC 8200 §5]).
+/// The minimum link MTU that IPv6 requires ([RFC 8200 §5]).
 ///
 /// [RFC 8200 §5]: https://www.rfc-editor.org/rfc/rfc8200#section-5
 pub const MIN_IPV6: u16 = 1280;
 
-/// The MTU inside a network, for an underlay with this MTU and IP version.
+/// Computes the MTU inside an overlay network from the underlay's MTU and IP version.
 ///
-/// Zero if the underlay's MTU is too small for a tunnel.
+/// Returns zero if the underlay MTU is too small to carry a tunnel.
 ///
 /// ```
 /// use overlay_core::{mtu, wire::IpVersion};
@@ -27,9 +27,9 @@ pub const fn inner(underlay: u16, version: IpVersion) -> u16 {
     underlay.saturating_sub(overhead(version))
 }
 
-/// The MTU inside an encrypted network (module `seal`): 32 bytes less.
+/// Computes the MTU inside an encrypted network, which is 32 bytes less than [`inner`].
 ///
-/// Zero if the underlay's MTU is too small for a tunnel.
+/// Returns zero if the underlay MTU is too small to carry a tunnel.
 ///
 /// ```
 /// use overlay_core::{mtu, wire::IpVersion};
@@ -42,7 +42,7 @@ pub const fn inner_encrypted(underlay: u16, version: IpVersion) -> u16 {
     inner(underlay, version).saturating_sub(ENCRYPTION_OVERHEAD)
 }
 
-/// Length of the outer headers without Ethernet, and of the inner Ethernet header.
+/// The bytes a tunnel adds to each packet: outer IP, UDP and VXLAN, plus the inner Ethernet header.
 const fn overhead(version: IpVersion) -> u16 {
     let ip = match version {
         IpVersion::V4 => Ipv4Header::LEN,

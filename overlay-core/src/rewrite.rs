@@ -1,7 +1,7 @@
 //! MSS clamping: lowers the maximum segment size in a TCP `SYN`, in place.
 //!
-//! The checksum is updated, not computed again ([RFC 1624]): a damaged packet stays recognisable as
-//! damaged, and the cost does not depend on the length of the payload.
+//! The checksum is updated incrementally ([RFC 1624]) rather than recomputed. That way a corrupt
+//! packet still fails its check, and the cost is independent of the payload length.
 //!
 //! [RFC 1624]: https://www.rfc-editor.org/rfc/rfc1624
 
@@ -10,11 +10,11 @@ use crate::{
     wire::{Checksum, Fragmentation, Layout, TcpFlags, TcpHeader, TcpOption, TcpSegment, protocol},
 };
 
-/// Lowers the maximum segment size in a TCP `SYN` to `max_size`, so that the packets of the
-/// connection fit into a tunnel. Returns whether it was larger.
+/// Lowers the maximum segment size in a TCP `SYN` to `max_size`, so that the connection's packets
+/// fit through a tunnel. Returns whether the frame was changed.
 ///
-/// Other frames do not change. `offload` belongs to the frame: a partial checksum does not include
-/// the option, so it is not updated.
+/// Other frames are left alone. `offload` must be the frame's offload header, because a partial
+/// checksum does not cover the options yet and must not be updated.
 ///
 /// ```
 /// use overlay_core::{offload::Offload, rewrite::clamp_mss};
@@ -53,7 +53,8 @@ pub fn clamp_mss(frame: &mut [u8], max_size: u16, offload: Offload) -> bool {
         return true;
     }
 
-    // At an odd position the bytes of the field belong to two words of the sum (RFC 1071 §2 B).
+    // At an odd offset the field straddles two checksum words, which is equivalent to swapping its
+    // bytes (RFC 1071 §2 B).
     if at.is_multiple_of(2) {
         update_checksum(segment, size, max_size);
     } else {

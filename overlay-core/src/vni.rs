@@ -2,8 +2,7 @@ use core::{fmt, num::ParseIntError, str::FromStr};
 
 /// A 24-bit VXLAN network identifier ([RFC 7348 §5]).
 ///
-/// Frames of networks with different VNIs are isolated from each other. The networks may use the
-/// same addresses.
+/// Networks with different VNIs are isolated from each other and may use overlapping addresses.
 ///
 /// ```
 /// use overlay_core::Vni;
@@ -17,7 +16,7 @@ use core::{fmt, num::ParseIntError, str::FromStr};
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Vni(u32);
 
-/// Why a number or a text is not a [`Vni`].
+/// Why a number or string is not a valid [`Vni`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -25,7 +24,7 @@ pub enum VniError {
     /// The number does not fit into 24 bits.
     #[error("VNI {value} is above the maximum of {}", Vni::MAX)]
     TooLarge { value: u32 },
-    /// The text is not a decimal number of 32 bits.
+    /// The string is not a 32-bit decimal number.
     #[error("not a VNI: {0}")]
     NotANumber(#[from] ParseIntError),
 }
@@ -37,7 +36,7 @@ impl Vni {
     /// Checks that `value` fits into 24 bits.
     ///
     /// # Errors
-    /// [`VniError::TooLarge`] from 2²⁴ on.
+    /// [`VniError::TooLarge`] if `value` is 2²⁴ or greater.
     pub const fn new(value: u32) -> Result<Self, VniError> {
         if value > Self::MAX.0 {
             Err(VniError::TooLarge { value })

@@ -35,11 +35,13 @@ pub use table::TableSizes;
 use table::Tables;
 pub use verdict::{Encapsulation, OuterHeaders, Ports, Verdict};
 
-/// The VXLAN tunnel endpoint of one node: forwards the frames of many isolated networks.
+/// The VXLAN tunnel endpoint of one node, which forwards frames for any number of isolated
+/// networks.
 ///
-/// Frames are forwarded with configured tables. ARP requests and neighbour solicitations are
-/// answered from them. A frame for an unknown address is dropped and counted; a network may instead
-/// learn and flood. Handling a frame takes a few table lookups and no allocation.
+/// By default it relies entirely on the tables you configure, both to forward frames and to answer
+/// ARP requests and neighbour solicitations. Frames for unknown addresses are dropped and counted,
+/// unless the network enables learning and flooding. Handling a frame takes a few table lookups and
+/// does not allocate.
 ///
 /// ```
 /// use std::time::Instant;
@@ -71,7 +73,7 @@ pub struct Vtep {
     stats: VtepStats,
 }
 
-/// Everything but the counters: a verdict borrows it while the counters change.
+/// Kept separate from the counters so that they can be updated while a verdict borrows the tables.
 #[derive(Debug, Default)]
 struct State {
     networks: BTreeMap<Vni, Tables>,
@@ -90,17 +92,17 @@ struct Attachment {
 }
 
 impl Vtep {
-    /// A tunnel endpoint without networks.
+    /// Creates a tunnel endpoint with no networks.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a network, or replaces its configuration. Learned entries stay unless they contradict
-    /// the new one.
+    /// Adds a network or replaces its configuration. Learned entries are kept unless they conflict
+    /// with the new configuration.
     ///
     /// # Errors
-    /// [`NetworkError`]; nothing changed.
+    /// [`NetworkError`] if the configuration is invalid. The previous one stays in effect.
     pub fn set_network(&mut self, vni: Vni, mut network: Network) -> Result<(), NetworkError> {
         let allowed_sources = std::mem::take(&mut network.allowed_sources);
         let routers = std::mem::take(&mut network.routers);
@@ -149,10 +151,11 @@ impl Vtep {
         self.state.networks.remove(&vni).is_some()
     }
 
-    /// Removes the MAC addresses that were learned from a VTEP, in all networks, and returns their
-    /// number.
+    /// Forgets the MAC addresses learned from `vtep` in all networks and returns how many were
+    /// removed.
     ///
-    /// Useful when a node fails: its tasks may start elsewhere before the entries expire.
+    /// Call this when a node fails, since its workloads may restart elsewhere before the entries
+    /// expire.
     pub fn flush_learned(&mut self, vtep: IpAddr) -> usize {
         let vtep = vtep.to_canonical();
         let mut flushed = 0;
@@ -164,8 +167,8 @@ impl Vtep {
         flushed
     }
 
-    /// Decides about a frame from a port of this node. `offload` is what the kernel left to do in
-    /// the frame.
+    /// Decides what to do with a frame from a local port. `offload` is the header that the kernel
+    /// delivered with the frame, or [`Offload::NONE`].
     ///
     /// The maximum segment size in a TCP `SYN` may be changed in place. The verdict borrows the
     /// frame.
@@ -184,8 +187,8 @@ impl Vtep {
         count(&mut self.stats, verdict)
     }
 
-    /// Decides about the payload of a datagram from the VTEP `from`. `ecn` is the field in its IP
-    /// header.
+    /// Decides what to do with a UDP payload received from the VTEP at `from`. `ecn` is the ECN
+    /// field of the outer IP header.
     ///
     /// The ECN field of the inner packet, and the maximum segment size in a TCP `SYN`, may be
     /// changed in place.
@@ -214,8 +217,7 @@ impl Vtep {
         count(&mut self.stats, verdict)
     }
 
-    /// Decides about the frame of an encrypted datagram. The other parameters are those of
-    /// [`handle_datagram`](Self::handle_datagram).
+    /// Like [`handle_datagram`](Self::handle_datagram), but for a frame that has been decrypted.
     #[cfg(feature = "seal")]
     #[inline]
     pub fn handle_opened<'a>(
@@ -264,13 +266,13 @@ impl Vtep {
         self.state.networks.keys().copied()
     }
 
-    /// The number of MAC addresses that a network knows.
+    /// Returns how many MAC addresses a network has in its tables.
     #[must_use]
     pub fn table_sizes(&self, vni: Vni) -> Option<TableSizes> {
         self.state.networks.get(&vni).map(Tables::sizes)
     }
 
-    /// Counters since the start.
+    /// Returns the cumulative counters.
     #[must_use]
     pub const fn stats(&self) -> &VtepStats {
         &self.stats
@@ -361,7 +363,7 @@ fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
     a.into_iter().chain(b).min()
 }
 
-/// The network of a datagram that is not encrypted.
+/// Reads the VNI of an unencrypted datagram.
 #[inline]
 fn parse_vni(payload: &[u8]) -> Result<Vni, DropReason> {
     match VxlanPacket::parse(payload) {

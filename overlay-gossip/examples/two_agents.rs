@@ -9,7 +9,8 @@ use overlay_gossip::{Config, Event, NetworkId, NodeName, Phase, Profile};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // Port 0: any free port. Between hosts, the second address is the one that others reach.
+    // Port 0 picks a free port. On a real network, the second address passed to `bind` is the one
+    // that other members should use to reach this one.
     let addr = "127.0.0.1:0".parse()?;
     let config_a = Config::new(NodeName::new("a")?, Profile::Fast);
     let config_b = Config::new(NodeName::new("b")?, Profile::Fast);

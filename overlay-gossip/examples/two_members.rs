@@ -1,4 +1,4 @@
-//! Two nodes without sockets: one publishes a record, the other one receives it.
+//! Drives two nodes by hand, without sockets. One publishes a record and the other receives it.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
@@ -70,7 +70,7 @@ impl Node {
         })
     }
 
-    /// Does the work of the sockets: each output of this node becomes an input of its peer.
+    /// Stands in for the network by feeding this node's outputs to its peer as inputs.
     fn send_outputs(&mut self, now: Instant, peer: &mut Self) -> Result<(), InputError> {
         let from = self.addr;
         while let Some(output) = self.membership.poll_output() {

@@ -1,13 +1,14 @@
-//! Configuration of a member, with four sets of timers.
+//! Member configuration and timing profiles.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use crate::{Key, Metadata, NodeName, ProtocolVersions};
 
-/// Configuration of a member. Start from [`Config::new`] and change fields.
+/// The configuration of a member. Start from [`Config::new`] and adjust the fields you need.
 ///
-/// The defaults in the descriptions are those of [`Profile::Lan`].
+/// The defaults given below are for [`Profile::Lan`]. Settings marked as extensions have no
+/// counterpart in memberlist; [`without_extensions`](Self::without_extensions) disables them.
 ///
 /// ```
 /// use std::time::Duration;
@@ -22,129 +23,137 @@ use crate::{Key, Metadata, NodeName, ProtocolVersions};
 pub struct Config {
     /// The member's name, unique in the cluster.
     pub name: NodeName,
-    /// Address at which other members reach this one. The driver sets it.
+    /// The address at which other members reach this one. The tokio driver fills this in.
     pub advertise: SocketAddr,
     /// Application data that all members see.
     pub metadata: Metadata,
-    /// Protocol versions to announce. [`ProtocolVersions::MEMBERLIST`].
+    /// The protocol versions to announce. Defaults to [`ProtocolVersions::MEMBERLIST`].
     pub versions: ProtocolVersions,
-    /// Keys of the cluster: the first one encrypts, all of them decrypt. Without keys, messages are
-    /// plain text, and anybody who can send a datagram can declare any member dead.
+    /// The cluster's keys. The first is used to encrypt, and all are tried when decrypting.
+    ///
+    /// Without keys, messages are sent in plaintext and anyone who can reach the port can declare
+    /// any member dead.
     pub keys: Vec<Key>,
-    /// Reject plain text when there are keys. Set it to `false` only while keys are being rolled
-    /// out.
+    /// Whether to reject plaintext when keys are configured. Disable this only while introducing
+    /// encryption to a running cluster.
     pub verify_incoming: bool,
-    /// Encrypt when there are keys. Set it to `false` only while keys are being rolled out.
+    /// Whether to encrypt when keys are configured. Disable this only while introducing encryption
+    /// to a running cluster.
     pub verify_outgoing: bool,
-    /// Label of the cluster, sent in clear text before each message; members ignore messages with
-    /// other labels. At most 255 bytes; empty: none. Needs memberlist 0.3 or later.
+    /// A cluster label of up to 255 bytes, sent unencrypted with each message. Members ignore
+    /// messages with a different label. Empty by default; labels require memberlist 0.3 or later.
     pub label: String,
-    /// Compress messages that get smaller by it. Off: compression takes more processor time than
-    /// everything else, and receivers understand both.
+    /// Whether to compress outgoing messages. Off by default, because compression costs more CPU
+    /// time than the rest of the protocol. Compressed messages are always accepted.
     pub compress: bool,
-    /// Number of this run of the node. It must be greater than in all earlier runs, as milliseconds
-    /// since 1970 are. 0: the driver takes the current time. Records of earlier generations are
-    /// stale when a newer one is seen, and removed after
-    /// [`old_generation_retention`](Self::old_generation_retention).
+    /// Identifies this run of the node, and must increase with every restart. If it is 0, the tokio
+    /// driver uses the current Unix time in milliseconds.
+    ///
+    /// When other members see a newer generation, they mark the node's older records as stale and
+    /// remove them after [`old_generation_retention`](Self::old_generation_retention).
     pub generation: u64,
 
-    /// Time between two probes. 1 s, as memberlist.
+    /// The time between probes. Defaults to 1 s, as in memberlist.
     pub probe_interval: Duration,
-    /// Time to wait for the reply to a direct ping before other members are asked to ping. 500 ms,
-    /// as memberlist.
+    /// How long to wait for a direct ping before asking other members to try. Defaults to 500 ms,
+    /// as in memberlist.
     pub probe_timeout: Duration,
-    /// Number of members that are asked to ping a member that does not reply. 3, as memberlist.
+    /// How many members are asked to ping an unresponsive one. Defaults to 3, as in memberlist.
     pub indirect_checks: usize,
-    /// Ping over TCP, too, if there is no reply over UDP. On, as memberlist.
+    /// Whether to fall back to TCP when a UDP ping times out. On by default, as in memberlist.
     pub tcp_ping: bool,
-    /// Factor for the time in which a suspect can refute. 4, as memberlist.
+    /// Scales the minimum suspicion timeout, which is the time a suspect has to prove that it is
+    /// alive. Defaults to 4, as in memberlist.
     pub suspicion_multiplier: u32,
-    /// Additional factor for that time while no other member confirms the suspicion. 6, as
-    /// memberlist.
+    /// How many times longer the suspicion timeout is while no other member has confirmed the
+    /// suspicion. Defaults to 6, as in memberlist.
     pub suspicion_max_multiplier: u32,
-    /// Number of confirmations that reduce that time to its minimum. `suspicion_multiplier - 2`, as
-    /// memberlist.
+    /// How many confirmations bring the suspicion timeout down to its minimum. Defaults to
+    /// `suspicion_multiplier - 2`, as in memberlist.
     pub expected_confirmations: u32,
-    /// Number of members, on average, that ping a suspect at once when they learn of a suspicion,
-    /// so that confirmations do not wait for their next probe. 8; memberlist: 0.
+    /// How many members, on average, ping a suspect as soon as they hear of the suspicion rather
+    /// than waiting for its turn to be probed. An extension; defaults to 8.
     pub suspicion_verifiers: u32,
-    /// Time in which a suspect can refute after [`refusal_quorum`](Self::refusal_quorum) members
-    /// had connections refused by its host: its process has ended. 500 ms; zero: refused
-    /// connections are no evidence, as in memberlist.
+    /// The suspicion timeout once [`refusal_quorum`](Self::refusal_quorum) members have had a
+    /// connection refused, which suggests that the suspect's process has exited. An extension;
+    /// defaults to 500 ms, and zero disables it.
     pub refusal_timeout: Duration,
-    /// Number of members whose connections must have been refused, at most all other members. 3.
+    /// How many members must report a refused connection, capped at the number of other members.
+    /// Defaults to 3.
     pub refusal_quorum: usize,
-    /// Number of members whose pings over UDP and TCP a suspect must have left without reply before
-    /// [`probe_failure_timeout`](Self::probe_failure_timeout) applies, at most all other members.
-    /// 4.
+    /// How many members must fail to reach a suspect over both UDP and TCP before
+    /// [`probe_failure_timeout`](Self::probe_failure_timeout) applies, capped at the number of
+    /// other members. Defaults to 4.
     pub probe_failure_quorum: usize,
-    /// Time in which a suspect can refute after it did not reply to pings of
-    /// [`probe_failure_quorum`](Self::probe_failure_quorum) members. 1.5 s; zero: never applies, as
-    /// in memberlist.
+    /// The suspicion timeout once [`probe_failure_quorum`](Self::probe_failure_quorum) members have
+    /// failed to reach the suspect. An extension; defaults to 1.5 s, and zero disables it.
     pub probe_failure_timeout: Duration,
-    /// Declare no member dead while this node receives nothing from any member, up to the longest
-    /// suspicion time: most likely its own network is down. On; memberlist does not do it.
+    /// Whether to hold off declaring members dead while this node hears from none of them, since
+    /// its own network is then the likelier culprit. The delay is limited to the maximum suspicion
+    /// timeout. An extension; on by default.
     pub detect_isolation: bool,
-    /// Compare digests of the member list with each ping, and exchange what differs. On; members
-    /// without this extension ignore it.
+    /// Whether to attach a digest of the member list to each ping and repair any differences. An
+    /// extension; on by default.
     pub anti_entropy: bool,
-    /// Number of members to keep an idle TCP connection to: it breaks at once when their process
-    /// ends. 3; memberlist: 0.
+    /// How many members to hold an idle TCP connection to, in order to notice immediately when
+    /// their process exits. An extension; defaults to 3.
     pub monitored_members: usize,
-    /// Number of members that a joining node compares its member list with, soon after the first
-    /// one has replied. 2; memberlist: 0.
+    /// How many more members a node compares its member list with shortly after joining. An
+    /// extension; defaults to 2.
     pub join_sync_peers: usize,
-    /// Largest factor by which a bad local health score extends the probe interval. 8, as
-    /// memberlist.
+    /// The maximum factor by which poor local health stretches the probe interval. Defaults to 8,
+    /// as in memberlist.
     pub max_health_factor: u32,
 
-    /// Time between two rounds of gossip. 200 ms, as memberlist.
+    /// The time between gossip rounds. Defaults to 200 ms, as in memberlist.
     pub gossip_interval: Duration,
-    /// Number of members that each round is sent to. 3, as memberlist.
+    /// How many members each round is sent to. Defaults to 3, as in memberlist.
     pub gossip_nodes: usize,
-    /// Factor for the number of times that each message is sent. 4, as memberlist.
+    /// Scales how often each message is retransmitted. Defaults to 4, as in memberlist.
     pub retransmit_multiplier: u32,
-    /// Time for which a dead member still receives gossip. 30 s, as memberlist.
+    /// How long a dead member keeps receiving gossip, which gives it a chance to refute. Defaults
+    /// to 30 s, as in memberlist.
     pub gossip_to_the_dead_time: Duration,
-    /// Time between two full exchanges over TCP, or comparisons of digests with members that
-    /// support them, in clusters of up to 32 members; it grows with the logarithm of the size. 30
-    /// s, as memberlist. Zero: never.
+    /// The time between full state exchanges over TCP, or digest comparisons with members that
+    /// support them. Above 32 members it grows logarithmically with the cluster size. Defaults to
+    /// 30 s, as in memberlist, and zero disables it.
     pub push_pull_interval: Duration,
-    /// Time between two attempts to reach a dead member or a seed that has not replied yet, so that
-    /// partitions heal. 5 s; zero: never, as memberlist.
+    /// How often to retry dead members and unresponsive seeds, so that partitions heal. An
+    /// extension; defaults to 5 s, and zero disables it.
     pub reconnect_interval: Duration,
-    /// Timeout of a TCP exchange. 10 s, as memberlist.
+    /// The timeout for a TCP exchange. Defaults to 10 s, as in memberlist.
     pub tcp_timeout: Duration,
-    /// Time for which a leaving node still gossips. 1 s.
+    /// The longest a leaving node keeps gossiping its departure. Defaults to 1 s.
     pub leave_timeout: Duration,
-    /// Time after which another address may take over the name of a dead member. Zero: at once.
-    /// memberlist never allows it by default.
+    /// How long a member must have been dead before a node at a different address may take its
+    /// name. The default of zero allows this immediately, whereas memberlist's default is never.
     pub dead_reclaim_time: Duration,
-    /// Time after which a dead member and its stale records are removed. 24 h.
+    /// How long a dead member and its stale records are kept. Defaults to 24 hours.
     pub dead_retention: Duration,
-    /// Whether messages of the application become [`Event::Message`](crate::Event::Message); not in
-    /// a member that speaks serf. Off, because the application then has to read the events as fast
-    /// as others send.
+    /// Whether to report application messages as [`Event::Message`](crate::Event::Message). Ignored
+    /// when serf is enabled. Off by default, because the application must then consume events as
+    /// fast as other members can send them.
     pub user_messages: bool,
-    /// Largest datagram to send. 1400 bytes, as memberlist.
+    /// The largest datagram to send. Defaults to 1400 bytes, as in memberlist.
     pub max_datagram_len: usize,
-    /// Largest TCP message to accept or send. 8 MiB; memberlist: 20 MiB.
+    /// The largest TCP message to accept or send. Defaults to 8 MiB (memberlist allows 20 MiB).
     pub max_stream_len: usize,
-    /// Largest number of members to store. 1 million.
+    /// The maximum number of members to track. Defaults to 1 million.
     pub max_members: usize,
 
-    /// Time for which a changed record waits for others to share a datagram with. 5 ms.
+    /// How long to delay a changed record so that it can share a datagram with others. Defaults to
+    /// 5 ms.
     pub table_batch_delay: Duration,
-    /// Time between two comparisons of the tables of each network with a random member. 2 s.
+    /// How often each network's tables are compared with a random member. Defaults to 2 s.
     pub table_sync_interval: Duration,
-    /// Time for which a withdrawn record is remembered. 10 min.
+    /// How long the tombstone of a withdrawn record is kept. Defaults to 10 minutes.
     pub tombstone_retention: Duration,
-    /// Time for which the records of an owner's earlier generation stay, marked as stale, after a
-    /// newer generation was seen: the owner can publish again those that are still valid. 10 s.
+    /// How long a restarted owner's old records are kept, marked as stale, so that it has time to
+    /// republish those that are still valid. Defaults to 10 s.
     pub old_generation_retention: Duration,
-    /// Largest number of records to store. 1 million.
+    /// The maximum number of records to store. Defaults to 1 million.
     pub max_records: usize,
-    /// Largest value of a record. 64 KiB.
+    /// The maximum length of a record's value. Defaults to 64 KiB.
     pub max_value_len: usize,
     /// A rule of the protocol to violate, to test the simulator's checks.
     #[cfg(feature = "sim-hooks")]
@@ -177,7 +186,7 @@ pub enum ProtocolRule {
     SyncTables,
 }
 
-/// A set of timers.
+/// Timing presets for different kinds of network.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "lowercase"))]
@@ -190,13 +199,13 @@ pub enum Profile {
     Wan,
     /// memberlist's defaults for the loopback interface.
     Local,
-    /// For a LAN, with twice the traffic: a silent member is dead after 2 to 3 s, one whose host
-    /// refuses connections after about 1 s.
+    /// Faster failure detection on a LAN, at twice the traffic. An unresponsive member is declared
+    /// dead after 2 to 3 s, or after about 1 s if its host refuses connections.
     Fast,
 }
 
 impl Config {
-    /// The timers of a profile for a member of this name.
+    /// Creates the configuration for the member `name`, with the timings of `profile`.
     #[must_use]
     pub fn new(name: NodeName, profile: Profile) -> Self {
         let lan = Self::lan(name);
@@ -249,7 +258,8 @@ impl Config {
         }
     }
 
-    /// Turns off everything that memberlist does not do.
+    /// Disables our extensions to the membership protocol, so that the node behaves like
+    /// memberlist.
     #[must_use]
     pub fn without_extensions(self) -> Self {
         Self {

@@ -1,9 +1,9 @@
-//! The hash of digests.
+//! The hash function used for digests.
 
 use std::hash::Hasher as _;
 
-/// FNV-1a over the parts, with a final mix. All nodes compute the same value. It does not resist
-/// attackers, who would need a key of the cluster to send anything.
+/// Hashes `parts` with FNV-1a, giving the same result on every node. The hash is not
+/// collision-resistant; we rely on the cluster key to keep attackers out.
 pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
     let mut hasher = fnv::FnvHasher::default();
     for part in parts {
@@ -11,7 +11,7 @@ pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
         hasher.write_u8(0xff);
     }
 
-    // MurmurHash3's finalizer. The high bits of FNV depend little on the last bytes.
+    // FNV's high bits barely depend on the last few bytes, so finish with MurmurHash3's mixer.
     let mut h = hasher.finish();
     h = (h ^ (h >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     h = (h ^ (h >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

@@ -1,4 +1,4 @@
-//! Keys of the cluster.
+//! Cluster encryption keys.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 /// A secret that all members share: 16 bytes (AES-128), 32 (AES-256) or, with the feature `aes192`,
 /// 24 (AES-192).
 ///
-/// `Debug` does not print it.
+/// The secret is omitted from `Debug` output.
 ///
 /// ```
 /// use overlay_gossip::Key;
@@ -23,18 +23,18 @@ use base64::prelude::BASE64_STANDARD;
 #[cfg_attr(feature = "serde", serde(try_from = "String", into = "String"))]
 pub struct Key(Vec<u8>);
 
-/// Why bytes are not a key.
+/// Why a key is invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// No version of AES has keys of this length.
+    /// The length is not a valid AES key size.
     #[error("a key has 16, 24 or 32 bytes, not {len}")]
     #[expect(missing_docs, reason = "the message names the field")]
     Length { len: usize },
-    /// The feature `aes192` is off.
+    /// The key is 24 bytes long, but the `aes192` feature is disabled.
     #[error("a key of 24 bytes needs the feature aes192")]
     NoAes192,
-    /// The text is not base64.
+    /// The string is not valid base64.
     #[error("not base64")]
     Base64,
 }
@@ -44,8 +44,8 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// [`KeyError::Length`] unless there are 16, 24 or 32 bytes; [`KeyError::NoAes192`] for 24
-    /// without the feature `aes192`.
+    /// [`KeyError::Length`] unless the key is 16, 24 or 32 bytes long, or [`KeyError::NoAes192`]
+    /// for a 24-byte key without the `aes192` feature.
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, KeyError> {
         let bytes = bytes.as_ref();
         match bytes.len() {
@@ -60,7 +60,7 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// [`KeyError::Base64`], and those of [`new`](Self::new).
+    /// [`KeyError::Base64`], or any error from [`new`](Self::new).
     pub fn from_base64(text: &str) -> Result<Self, KeyError> {
         let bytes = BASE64_STANDARD
             .decode(text.trim())

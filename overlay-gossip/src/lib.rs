@@ -1,4 +1,5 @@
-//! SWIM cluster membership, compatible with HashiCorp memberlist, and replicated tables.
+//! Cluster membership and failure detection using SWIM, compatible with HashiCorp memberlist.
+//! Members can also publish small records, which gossip replicates to the others.
 //!
 //! ```text
 //!   sockets ── handle_input(now, Input) ──▶ ┌─────────────────────┐
@@ -8,18 +9,17 @@
 //!                                           └─────────────────────┘
 //! ```
 //!
-//! [`Membership`] is a state machine without sockets, clock and threads. The feature `tokio` adds
-//! `tokio::Agent`, which runs it.
+//! Most applications use `tokio::Agent`, which runs a member on real sockets. Underneath is
+//! [`Membership`], a state machine without I/O that you can drive yourself. [`wire`] has the codec.
 //!
-//! | module | content |
-//! |---|---|
-//! | the root | the state machine, its members, and replicated tables: records with one owner each, distributed in their network |
-//! | [`wire`] | the wire format: messages, compression, encryption, streams |
-//! | `tokio` | the driver (feature `tokio`) |
-//! | `serf` | serf's protocol above the membership (feature `serf`) |
+//! # Feature flags
 //!
-//! With the feature `tracing`, the crate logs changes of members, and for each suspicion and death
-//! its evidence.
+//! - `tokio`: `tokio::Agent`.
+//! - `serf`: the `serf` module, for joining clusters of serf agents.
+//! - `serde`: serialisation of members, records and other data types.
+//! - `tracing`: logs membership changes and the evidence behind each suspected failure.
+//! - `aes192`: support for 24-byte keys.
+//! - `sim-hooks`: hooks for this project's simulator; not part of the public API.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -5,19 +5,20 @@ use std::net::SocketAddr;
 
 use crate::{Metadata, NodeName};
 
-/// A member of the cluster, as this node knows it.
+/// This node's view of a cluster member.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Member {
-    /// Its name.
+    /// The member's unique name.
     pub name: NodeName,
-    /// Its address for UDP and TCP.
+    /// The address it listens on, for both UDP and TCP.
     pub addr: SocketAddr,
-    /// Its state.
+    /// Its last known state.
     pub state: MemberState,
-    /// Version of the member's messages that it is alive. Only the member raises it.
+    /// A counter that orders claims about the member. Only the member itself increments it, for
+    /// example to refute a suspicion.
     pub incarnation: u32,
-    /// Its application data.
+    /// The application data it has announced.
     pub metadata: Metadata,
     /// Its protocol versions.
     pub versions: ProtocolVersions,
@@ -30,11 +31,12 @@ pub struct Member {
 pub enum MemberState {
     /// The member replies to pings.
     Alive,
-    /// The member did not reply. It becomes dead unless it refutes that in time.
+    /// The member failed a probe, and will be declared dead unless it refutes the suspicion in
+    /// time.
     Suspect,
     /// The member did not refute the suspicion.
     Dead,
-    /// The member has announced that it leaves.
+    /// The member has left gracefully.
     Left,
 }
 

@@ -21,21 +21,21 @@ use bytes::Bytes;
 #[cfg_attr(feature = "serde", serde(try_from = "Bytes", into = "Bytes"))]
 pub struct Metadata(Bytes);
 
-/// Why bytes are not the metadata of a member.
+/// Why metadata was rejected.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the message names the fields")]
 #[non_exhaustive]
 pub enum MetadataError {
-    /// Members ignore messages with longer metadata, as in memberlist.
+    /// The metadata exceeds [`Metadata::MAX_LEN`], so other members would ignore it.
     #[error("the metadata has {len} bytes; {max} are allowed")]
     TooLong { len: usize, max: usize },
 }
 
 impl Metadata {
-    /// The largest length, as in memberlist.
+    /// The maximum length in bytes, as in memberlist.
     pub const MAX_LEN: usize = 512;
 
-    /// Checks the length.
+    /// Wraps `bytes` after checking their length.
     ///
     /// # Errors
     ///

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// The name of a member, unique in its cluster: 1 to 255 bytes, no control characters.
 ///
-/// Clones share the text.
+/// Cloning is cheap, because the string is reference-counted.
 ///
 /// ```
 /// use overlay_gossip::NodeName;
@@ -24,21 +24,21 @@ pub struct NodeName(Arc<str>);
 
 /// The identifier of a network with replicated tables: 1 to 255 bytes, no control characters.
 ///
-/// Clones share the text.
+/// Cloning is cheap, because the string is reference-counted.
 #[derive(Clone, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(try_from = "String", into = "String"))]
 pub struct NetworkId(Arc<str>);
 
-/// Why a text is not a name.
+/// Why a string is not a valid name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// The text is empty or too long.
+    /// The name is empty or too long.
     #[error("a name has 1 to {MAX_NAME_LEN} bytes, not {len}")]
     #[expect(missing_docs, reason = "the message names the field")]
     Length { len: usize },
-    /// The text has control characters, which could falsify logs.
+    /// The name contains control characters, which could be used to forge log lines.
     #[error("a name must not contain control characters")]
     Control,
 }
@@ -46,8 +46,8 @@ pub enum NameError {
 pub(crate) const MAX_NAME_LEN: usize = 255;
 
 impl NetworkId {
-    /// The network that all nodes belong to. Its id is empty; it stores to which networks the nodes
-    /// are attached.
+    /// The implicit network that every node belongs to. It has an empty id, and its records track
+    /// which other networks each node has joined.
     pub(crate) fn cluster() -> Self {
         Self(Arc::from(""))
     }
@@ -64,7 +64,7 @@ macro_rules! impl_name {
             ///
             /// # Errors
             ///
-            /// [`NameError`] when the text is empty, too long, or contains control characters.
+            /// [`NameError`] if the name is empty, too long, or contains control characters.
             pub fn new(name: impl AsRef<str>) -> Result<Self, NameError> {
                 let name = name.as_ref();
                 if name.is_empty() || name.len() > MAX_NAME_LEN {
@@ -76,7 +76,7 @@ macro_rules! impl_name {
                 Ok(Self(Arc::from(name)))
             }
 
-            /// The text.
+            /// Returns the name as a string slice.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0

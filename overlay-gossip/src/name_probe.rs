@@ -1,4 +1,4 @@
-//! Finds out whether a member with this node's name runs at an address, without joining.
+//! Checks whether a member with this node's name is running at an address, without joining.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -9,9 +9,11 @@ use crate::wire::Decoder;
 use crate::wire::message::{IpBytes, Message, Ping, Source};
 use crate::wire::packet::Envelope;
 
-/// A ping for the name in a [`Config`]. Only a member with that name replies, and no member list
-/// changes. A node that finds itself at a new address can thus tell whether it has moved or is a
-/// copy. The member that replies gets [`Event::NameProbed`](crate::Event::NameProbed).
+/// A ping that is only answered by a member with our own name.
+///
+/// A node that starts up with a new address can send this to its old one to learn whether it has
+/// moved or is a clone. The probe changes no member list, but the member that answers it emits
+/// [`Event::NameProbed`](crate::Event::NameProbed).
 ///
 /// ```
 /// use std::time::Instant;
@@ -39,13 +41,15 @@ pub struct NameProbe {
 }
 
 impl NameProbe {
-    /// Uses the name, the keys and the label of `config`. Each probe needs another seed.
+    /// Creates a probe from the name, keys and label in `config`. Use a fresh seed each time,
+    /// because it determines the nonce.
     pub fn new(config: &Config, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let envelope = Envelope::new(&config.keys, &config.label);
         let seq = rng.random();
 
-        // The address is that of no member, so the reply goes to the source of the datagram.
+        // Use a return address that belongs to no member, so that the receiver falls back to the
+        // datagram's real source.
         let nowhere = IpBytes::new([0, 0, 0, 0].into());
         let source = Source {
             addr: nowhere.as_slice(),
@@ -61,7 +65,7 @@ impl NameProbe {
         }
     }
 
-    /// The datagram to send. It can be sent again.
+    /// The datagram to send. It is safe to retransmit.
     pub fn datagram(&self) -> &[u8] {
         &self.datagram
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::NodeName;
 
-/// Data for the state machine. Untrusted.
+/// Untrusted input from the network.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
     /// A datagram arrived.
@@ -31,7 +31,7 @@ pub enum Input<'a> {
     Replied {
         /// The id of the action.
         id: DialId,
-        /// The complete reply; empty if the action wanted none.
+        /// The complete reply, or empty if none was requested.
         payload: &'a [u8],
     },
     /// An [`Action::Dial`] has failed.
@@ -43,14 +43,14 @@ pub enum Input<'a> {
     },
 }
 
-/// What the caller has to send, to know or to do.
+/// Something for the driver to handle.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Send a datagram; it may be lost.
     Transmit(Transmit),
     /// Something happened; callers may ignore it.
     Event(Event),
-    /// Do something.
+    /// A TCP operation that the driver must perform.
     Action(Action),
 }
 
@@ -66,10 +66,10 @@ pub struct Transmit {
 /// Something that the caller must do.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Action {
-    /// Connect over TCP, write the payload and, if `reply` is set, read one message. Answer with
-    /// [`Input::Replied`] or [`Input::DialFailed`].
+    /// Connect over TCP, write the payload and, if `reply` is set, read one message. Report the
+    /// outcome with [`Input::Replied`] or [`Input::DialFailed`].
     Dial {
-        /// The answer must have the same id.
+        /// The id to use when reporting the outcome.
         id: DialId,
         /// Destination address.
         to: SocketAddr,
@@ -80,11 +80,11 @@ pub enum Action {
         /// Timeout of the complete exchange.
         timeout: Duration,
     },
-    /// Write the reply to an [`Input::Request`] and close the connection. Needs no answer.
+    /// Write the reply to an [`Input::Request`] and close the connection. No outcome is reported.
     Reply {
         /// The id of the request.
         id: StreamId,
-        /// The message to write; empty: close the connection without a reply.
+        /// The message to write. If it is empty, just close the connection.
         payload: Bytes,
     },
 }
@@ -115,7 +115,7 @@ pub enum DialError {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A member is alive: a new one, or one that was dead or had left.
+    /// A member has joined, or has returned after dying or leaving.
     MemberUp {
         /// Its name.
         name: NodeName,
@@ -127,7 +127,7 @@ pub enum Event {
     AddrChanged {
         /// Its name.
         name: NodeName,
-        /// Its address until now.
+        /// Its previous address.
         old_addr: SocketAddr,
         /// Its new address.
         addr: SocketAddr,
@@ -139,7 +139,7 @@ pub enum Event {
         /// Its address.
         addr: SocketAddr,
     },
-    /// A member is suspected to be dead. It can refute that.
+    /// A member is suspected to have failed, but still has time to refute.
     MemberSuspect {
         /// The suspect.
         name: NodeName,
@@ -172,14 +172,14 @@ pub enum Event {
         /// Address of the other node.
         claimed: SocketAddr,
     },
-    /// A node with the name of this one has asked whether this one runs, see
+    /// Another node with our name has checked whether we are running; see
     /// [`NameProbe`](crate::NameProbe).
     NameProbed {
         /// The source of its datagram.
         from: SocketAddr,
     },
-    /// A member has called [`send_message`](crate::Membership::send_message). As in memberlist, the
-    /// sender is not known.
+    /// A member sent us a message with [`send_message`](crate::Membership::send_message). As in
+    /// memberlist, the sender is not identified.
     Message {
         /// The message.
         payload: Bytes,
@@ -191,7 +191,7 @@ pub enum Event {
         /// Number of members in its list.
         members: usize,
     },
-    /// A seed could not be joined. This node tries again.
+    /// Joining through a seed failed and will be retried.
     JoinFailed {
         /// The seed.
         peer: SocketAddr,
@@ -210,7 +210,7 @@ pub enum Event {
         /// Its name.
         name: NodeName,
     },
-    /// An event of serf (feature `serf`).
+    /// An event from the serf layer.
     #[cfg(feature = "serf")]
     Serf(crate::serf::Event),
     /// This node has left the cluster and sends nothing more.
@@ -226,11 +226,11 @@ pub enum Evidence {
         /// Number of members that suspected it, up to
         /// [`Config::expected_confirmations`](crate::Config) plus one.
         suspected_by: usize,
-        /// Number of members whose pings over UDP and TCP it left without reply.
+        /// Number of members that failed to reach it over both UDP and TCP.
         probed_by: usize,
     },
-    /// Its host refused connections, or connections to it were lost: the process has ended, or the
-    /// host is silent.
+    /// Connections to the member were refused or lost, because its process has exited or its host
+    /// is unreachable.
     ConnectionRefused {
         /// Number of members whose connections were refused.
         reports: usize,

@@ -1,6 +1,6 @@
 //! Counters.
 
-/// Counters since the start of a node, and current sizes.
+/// A node's cumulative counters and current sizes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(default))]
@@ -14,14 +14,14 @@ pub struct Stats {
     pub datagrams_out: u64,
     /// Bytes of datagrams sent.
     pub bytes_out: u64,
-    /// Datagrams and streams that no key decrypts, or that are plain text although keys are
+    /// Datagrams and streams that could not be decrypted, or were plaintext although keys are
     /// configured.
     pub undecryptable: u64,
     /// Datagrams and streams with the label of another cluster.
     pub wrong_label: u64,
     /// Datagrams, streams and messages that violate the format.
     pub malformed: u64,
-    /// Messages of unknown type, for another node, or without effect for another reason.
+    /// Messages that were ignored, for example because of an unknown type or a different recipient.
     pub ignored: u64,
     /// Members probed.
     pub probes: u64,
@@ -37,12 +37,13 @@ pub struct Stats {
     pub dials_failed: u64,
     /// TCP exchanges accepted.
     pub streams_in: u64,
-    /// TCP connections closed at once because too many were open.
+    /// Incoming TCP connections rejected because too many were open.
     pub streams_refused: u64,
-    /// Local health score: 0 is healthy; it grows when probes fail for reasons on this side.
+    /// The Lifeguard health score. It is 0 when healthy, and rises when this node seems to be the
+    /// cause of failed probes.
     pub health_score: u32,
-    /// The factor by which the tables are slowed down because this member of a large cluster has to
-    /// wait for a processor: 1 to 6.
+    /// The factor, from 1 to 6, by which table replication is throttled because this node is short
+    /// of CPU time. Only applies in large clusters.
     pub slowdown: u32,
     /// Members that are alive or suspect, including this node.
     pub members_up: usize,

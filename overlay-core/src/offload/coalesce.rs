@@ -7,29 +7,31 @@ use super::{
 };
 use crate::wire::{Checksum, IpVersion, Layout, TcpFlags, protocol};
 
-/// Which checksum proves that a received frame is undamaged.
+/// Which checksum is relied on to detect corruption in a received frame.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum VerifiedChecksum {
-    /// The TCP or UDP checksum of the frame, which [`Coalescer`] verifies. A partial checksum is
-    /// accepted: a frame that has passed only local interfaces (veth) may have one.
+    /// [`Coalescer`] verifies the frame's own TCP or UDP checksum. It also accepts a partial
+    /// checksum, which is normal for frames that have only crossed virtual interfaces such as veth.
     Inner,
-    /// The checksum of the outer datagram, or its authentication tag. The caller has verified it;
-    /// the checksum of the frame is not computed.
+    /// The caller has already verified the outer datagram's checksum or authentication tag, so the
+    /// inner checksum is skipped.
     Outer,
 }
 
-/// Joins received frames of one flow to a super-frame (generic receive offload).
+/// Merges consecutive frames of one flow into a super-frame (generic receive offload).
 ///
-/// Frames are not copied: the caller passes the position of each one, and gets the positions of the
-/// payload back. TCP and UDP packets are returned with [`Offload::checksum`] set, so the receiving
-/// kernel does not verify their checksum again. Other frames are returned unchanged. The order of
-/// frames never changes.
+/// Payloads are never copied: the caller says where each frame is stored and receives a list of
+/// buffer ranges in return. TCP and UDP packets come back with [`Offload::checksum`] set, so that
+/// the kernel does not verify them a second time. Other frames pass through unchanged, and frames
+/// are never reordered.
 ///
-/// Frames are joined if their addresses, ports, hop limit, traffic class and flow label are equal,
-/// for TCP also acknowledgement, window and options, and if the sequence number continues. `PSH`, a
-/// shorter payload and the size limits (64 segments, 65535 bytes) end a super-frame. IPv4
-/// identifications must be consecutive, except in packets that must not be fragmented, where they
-/// have no meaning ([RFC 6864 §4.1]).
+/// Frames are merged when their addresses, ports, hop limit, traffic class and flow label match.
+/// TCP segments must also be contiguous and agree on acknowledgement number, window and options.
+/// IPv4 identifications must be consecutive unless Don't Fragment is set, in which case the field
+/// is meaningless ([RFC 6864 §4.1]).
+///
+/// A super-frame is complete after a segment with `PSH` or a shorter payload, or once it reaches 64
+/// segments or 65535 bytes.
 ///
 /// ```
 /// use overlay_core::offload::{Coalescer, Offload, PushOutcome, VerifiedChecksum};
@@ -57,26 +59,26 @@ pub struct Coalescer {
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[must_use]
 pub enum PushOutcome {
-    /// It is the first frame of a new super-frame.
+    /// The frame started a new super-frame.
     Started,
-    /// It was joined to the frames before it.
+    /// The frame was appended to the pending super-frame.
     Joined,
-    /// It was not added, because it cannot be joined to the frames before it.
-    /// [`take`](Coalescer::take) these, then push it again.
+    /// The frame cannot be merged with the pending ones and was not added. Call
+    /// [`take`](Coalescer::take), then push it again.
     FlushFirst,
-    /// It was dropped, because its checksum is wrong.
+    /// The frame was dropped because of a bad checksum.
     BadChecksum,
 }
 
-/// Joined frames. To pass them to the kernel, write `offload`, `headers` and all parts of `payload`
-/// with one call.
+/// The result of coalescing. Pass it to the kernel by writing `offload`, `headers` and every part
+/// of `payload` in one vectored write.
 #[derive(Clone, Copy, Debug)]
 pub struct SuperFrame<'c> {
-    /// The header for the kernel.
+    /// The offload header that the kernel expects before the frame.
     pub offload: Offload,
     /// The packet headers; empty if `payload` is one complete frame.
     pub headers: &'c [u8],
-    /// One part for each joined frame; empty for a packet without payload.
+    /// One range per merged frame. A packet without payload has an empty range.
     pub payload: &'c [BufferRange],
 }
 
@@ -92,12 +94,12 @@ pub struct BufferRange {
 }
 
 impl Coalescer {
-    /// The greatest length of an IP packet with [`with_big_tcp`](Self::with_big_tcp), in bytes.
+    /// The maximum IP packet length with [`with_big_tcp`](Self::with_big_tcp), in bytes.
     pub const BIG_TCP_MAX_LEN: usize = 256 << 10;
-    /// The greatest number of frames in such a packet.
+    /// The maximum number of segments in a BIG TCP packet.
     pub const BIG_TCP_MAX_SEGMENTS: usize = 192;
 
-    /// An empty coalescer.
+    /// Creates an empty coalescer.
     #[must_use]
     pub fn new(verified: VerifiedChecksum) -> Self {
         Self {
@@ -110,7 +112,8 @@ impl Coalescer {
         }
     }
 
-    /// Does not join UDP datagrams. TAP devices accept super-frames of UDP only since Linux 6.2.
+    /// Disables coalescing for UDP. Use this with TAP devices before Linux 6.2, which reject UDP
+    /// super-frames.
     #[must_use]
     pub fn without_udp(self) -> Self {
         Self {
@@ -119,9 +122,10 @@ impl Coalescer {
         }
     }
 
-    /// Joins TCP over IPv4 up to [`BIG_TCP_MAX_LEN`](Self::BIG_TCP_MAX_LEN), also after `PSH`. A
-    /// packet of more than 65535 bytes has the total length 0. Linux accepts this since 6.3 ([BIG
-    /// TCP]).
+    /// Coalesces TCP over IPv4 up to [`BIG_TCP_MAX_LEN`](Self::BIG_TCP_MAX_LEN), even across `PSH`.
+    ///
+    /// Packets longer than 65535 bytes have their total length field set to 0, which requires Linux
+    /// 6.3 or later ([BIG TCP]).
     ///
     /// [BIG TCP]: https://lwn.net/Articles/884104/
     #[must_use]
@@ -134,7 +138,8 @@ impl Coalescer {
         }
     }
 
-    /// Adds a frame, which starts at `offset` in the caller's buffer with the number `buffer`.
+    /// Adds a frame. `buffer` and `offset` identify where the caller stores it, and are used to
+    /// build the [`BufferRange`] of its payload.
     #[inline]
     pub fn push(&mut self, buffer: u32, offset: usize, frame: &[u8]) -> PushOutcome {
         match &self.state {
@@ -145,13 +150,13 @@ impl Coalescer {
         }
     }
 
-    /// Whether there is no frame.
+    /// Whether no frames are pending.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         matches!(self.state, State::Empty)
     }
 
-    /// Returns the joined frames. The coalescer is empty afterwards.
+    /// Returns the pending super-frame, leaving the coalescer empty.
     #[inline]
     pub fn take(&mut self) -> Option<SuperFrame<'_>> {
         match core::mem::replace(&mut self.state, State::Empty) {
@@ -268,30 +273,32 @@ enum State {
     Empty,
     /// One frame that is returned unchanged.
     Single,
-    /// A TCP or UDP packet, and those that were joined to it.
+    /// One or more TCP or UDP packets of the same flow.
     Joining(Joined),
 }
 
 #[derive(Clone, Debug)]
 struct Joined {
-    /// Of the first frame.
+    /// The layout of the first frame.
     layout: Layout,
     big_tcp: bool,
     /// No further frame can be joined.
     is_complete: bool,
-    /// Length of the payload of the first frame. Only the last may have a shorter one.
+    /// Payload length of the first frame. All others must match it, except that the last may be
+    /// shorter.
     segment_size: usize,
     /// Length of the joined IP packet.
     packet_len: usize,
-    /// Expected in the next frame, as the identification.
+    /// The TCP sequence number expected in the next frame.
     sequence: u32,
+    /// The IPv4 identification expected in the next frame.
     identification: u16,
-    /// All flags of all frames.
+    /// The union of the TCP flags seen so far.
     flags: TcpFlags,
 }
 
 impl Joined {
-    /// Whether the packet has the expected numbers, and a length that fits.
+    /// Whether `packet` is next in sequence and still fits into the super-frame.
     #[inline]
     fn is_continued_by(&self, packet: &Packet) -> bool {
         let first = &self.layout;
@@ -316,11 +323,12 @@ impl Joined {
         let is_next = packet.sequence == self.sequence
             && (packet.dont_fragment || packet.identification == self.identification);
 
-        // Segmentation gives `CWR` only to the first segment, so a later one would lose it.
+        // If the super-frame is segmented again, only its first segment keeps `CWR`, so merging a
+        // later packet with that flag would lose it.
         fits && is_next && !packet.flags.intersects(UNJOINABLE | TcpFlags::CWR)
     }
 
-    /// Changes the headers of the first frame to those of the super-frame.
+    /// Rewrites the first frame's headers so that they describe the whole super-frame.
     fn write_headers(&self, headers: &mut [u8], count: usize) -> Offload {
         let Layout {
             transport,
@@ -359,7 +367,7 @@ impl Joined {
             }
         };
 
-        // The checksum stays partial, so the payload does not have to be summed up.
+        // Leave the checksum partial, which saves a pass over the payload.
         let pseudo_sum = self
             .layout
             .pseudo_header(headers)
@@ -390,7 +398,7 @@ impl Joined {
 /// An unfragmented TCP or UDP packet with a checksum and without IP options.
 struct Packet {
     layout: Layout,
-    /// Of TCP, as `flags` and `reserved`; zero for UDP.
+    /// The TCP sequence number. This, `flags` and `reserved` are zero for UDP.
     sequence: u32,
     flags: TcpFlags,
     /// The reserved bits of the TCP header.
@@ -470,8 +478,8 @@ impl Packet {
             .wrapping_add(u32::try_from(len).unwrap_or(u32::MAX))
     }
 
-    /// Whether the packet belongs to the flow of `headers`: all fields are equal that must be so in
-    /// a super-frame.
+    /// Whether the packet matches `headers` in every field that must be constant within a
+    /// super-frame.
     #[inline]
     fn has_same_headers(&self, headers: &[u8], frame: &[u8]) -> bool {
         let Layout {

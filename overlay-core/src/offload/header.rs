@@ -1,5 +1,7 @@
-/// What the kernel left to do in a frame: the `struct virtio_net_hdr` ([VIRTIO 1.2 §5.1.6]) in
-/// front of each frame of a TAP device or packet socket.
+/// Describes the checksum and segmentation work still to be done on a frame.
+///
+/// This is the `struct virtio_net_hdr` ([VIRTIO 1.2 §5.1.6]) that precedes each frame on a TAP
+/// device or packet socket.
 ///
 /// ```text
 ///   0       1          2            4          6             8              10
@@ -26,13 +28,13 @@ pub struct Offload {
 
 /// A checksum field that holds only the sum of the pseudo header.
 ///
-/// To complete it, the complement of the sum from `start` to the end of the frame is written into
+/// To complete it, sum everything from `start` to the end of the frame and store the complement in
 /// the field.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PartialChecksum {
-    /// Start of the data to sum up, counted from the start of the frame.
+    /// Offset from the start of the frame at which checksumming begins.
     pub start: u16,
-    /// Position of the field, counted from `start`.
+    /// Offset of the checksum field, relative to `start`.
     pub offset: u16,
 }
 
@@ -41,11 +43,11 @@ pub struct PartialChecksum {
 pub struct Segmentation {
     /// Protocol of the super-frame.
     pub kind: SegmentKind,
-    /// Bytes of payload in each segment. The last one may have fewer. Not zero.
+    /// Payload bytes per segment; the last segment may be shorter. Must not be zero.
     pub size: u16,
-    /// Length of the headers. Only a hint in headers from the kernel.
+    /// Length of the headers. When it comes from the kernel, this is only a hint.
     pub header_len: u16,
-    /// Only the first segment gets the TCP flag `CWR`.
+    /// The TCP `CWR` flag is set, and must be kept on the first segment only.
     pub ecn: bool,
 }
 
@@ -74,7 +76,7 @@ pub enum OffloadError {
 }
 
 impl Offload {
-    /// Nothing is left to do.
+    /// An ordinary frame that needs no further work.
     pub const NONE: Self = Self {
         checksum: None,
         segmentation: None,

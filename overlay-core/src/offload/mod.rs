@@ -1,6 +1,7 @@
 //! Segmentation and coalescing of super-frames (GSO and GRO).
 //!
-//! A super-frame is a frame of up to 64 KiB that stands for many packets of one flow.
+//! A *super-frame* is a frame of up to 64 KiB that represents many packets of one flow. Exchanging
+//! super-frames with the kernel takes far fewer system calls than handling each packet separately.
 //!
 //! ```text
 //!   local interface ──▶ [Offload │ headers │ payload .................]   one read
@@ -13,8 +14,8 @@
 //!   local interface ◀── [Offload │ headers │ payload .................]   one write
 //! ```
 //!
-//! Both functions write headers only. Payload is not copied: it is returned as ranges of the
-//! buffers that hold it.
+//! Both directions only write headers. The payload stays where it is and is returned as ranges of
+//! the caller's buffers.
 
 use crate::wire::EthernetHeader;
 
@@ -26,11 +27,11 @@ pub use coalesce::{BufferRange, Coalescer, PushOutcome, SuperFrame, VerifiedChec
 pub use header::{Offload, OffloadError, PartialChecksum, SegmentKind, Segmentation};
 pub use segment::{SegmentChecksums, SegmentError, Segments, segment};
 
-/// The most bytes of headers that a super-frame may have. Enough for Ethernet, IPv4 and TCP with
-/// all options.
+/// The maximum combined header length of a super-frame, enough for Ethernet, IPv4 and TCP with full
+/// options.
 pub const MAX_HEADER_LEN: usize = 192;
 
-/// The most segments in a coalesced super-frame: the limit of older kernels for UDP.
+/// The maximum number of segments to coalesce. Older kernels accept no more than this for UDP.
 const MAX_SEGMENTS: usize = 64;
 /// Start of the IP header in a frame.
 const IP_HEADER: usize = EthernetHeader::LEN;
@@ -38,7 +39,8 @@ const IP_HEADER: usize = EthernetHeader::LEN;
 const TCP_CHECKSUM: u16 = 16;
 const UDP_CHECKSUM: u16 = 6;
 
-/// Writes bytes into a header. Writes nothing if they do not fit, which callers rule out.
+/// Writes `bytes` at offset `at`. Callers have checked the bounds; an out-of-range write is ignored
+/// so that the packet path cannot panic.
 #[inline]
 fn put<const N: usize>(header: &mut [u8], at: usize, bytes: [u8; N]) {
     if let Some(place) = header.get_mut(at..).and_then(<[u8]>::first_chunk_mut) {

@@ -17,8 +17,8 @@ pub enum SegmentChecksums {
     /// coalesce frames with [`VerifiedChecksum::Outer`](super::VerifiedChecksum::Outer), as in
     /// encrypted networks.
     ///
-    /// A checksum that the receiver could not recognise as partial is completed nevertheless: any
-    /// that is not the one of the frame's own TCP or UDP header.
+    /// The receiver can only recognise a partial checksum in the frame's own TCP or UDP header, so
+    /// any other checksum is completed regardless.
     Partial,
 }
 
@@ -28,7 +28,7 @@ pub enum SegmentChecksums {
 pub struct Segments<'f> {
     frame: &'f [u8],
     headers: Headers,
-    /// Bytes that are written for each segment.
+    /// Length of the headers written for each segment.
     header_len: usize,
     /// End of the last segment's payload.
     end: usize,
@@ -39,7 +39,7 @@ pub struct Segments<'f> {
     next: usize,
 }
 
-/// Why a frame cannot be segmented: it is damaged, or the [`Offload`] does not match.
+/// Why a frame cannot be segmented: it is malformed or does not match its [`Offload`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -47,7 +47,7 @@ pub enum SegmentError {
     /// The frame does not carry IP, or a header is invalid.
     #[error(transparent)]
     Layout(#[from] LayoutError),
-    /// The packet has another protocol than the segmentation.
+    /// The packet's protocol does not match the requested kind of segmentation.
     #[error("segmentation {kind:?} does not match an {version} packet of protocol {protocol}")]
     KindMismatch {
         kind: SegmentKind,
@@ -63,16 +63,16 @@ pub enum SegmentError {
     /// The headers are longer than [`MAX_HEADER_LEN`].
     #[error("{len} bytes of headers; at most {MAX_HEADER_LEN} are supported")]
     HeadersTooLong { len: usize },
-    /// The partial checksum is not where the packet has its checksum.
+    /// The partial checksum's offsets do not point at the packet's checksum field.
     #[error("no checksum field at {start} + {offset} in a frame of {len} bytes")]
     ChecksumPosition { start: u16, offset: u16, len: usize },
 }
 
-/// Cuts a super-frame into the frames that it stands for (generic segmentation offload).
+/// Splits a super-frame into individual frames (generic segmentation offload).
 ///
-/// Each segment gets its own lengths, IPv4 identification, sequence number and checksums. Only the
-/// last one keeps `FIN` and `PSH`, only the first one `CWR`. A frame without segmentation is
-/// returned as one segment.
+/// Lengths, IPv4 identification, sequence number and checksums are updated for each segment. `FIN`
+/// and `PSH` are kept only on the last segment, and `CWR` only on the first. A frame that needs no
+/// segmentation is returned as a single segment.
 ///
 /// ```
 /// use overlay_core::offload::{MAX_HEADER_LEN, Offload, SegmentChecksums, segment};
@@ -129,9 +129,10 @@ impl<'f> Segments<'f> {
         self.header_len + self.last_size
     }
 
-    /// Writes the headers of the next segment into the first [`header_len`](Self::header_len)
-    /// bytes, and returns the range of its payload in the frame. `None`: there are no more
-    /// segments, or `headers` is too short.
+    /// Writes the next segment's headers into the first [`header_len`](Self::header_len) bytes of
+    /// `headers` and returns the range of its payload within the frame.
+    ///
+    /// Returns `None` when there are no more segments, or if `headers` is too short.
     #[inline]
     pub fn next_into(&mut self, headers: &mut [u8]) -> Option<Range<usize>> {
         if self.next == self.count {
@@ -184,11 +185,11 @@ impl<'f> Segments<'f> {
     }
 }
 
-/// How the headers of a segment are made from those of the frame.
+/// How to derive a segment's headers from the original frame.
 #[derive(Clone, Debug)]
 enum Headers {
     Unchanged,
-    /// With the checksum over everything from `start`, written to `field`.
+    /// Compute the checksum from `start` onwards and store it at `field`.
     Checksum {
         start: usize,
         field: usize,
@@ -223,7 +224,7 @@ struct Tcp {
     flags: TcpFlags,
 }
 
-/// A frame without segmentation, with a partial checksum.
+/// Handles a frame that has a partial checksum but needs no segmentation.
 fn complete_checksum(
     frame: &[u8],
     partial: PartialChecksum,
@@ -349,7 +350,7 @@ impl Template {
             flags: TcpFlags::new(frame.get(transport + 13).copied().unwrap_or_default()),
         });
 
-        // The fields that are the same in all segments are summed up once.
+        // Sum the constant fields once, so that each segment only adds the ones that vary.
         let header_len = layout.payload - transport;
         let fixed = if tcp.is_some() {
             // Ports, acknowledgement, window, urgent pointer and options.

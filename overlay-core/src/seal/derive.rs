@@ -1,3 +1,5 @@
+//! Derives per-sender datagram keys from a network key (`sealed-vxlan.md` §3).
+
 use std::net::{IpAddr, Ipv6Addr};
 
 use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey};
@@ -6,8 +8,8 @@ use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use super::header::Header;
 use super::key::SealKey;
 
-/// The address that a datagram is sent from. Part of the key derivation, so two nodes never have
-/// the same datagram key.
+/// The source address of a datagram. It is mixed into the key derivation so that no two nodes share
+/// a datagram key.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(super) struct SenderAddr(u128);
 
@@ -18,7 +20,8 @@ pub(super) struct PreparedKey {
     prk: Prk,
 }
 
-/// The key for one epoch of a sender's session: for [`DatagramKey::MAX_DATAGRAMS`] datagrams.
+/// The key for one epoch of a sender's session. An epoch lasts [`DatagramKey::MAX_DATAGRAMS`]
+/// datagrams.
 #[derive(Debug)]
 pub(super) struct DatagramKey {
     epoch: u64,
@@ -28,7 +31,7 @@ pub(super) struct DatagramKey {
 impl SenderAddr {
     #[inline]
     pub(super) const fn new(addr: IpAddr) -> Self {
-        // IPv4 addresses are mapped, so both notations of an address are the same.
+        // An IPv4 address and its IPv4-mapped IPv6 form must derive the same key.
         Self(match addr {
             IpAddr::V4(addr) => addr.to_ipv6_mapped().to_bits(),
             IpAddr::V6(addr) => addr.to_bits(),
@@ -78,7 +81,7 @@ impl PreparedKey {
 }
 
 impl DatagramKey {
-    /// The limit of RFC 9001 §6.6 for AES-GCM, independent of the length of datagrams.
+    /// The AES-GCM confidentiality limit from RFC 9001 §6.6, which holds for any datagram length.
     const MAX_DATAGRAMS: u64 = 1 << 23;
 
     const fn epoch_of(counter: u64) -> u64 {
@@ -95,8 +98,8 @@ impl DatagramKey {
         self.epoch > other.epoch
     }
 
-    /// Encrypts a frame in place and returns the tag. `None`: the frame is longer than the cipher
-    /// allows.
+    /// Encrypts a frame in place and returns the tag, or `None` if the frame is too long for the
+    /// cipher.
     #[inline]
     pub(super) fn seal(
         &self,
@@ -111,8 +114,8 @@ impl DatagramKey {
         tag.as_ref().first_chunk().copied()
     }
 
-    /// Decrypts a body in place and returns the frame. `None`: the datagram is not authentic; the
-    /// body is overwritten.
+    /// Decrypts `body` in place and returns the frame. If authentication fails, returns `None` and
+    /// leaves `body` overwritten.
     #[inline]
     pub(super) fn open<'p>(
         &self,

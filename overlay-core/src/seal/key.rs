@@ -4,19 +4,19 @@ use ring::aead;
 
 use crate::Vni;
 
-/// The cipher of an encrypted network (AEAD). All have a tag of 16 bytes.
+/// The AEAD cipher of an encrypted network. All of them use a 16-byte tag.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Algorithm {
-    /// AES-GCM with a key of 16 bytes, as in Docker's encrypted networks. The fastest on CPUs with
-    /// AES instructions.
+    /// AES-GCM with a 16-byte key, as in Docker's encrypted networks. This is the fastest choice on
+    /// CPUs with AES instructions.
     Aes128Gcm,
-    /// AES-GCM with a key of 32 bytes.
+    /// AES-GCM with a 32-byte key.
     Aes256Gcm,
-    /// ChaCha20-Poly1305 with a key of 32 bytes, for CPUs without AES instructions.
+    /// ChaCha20-Poly1305 with a 32-byte key, for CPUs without AES instructions.
     ChaCha20Poly1305,
 }
 
-/// The text is not the name of an [`Algorithm`].
+/// The error returned when a string does not name an [`Algorithm`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("unknown algorithm {name:?} (choose aes-128-gcm, aes-256-gcm or chacha20-poly1305)")]
 #[expect(missing_docs, reason = "the message names the field")]
@@ -24,16 +24,18 @@ pub struct AlgorithmError {
     pub name: String,
 }
 
-/// The number of a key within its network. Each datagram contains it, so keys can change without
-/// loss.
+/// Identifies a key within its network. Every datagram carries the id, which allows keys to be
+/// rotated without packet loss.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct KeyId(u16);
 
-/// One session of a sending node: normally one run of its process.
+/// Identifies a sender's range of nonces. A node normally starts one session each time its process
+/// starts.
 ///
-/// Address and session of the sender are part of the key derivation. **A node must never use a
-/// session again** while the network has the same keys: it would encrypt different frames with the
-/// same nonce. A later session must have a larger number; receivers drop datagrams of older ones.
+/// Datagram keys are derived from the sender's address and session. **A node must never reuse a
+/// session** with the same network keys, because it would then encrypt different frames with the
+/// same nonce. Session numbers must also increase, since receivers drop datagrams from old
+/// sessions.
 ///
 /// ```
 /// use std::time::Duration;
@@ -49,15 +51,14 @@ pub struct KeyId(u16);
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Session(u64);
 
-/// The key of a network, the same on all nodes. `Debug` does not show it, and it is overwritten
-/// when dropped.
+/// A network key, shared by all nodes. It is omitted from `Debug` output and zeroed on drop.
 #[derive(Clone)]
 pub struct SealKey {
     algorithm: Algorithm,
     bytes: [u8; MAX_KEY_LEN],
 }
 
-/// Why a key was refused. Nothing changed.
+/// Why a key was rejected. The existing keys are unchanged.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -68,8 +69,8 @@ pub enum KeyError {
     /// The network does not have this key.
     #[error("network {vni} has no key {id}")]
     UnknownKey { vni: Vni, id: KeyId },
-    /// [`Seal::new`](super::Seal::new) got an unspecified address, so receivers could not derive
-    /// the keys.
+    /// [`Seal::new`](super::Seal::new) was given an unspecified address, so receivers would not be
+    /// able to derive the same keys.
     #[error("encrypted networks need the address that datagrams are sent from; it is unspecified")]
     UnspecifiedAddress,
 }
@@ -144,7 +145,7 @@ impl FromStr for Algorithm {
 crate::serde_text::serde_through_text!(Algorithm);
 
 impl KeyId {
-    /// Every number is valid.
+    /// Wraps a number; every value is valid.
     #[must_use]
     pub const fn new(id: u16) -> Self {
         Self(id)
@@ -186,16 +187,16 @@ impl FromStr for KeyId {
 crate::serde_text::serde_through_text!(KeyId);
 
 impl Session {
-    /// Wraps a number. See the type for what it must fulfil.
+    /// Wraps a number, which must be larger than any session this node has used before.
     #[must_use]
     pub const fn new(session: u64) -> Self {
         Self(session)
     }
 
-    /// A session that begins at this time. Its lower 26 bits are those of `random`.
+    /// Creates a session from the current time and the lower 26 bits of `random`.
     ///
-    /// The upper 38 bits count 64ths of a second since 1970, which is enough until 2106. The random
-    /// bits tell sessions apart that begin at the same time of a wrong clock.
+    /// The upper 38 bits count 64ths of a second since 1970, which lasts until 2106. The random
+    /// bits keep sessions distinct when a faulty clock reports the same time twice.
     #[must_use]
     pub fn at(since_1970: Duration, random: u32) -> Self {
         let fraction = u64::from(since_1970.subsec_nanos() / NANOS_PER_TICK);
@@ -203,8 +204,8 @@ impl Session {
         Self(ticks << RANDOM_BITS | u64::from(random) & RANDOM_MASK)
     }
 
-    /// This session if it is newer than `previous`, otherwise one right after `previous`. For
-    /// clocks that went back.
+    /// Returns `self` if it is newer than `previous`, or else a session just after `previous`. This
+    /// guards against a clock that has jumped backwards.
     #[must_use]
     pub const fn or_after(self, previous: Self) -> Self {
         if self.0 > previous.0 {
@@ -281,7 +282,7 @@ impl SealKey {
 }
 
 impl PartialEq for SealKey {
-    /// Takes constant time.
+    /// Compares in constant time, so that timing reveals nothing about the key.
     fn eq(&self, other: &Self) -> bool {
         let different = self
             .bytes

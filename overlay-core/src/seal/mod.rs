@@ -1,4 +1,4 @@
-//! Encrypted networks: authenticates and encrypts each datagram.
+//! Authenticated encryption of tunnel datagrams.
 //!
 //! ```text
 //!   frame ── Seal::seal(vni, buffer) ──▶ datagram ═══ UDP 4789 ═══▶ Seal::open(from, payload) ──▶ OpenedFrame ──▶ Vtep
@@ -6,9 +6,9 @@
 //!   keys ── set_keys(vni, active, keys)                                   └──▶ OpenError: dropped and counted
 //! ```
 //!
-//! `overlay-core/sealed-vxlan.md` specifies the format and its limits, and has test vectors. All
-//! nodes of a network have the same keys. The address of the sender is part of the key derivation:
-//! a node behind NAT must know the address with which its datagrams arrive.
+//! All nodes in a network share the same keys, so no handshake is needed. Because the sender's
+//! address is part of the key derivation, a node behind NAT must be told its public address.
+//! `sealed-vxlan.md` in this crate specifies the format and its limits, with test vectors.
 //!
 //! ```
 //! use std::net::IpAddr;

@@ -8,13 +8,15 @@ use super::window::Window;
 use crate::Vni;
 use crate::hash::FastHash;
 
-/// The senders whose datagrams this node has received. Only authentic datagrams change anything.
+/// Derived keys and replay windows for every sender we have heard from. Only authenticated
+/// datagrams can change this state.
 #[derive(Debug, Default)]
 pub(super) struct Senders {
     active: HashMap<SenderId, Box<Sender>, FastHash>,
-    /// Senders without keys and windows: all counters up to this one count as received.
+    /// Senders whose keys and windows have been evicted. To keep rejecting replays, we treat every
+    /// counter up to the stored one as already received.
     inactive: BTreeMap<SenderId, LastCounter>,
-    /// The number of opened datagrams, as the time for [`Sender::last_used`].
+    /// A logical clock for [`Sender::last_used`] that ticks once per opened datagram.
     clock: u64,
 }
 
@@ -29,7 +31,7 @@ struct SenderId {
 #[derive(Debug)]
 struct Sender {
     current: ReceivedSession,
-    /// For datagrams that were overtaken by the first one of the current session.
+    /// Kept for reordered datagrams that arrive after the current session has begun.
     previous: Option<ReceivedSession>,
     last_used: u64,
 }
@@ -46,7 +48,7 @@ struct ReceivedSession {
     window: Window,
     /// The key of the newest epoch.
     newest_key: DatagramKey,
-    /// The key of another epoch, for datagrams that were overtaken.
+    /// The key of an older epoch, kept for reordered datagrams.
     other_key: Option<DatagramKey>,
 }
 
@@ -59,9 +61,9 @@ pub(super) struct Datagram<'p> {
 }
 
 impl Senders {
-    /// Active senders per key. Each takes about 2 kB.
+    /// Maximum number of active senders per key. Each takes about 2 kB.
     const MAX_ACTIVE: usize = 4096;
-    /// Inactive senders of all keys.
+    /// Maximum number of inactive senders across all keys.
     const MAX_INACTIVE: usize = 1 << 18;
 
     /// Decrypts a datagram. Calls `key` only if a datagram key has to be derived.
@@ -97,7 +99,8 @@ impl Senders {
         Ok(frame)
     }
 
-    /// Removes the senders of some keys of a network. These keys must not be used again.
+    /// Forgets the senders under a network's removed keys. This discards their replay protection,
+    /// so those keys must never be used again.
     pub(super) fn remove_keys(&mut self, vni: Vni, is_removed: impl Fn(KeyId) -> bool) {
         self.active
             .retain(|id, _| id.vni != vni || !is_removed(id.key_id));
@@ -119,7 +122,8 @@ impl Senders {
         key: &PreparedKey,
         datagram: Datagram<'p>,
     ) -> Result<&'p mut [u8], OpenError> {
-        // A sender that was deactivated must not be able to replay its earlier datagrams.
+        // If this sender was evicted, resume from its last counter so that its earlier datagrams
+        // cannot be replayed.
         let session = datagram.header.session;
         let window = match self.inactive.get(&id) {
             Some(last) if session < last.session => return Err(OpenError::OldSession),
@@ -142,7 +146,7 @@ impl Senders {
         Ok(frame)
     }
 
-    /// Deactivates the sender that was silent for the longest time if the key has too many.
+    /// Evicts the least recently used sender if the key has reached its limit.
     fn make_room(&mut self, new: SenderId) -> Result<(), OpenError> {
         // The first condition avoids the scan of all senders in the usual case.
         if self.active.len() < Self::MAX_ACTIVE
@@ -233,6 +237,7 @@ impl ReceivedSession {
         } = datagram;
         let counter = header.counter;
 
+        // Check for a replay first, because that is much cheaper than decrypting.
         self.window.check(counter)?;
 
         let known_key = if self.newest_key.is_for(counter) {
@@ -253,7 +258,8 @@ impl ReceivedSession {
             frame
         };
 
-        // Only now: a forged counter must not move the replay window.
+        // Mark the counter only after authentication. Otherwise a forged counter could advance the
+        // window and lock out genuine datagrams.
         self.window.mark(counter);
         Ok(frame)
     }

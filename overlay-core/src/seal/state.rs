@@ -27,7 +27,7 @@ pub struct OpenedFrame<'p> {
     frame: &'p mut [u8],
 }
 
-/// Why a frame was not encrypted. It must not be sent.
+/// Why a frame could not be encrypted. The caller must drop it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -35,19 +35,19 @@ pub enum SealError {
     /// The network has no keys.
     #[error("network {vni} has no active key")]
     NoKey { vni: Vni },
-    /// The buffer is shorter than header and tag.
+    /// The buffer has no room for the header and tag.
     #[error("a buffer of {len} bytes is too short for a header of 24 bytes and a tag of 16")]
     BufferTooShort { len: usize },
     /// The frame is longer than the cipher allows.
     #[error("a buffer of {len} bytes is too long for the cipher")]
     FrameTooLong { len: usize },
-    /// The session has used all counters. [`Seal::set_session`] begins a new one.
+    /// The session has run out of counters. Start a new one with [`Seal::set_session`].
     #[error("network {vni} has used all counters of this session")]
     CountersExhausted { vni: Vni },
 }
 
-/// The keys of a network. The entry stays when the keys are removed, because the counter must not
-/// go back in a session.
+/// A network's keys and send counter. The entry outlives its keys, because resetting the counter
+/// within a session would reuse nonces.
 #[derive(Debug, Default)]
 struct NetworkKeys {
     keys: BTreeMap<KeyId, PreparedKey>,
@@ -61,16 +61,15 @@ struct NetworkKeys {
 impl Seal {
     /// Length of the header in front of the encrypted frame.
     pub const HEADER_LEN: usize = Header::LEN;
-    /// Length of the authentication tag behind the encrypted frame.
+    /// Length of the authentication tag that follows the encrypted frame.
     pub const TAG_LEN: usize = 16;
-    /// How many bytes longer an encrypted datagram is than a plain one with its VXLAN header of 8
-    /// bytes.
+    /// The extra bytes in an encrypted datagram compared with plain VXLAN.
     pub const OVERHEAD: u16 = 32;
 
-    /// Begins `session` without encrypted networks.
+    /// Starts `session` with no networks configured.
     ///
-    /// `local` is the source address with which this node's datagrams arrive. Receivers need it for
-    /// the key derivation, so behind 1:1 NAT it is the public address.
+    /// `local` is this node's source address as receivers see it, since they derive keys from it.
+    /// Behind 1:1 NAT, pass the public address.
     #[must_use]
     pub fn new(local: IpAddr, session: Session) -> Self {
         Self {
@@ -85,13 +84,13 @@ impl Seal {
     /// Sets all keys of a network. Datagrams are encrypted with `active`, and decrypted with any of
     /// `keys`.
     ///
-    /// To replace a key without loss: add the new one on all nodes, then make it active on all
-    /// nodes, then remove the old one. A removed key must never be used again, because its
-    /// datagrams could be replayed.
+    /// To rotate a key without losing packets, add the new key on all nodes, then make it active on
+    /// all nodes, and finally remove the old one. Never bring back a removed key, because old
+    /// datagrams could then be replayed.
     ///
     /// # Errors
-    /// [`KeyError::UnknownKey`] if `active` is not among `keys`, [`KeyError::UnspecifiedAddress`].
-    /// Nothing changed.
+    /// [`KeyError::UnknownKey`] if `active` is not in `keys`, or [`KeyError::UnspecifiedAddress`].
+    /// The existing keys are unchanged.
     pub fn set_keys(
         &mut self,
         vni: Vni,
@@ -105,7 +104,7 @@ impl Seal {
             return Err(KeyError::UnknownKey { vni, id: active });
         }
 
-        // A key with a known id but other bytes counts as removed, and is then added as a new one.
+        // If an id now refers to different key material, remove the old key and add the new one.
         let network = self.networks.entry(vni).or_default();
         let mut removed = BTreeSet::new();
         network.keys.retain(|id, old| {
@@ -133,8 +132,8 @@ impl Seal {
         Ok(())
     }
 
-    /// Removes the keys of a network. They may be set again later: received and sent counters are
-    /// remembered.
+    /// Removes a network's keys. It is safe to set the same keys again later, because the send and
+    /// receive counters are kept.
     pub fn remove_network(&mut self, vni: Vni) {
         if let Some(network) = self.networks.get_mut(&vni) {
             *network = NetworkKeys {
@@ -147,12 +146,11 @@ impl Seal {
 
     /// Begins a new session.
     ///
-    /// Necessary after a virtual machine was restored from a snapshot with its memory: otherwise it
-    /// would encrypt with nonces that it has used already, and receivers would drop its datagrams
-    /// as replayed.
+    /// Call this after a virtual machine is restored from a memory snapshot. Otherwise it would
+    /// reuse nonces, and receivers would drop its datagrams as replays.
     ///
     /// # Errors
-    /// [`SessionError`] if `session` is not newer than the current one. Nothing changed.
+    /// [`SessionError`] if `session` is not newer than the current one, which stays in use.
     pub fn set_session(&mut self, session: Session) -> Result<(), SessionError> {
         if session <= self.session {
             return Err(SessionError {
@@ -161,8 +159,8 @@ impl Seal {
             });
         }
 
-        // The new session derives other keys, so the counters can begin again, and those of removed
-        // networks are no longer needed.
+        // A new session derives new keys, so counters can safely restart and we no longer need to
+        // remember them for removed networks.
         self.session = session;
         self.networks.retain(|_, network| !network.keys.is_empty());
         for network in self.networks.values_mut() {
@@ -176,7 +174,8 @@ impl Seal {
     pub fn set_sender(&mut self, addr: IpAddr) {
         self.local = SenderAddr::new(addr);
 
-        // The counters continue, so a return to a former address repeats no nonce.
+        // Keep the counters running, so that switching back to a previous address cannot reuse a
+        // nonce.
         for network in self.networks.values_mut() {
             network.datagram_key = None;
         }
@@ -184,8 +183,8 @@ impl Seal {
 
     /// Encrypts a frame in place.
     ///
-    /// `buffer` contains [`HEADER_LEN`](Self::HEADER_LEN) free bytes, the frame, and
-    /// [`TAG_LEN`](Self::TAG_LEN) free bytes. Afterwards it is the payload of the datagram.
+    /// `buffer` must hold [`HEADER_LEN`](Self::HEADER_LEN) spare bytes, the frame, and
+    /// [`TAG_LEN`](Self::TAG_LEN) spare bytes. On success it contains the UDP payload to send.
     ///
     /// # Errors
     /// [`SealError`]; the buffer must not be sent.
@@ -207,7 +206,7 @@ impl Seal {
     /// of the datagram.
     ///
     /// # Errors
-    /// [`OpenError`]; the datagram must be dropped. It is already counted.
+    /// [`OpenError`] if the datagram must be dropped. The drop has already been counted.
     #[inline]
     pub fn open<'p>(
         &mut self,
@@ -222,15 +221,14 @@ impl Seal {
         result
     }
 
-    /// Whether a payload is encrypted: then it needs [`open`](Self::open), otherwise it is plain
-    /// VXLAN.
+    /// Whether a payload is encrypted and needs [`open`](Self::open), as opposed to plain VXLAN.
     #[inline]
     #[must_use]
     pub fn is_encrypted(payload: &[u8]) -> bool {
         Header::is_encrypted(payload)
     }
 
-    /// Counters since the start.
+    /// Returns the cumulative counters.
     #[must_use]
     pub const fn stats(&self) -> &SealStats {
         &self.stats
@@ -336,7 +334,7 @@ impl NetworkKeys {
         }
         let key = self.datagram_key.as_ref().ok_or(SealError::NoKey { vni })?;
 
-        // Also used up if the encryption fails: a nonce must not be used twice.
+        // Consume the counter even if encryption fails, so that no nonce is ever used twice.
         self.counter = counter;
         *header_bytes = header.to_bytes();
         *tag = key

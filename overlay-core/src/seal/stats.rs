@@ -1,23 +1,23 @@
-/// Why a datagram was dropped. The sender gets no reply.
+/// Why an encrypted datagram was dropped. The sender is not notified.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// Shorter than header and tag.
+    /// The datagram is too short to hold a header and tag.
     #[error("truncated")]
     Truncated,
     /// A plain VXLAN datagram.
     #[error("not encrypted")]
     NotEncrypted,
-    /// Another version of the format.
+    /// The datagram uses an unsupported version of the format.
     #[error("unknown version")]
     UnknownVersion,
-    /// This node has no keys of the network.
+    /// This node has no keys for the network.
     #[error("unknown network")]
     UnknownNetwork,
     /// The network does not have the key: it was retired, or is not installed yet.
     #[error("unknown key")]
     UnknownKey,
-    /// The session is older than another one of the same sender.
+    /// The sender has since started a newer session.
     #[error("old session")]
     OldSession,
     /// A datagram with this counter was received before.
@@ -26,11 +26,11 @@ pub enum OpenError {
     /// The counter is so old that a replay cannot be ruled out.
     #[error("too old")]
     TooOld,
-    /// The tag is wrong: the datagram or its source address was changed, or the sender does not
-    /// have the key.
+    /// Authentication failed: the datagram or its source address was modified, or the sender has
+    /// the wrong key.
     #[error("not authentic")]
     NotAuthentic,
-    /// The datagram is the first one of its sender, and the limit for senders is reached.
+    /// The datagram comes from a new sender, and the sender limit has been reached.
     #[error("too many senders")]
     TooManySenders,
 }

@@ -1,9 +1,10 @@
 use super::stats::OpenError;
 
-/// The received counters of a session: the newest one, and a bit for each of the [`Window::LEN`]
-/// before it.
+/// The anti-replay window of a session: the highest counter received, plus one bit for each of the
+/// [`Window::LEN`] counters before it.
 ///
-/// A ring of words as in [RFC 6479]: the window moves by clearing words, without shifting bits.
+/// The bitmap is a ring of words, as in [RFC 6479], so advancing the window clears words instead of
+/// shifting bits.
 ///
 /// [RFC 6479]: https://www.rfc-editor.org/rfc/rfc6479
 #[derive(Clone, Debug)]
@@ -14,11 +15,11 @@ pub(super) struct Window {
 
 impl Window {
     const WORDS: usize = 128;
-    /// The number of older counters that can still be checked. The newest word is only partly
-    /// filled.
+    /// How many older counters can still be checked. One word is excluded because the newest word
+    /// is only partly filled.
     pub(super) const LEN: u64 = (Self::WORDS as u64 - 1) * 64;
 
-    /// A window without received counters. Counters begin at 1.
+    /// Creates an empty window. Counters start at 1.
     pub(super) const fn new() -> Self {
         Self {
             newest: 0,
@@ -26,7 +27,7 @@ impl Window {
         }
     }
 
-    /// A window in which all counters up to `newest` count as received.
+    /// Creates a window that treats every counter up to `newest` as received.
     pub(super) fn resume(newest: u64) -> Self {
         let mut window = Self {
             newest,
@@ -66,11 +67,12 @@ impl Window {
         }
     }
 
-    /// Marks a counter as received. Only for authentic datagrams that passed [`Window::check`].
+    /// Marks a counter as received. The datagram must have passed both [`Window::check`] and
+    /// authentication.
     #[inline]
     pub(super) fn mark(&mut self, counter: u64) {
         if counter > self.newest {
-            // The words that the window moves over still have the bits of older counters.
+            // The ring reuses its words, so clear the stale bits in those we advance over.
             let first_new_word = self.newest / 64 + 1;
             for number in (first_new_word..=counter / 64).take(Self::WORDS) {
                 if let Some(word) = self.word_mut(number) {

@@ -45,7 +45,7 @@ pub(super) struct EventLoop {
     io: Io,
 }
 
-/// What is needed to carry out a verdict.
+/// The socket and port queues, kept separate from the `Vtep` because a verdict borrows it.
 struct Io {
     socket: UdpSocket,
     remote_port: u16,
@@ -85,7 +85,7 @@ impl EventLoop {
         loop {
             select! {
                 received = self.io.socket.recv_from(&mut buffer) => {
-                    // The error belongs to a datagram that was sent before. The socket still works.
+                    // An error here refers to a datagram sent earlier; the socket is still usable.
                     let Ok((len, from)) = received else { continue };
                     self.handle_datagram(from.ip(), buffer.get_mut(..len).unwrap_or_default()).await;
                 }
@@ -109,12 +109,12 @@ impl EventLoop {
         }
     }
 
-    /// Tokio's sockets neither set nor return the ECN field of the outer header. Datagrams are sent
-    /// without ECN support, so a congested router drops them instead of marking them.
+    /// Tokio's sockets give no access to the outer ECN field, so this driver always uses `NotEct`.
+    /// Congested routers will drop its datagrams rather than mark them.
     async fn handle_datagram(&mut self, from: IpAddr, payload: &mut [u8]) {
         #[cfg(feature = "seal")]
         if Seal::is_encrypted(payload) {
-            // `Seal` counts errors.
+            // `Seal` has already counted any failure.
             if let Ok(opened) = self.io.seal.open(from, payload) {
                 let verdict = self
                     .vtep
@@ -130,7 +130,8 @@ impl EventLoop {
         self.io.carry_out(verdict, None).await;
     }
 
-    /// Executes a command. It may have been cancelled, so a result that cannot be sent is ignored.
+    /// Executes a command. Failing to send the result only means that the caller has stopped
+    /// waiting.
     fn handle_command(&mut self, command: Command) {
         match command {
             Command::Attach(port, deliver, done) => {
@@ -155,14 +156,14 @@ impl EventLoop {
                 stats.send_failures = self.io.send_failures;
                 let _ = done.send(stats);
             }
-            // `run` handles it, because it ends the loop.
+            // Handled in `run`, which has to exit the loop.
             Command::Shutdown(_) => {}
         }
     }
 }
 
 impl Io {
-    /// `sender` is the port that gets a reply.
+    /// Acts on a verdict. Any reply is delivered to the `sender` port.
     async fn carry_out(&mut self, verdict: Verdict<'_>, sender: Option<PortId>) {
         match verdict {
             Verdict::Deliver { ports, frame } => self.deliver(ports, frame),
@@ -231,7 +232,8 @@ async fn sleep_until_deadline(deadline: Option<Instant>) {
 fn new_session() -> Session {
     use std::hash::{BuildHasher, Hasher, RandomState};
 
-    // Each `RandomState` has other keys, so this hash is a random number.
+    // Every `RandomState` is keyed differently, which gives us a random number without another
+    // dependency.
     let [a, b, c, d, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
     Session::at(since_1970(), u32::from_ne_bytes([a, b, c, d]))
 }
@@ -243,7 +245,7 @@ fn since_1970() -> std::time::Duration {
         .unwrap_or_default()
 }
 
-/// The largest UDP payload and its headers.
+/// Large enough for any UDP payload.
 const MAX_DATAGRAM_LEN: usize = 65_535;
 
 #[cfg(all(test, feature = "seal"))]

@@ -1,4 +1,5 @@
-//! A driver for [`Vtep`](crate::Vtep): one UDP socket, and ports that are channels of frames.
+//! A simple driver that connects a [`Vtep`](crate::Vtep) to a UDP socket and exposes its ports as
+//! channels.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -20,8 +21,8 @@
 //! # }
 //! ```
 //!
-//! It sends one datagram per system call and uses no offloads. It is meant for tests, examples and
-//! low traffic; the crate `overlay-linux` has a fast driver.
+//! This driver makes one system call per datagram and uses no offloads, so it suits tests, examples
+//! and light traffic. For high throughput, use the driver in `overlay-linux`.
 
 mod event_loop;
 
@@ -37,7 +38,8 @@ use crate::{Network, NetworkError, PortId, Vni, VtepStats};
 
 /// A running tunnel endpoint: one UDP socket and one task.
 ///
-/// Clones share it. The socket closes when the last clone and all [`Port`]s are dropped.
+/// Clones refer to the same endpoint. The socket closes once every clone and every [`Port`] has
+/// been dropped.
 #[derive(Clone, Debug)]
 pub struct Driver {
     commands: mpsc::UnboundedSender<Command>,
@@ -45,7 +47,7 @@ pub struct Driver {
     addr: SocketAddr,
 }
 
-/// A port: sends frames into its network and receives frames from it.
+/// A handle for sending frames into a network and receiving frames from it.
 #[derive(Debug)]
 pub struct Port {
     id: PortId,
@@ -55,7 +57,7 @@ pub struct Port {
     received: mpsc::Receiver<Vec<u8>>,
 }
 
-/// Why a command failed. Nothing changed.
+/// Why a driver command failed. The command had no effect.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -67,23 +69,24 @@ pub enum DriverError {
     #[cfg(feature = "seal")]
     #[error(transparent)]
     Key(#[from] crate::seal::KeyError),
-    /// The driver has ended: after a shutdown, or with its runtime.
+    /// The driver was shut down, or its runtime has stopped.
     #[error("the VXLAN driver at {addr} has stopped")]
     Stopped { addr: SocketAddr },
 }
 
 impl Driver {
-    /// Binds the socket and starts the driver without networks. Needs a tokio runtime with time and
-    /// IO.
+    /// Binds the socket and starts the driver with no networks. The tokio runtime must have I/O and
+    /// time enabled.
     ///
-    /// `remote_port` is the UDP port of the other VTEPs: [`VXLAN_PORT`](crate::VXLAN_PORT), except
-    /// in tests.
+    /// `remote_port` is the UDP port that other VTEPs listen on, normally
+    /// [`VXLAN_PORT`](crate::VXLAN_PORT).
     ///
-    /// Encrypted networks need a specific address in `bind`, not `0.0.0.0`. The time of this call
-    /// is their session, so the clock must not go back between two starts.
+    /// For encrypted networks, `bind` must be a specific address rather than `0.0.0.0`. The
+    /// encryption session is derived from the system time, so the clock must not jump backwards
+    /// between restarts.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// Fails if the socket cannot be bound.
     pub async fn bind(bind: SocketAddr, remote_port: u16) -> io::Result<Self> {
         let socket = UdpSocket::bind(bind).await?;
         let addr = socket.local_addr()?;
@@ -106,9 +109,9 @@ impl Driver {
         self.addr
     }
 
-    /// Attaches a port. An earlier port with the same number receives no more frames.
+    /// Attaches a port, replacing any previous port with the same id as the receiver of its frames.
     ///
-    /// Frames are dropped while 1024 others wait to be received.
+    /// The receive queue holds 1024 frames. Frames that arrive while it is full are dropped.
     ///
     /// # Errors
     /// [`DriverError::Stopped`].
@@ -159,7 +162,7 @@ impl Driver {
         result.map_err(DriverError::Key)
     }
 
-    /// Counters since the start.
+    /// Returns the cumulative counters.
     ///
     /// # Errors
     /// [`DriverError::Stopped`].
@@ -167,7 +170,7 @@ impl Driver {
         self.call(Command::Stats).await
     }
 
-    /// Closes the socket, and returns when it is closed.
+    /// Stops the driver and waits until its socket is closed.
     pub async fn shutdown(&self) {
         let _ = self.call(Command::Shutdown).await;
     }
@@ -193,16 +196,17 @@ impl Port {
         self.id
     }
 
-    /// Sends a frame. Waits while 1024 others are queued. `false`: the driver has stopped.
+    /// Sends a frame, waiting if 1024 are already queued. Returns `false` if the driver has
+    /// stopped.
     pub async fn send(&self, frame: Vec<u8>) -> bool {
         self.frames.send((self.id, frame)).await.is_ok()
     }
 
-    /// Receives the next frame. `None`: the driver has stopped.
+    /// Receives the next frame, or `None` once the driver has stopped.
     pub async fn receive(&mut self) -> Option<Vec<u8>> {
         self.received.recv().await
     }
 }
 
-/// Frames that can wait in each direction.
+/// Queue capacity in each direction, in frames.
 const QUEUE_LEN: usize = 1024;

@@ -1,8 +1,8 @@
 use super::stats::DropReason;
 use crate::wire::{Checksum, Ecn, EtherType, EthernetFrame, EthernetHeader};
 
-/// The ECN field for the outer header of a frame ([RFC 6040 §4.1], normal mode): that of the inner
-/// header.
+/// Returns the ECN field for the outer header, which is copied from the inner packet
+/// ([RFC 6040 §4.1], normal mode).
 ///
 /// [RFC 6040 §4.1]: https://www.rfc-editor.org/rfc/rfc6040#section-4.1
 #[inline]

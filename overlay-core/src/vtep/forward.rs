@@ -19,14 +19,14 @@ use crate::{
     wire::{Ecn, EtherType, EthernetFrame, EthernetHeader},
 };
 
-/// Decides where one frame of a network goes.
+/// The state needed to forward a single frame within its network.
 pub(super) struct Forwarder<'a, 's> {
     pub(super) now: Instant,
     pub(super) vni: Vni,
     pub(super) tables: &'a mut Tables,
     pub(super) reply: &'a mut ReplyBuffer,
     pub(super) stats: &'s mut VtepStats,
-    /// Set to an earlier time when a learned entry expires before.
+    /// The VTEP's next timeout, brought forward if a newly learned entry expires sooner.
     pub(super) deadline: &'s mut Option<Instant>,
 }
 
@@ -84,7 +84,8 @@ impl<'a> Forwarder<'a, '_> {
 
         if let Some(mtu) = mtu {
             if path_mtu::is_exceeded(mtu, offload, frame)? {
-                // An ICMP error would be sent in the name of a destination that may not exist.
+                // The ICMP error would appear to come from the destination, which may not even
+                // exist.
                 if location.is_none() {
                     return Err(DropReason::TooBig);
                 }
@@ -184,7 +185,7 @@ impl<'a> Forwarder<'a, '_> {
         } = self;
         let tables: &'a Tables = tables;
 
-        // The sender has flooded the frame to all VTEPs, so it goes only to local ports.
+        // The sender has already flooded the frame to every VTEP, so only deliver it locally.
         if destination.is_multicast() {
             if !tables.flood || tables.ports().is_empty() {
                 return Err(DropReason::Multicast);
@@ -209,7 +210,8 @@ impl<'a> Forwarder<'a, '_> {
                 ports: Ports::one(to),
                 frame,
             }),
-            // Two nodes that disagree about a location would send the frame back and forth.
+            // Never forward from one tunnel to another: two nodes that disagree about a location
+            // would bounce the frame between them.
             LocationRef::Vtep(_) => Err(DropReason::Hairpin),
         }
     }

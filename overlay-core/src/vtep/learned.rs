@@ -7,7 +7,7 @@ use std::{
 use super::network::Learning;
 use crate::MacAddr;
 
-/// MAC addresses that were learned from datagrams, and the VTEPs that sent these.
+/// Maps MAC addresses to the VTEPs from which we have seen them send.
 #[derive(Debug)]
 pub(super) struct LearnedTable {
     config: Learning,
@@ -55,7 +55,7 @@ impl LearnedTable {
             };
         }
 
-        // Expired entries must not keep a new address out.
+        // Reclaim expired entries before concluding that the table is full.
         if self.entries.len() >= self.config.max_entries {
             self.sweep(now);
             if self.entries.len() >= self.config.max_entries {
@@ -85,8 +85,8 @@ impl LearnedTable {
         self.entries = other.entries;
         self.sweep_at = other.sweep_at;
         self.entries.retain(|mac, entry| keep(*mac, entry.vtep));
-        // If the limit was lowered, a choice among the entries would depend on the hash order. So
-        // all are learned again.
+        // If the limit was lowered, relearn everything. Picking entries to keep would depend on
+        // hash order and make the result non-deterministic.
         if self.entries.len() > self.config.max_entries {
             self.entries.clear();
         }
@@ -114,7 +114,8 @@ impl LearnedTable {
             stays
         });
 
-        // Limits the number of sweeps. `find` ignores entries that have expired in the meantime.
+        // A sweep scans the whole table, so run at most 16 per ageing period. `find` ignores
+        // entries that expire in between.
         self.sweep_at = next.map(|next| next.max(now + self.config.ageing_time / 16));
     }
 

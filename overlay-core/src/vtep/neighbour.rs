@@ -1,3 +1,5 @@
+//! Answers ARP requests and IPv6 neighbour solicitations from the configured neighbour table.
+
 use std::net::IpAddr;
 
 use super::{reply::ReplyBuffer, stats::DropReason, table::Tables};
@@ -10,8 +12,8 @@ use crate::{
     },
 };
 
-/// Writes the reply to an ARP request or a neighbour solicitation. `false`: the frame is neither,
-/// or has to be flooded.
+/// Writes the reply to an ARP request or neighbour solicitation into `buffer`. Returns `false` if
+/// the frame is neither, or if the request should be flooded instead.
 #[inline]
 pub(super) fn reply(
     tables: &Tables,
@@ -78,7 +80,7 @@ fn reply_to_solicitation(
     Ok(true)
 }
 
-/// The MAC address of an IP address. `None`: it is unknown, and the request has to be flooded.
+/// Resolves an IP address. Returns `None` if it is unknown and the request should be flooded.
 fn find(tables: &Tables, addr: IpAddr, sender: MacAddr) -> Result<Option<MacAddr>, DropReason> {
     match tables.neighbour(addr) {
         None if tables.floods_unknown() => Ok(None),

@@ -9,11 +9,11 @@ use std::{
 
 use crate::{MacAddr, Vni};
 
-/// An interface of this node that is attached to a network. The caller chooses the numbers.
+/// Identifies a local interface attached to a network. The caller chooses the numbers.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct PortId(u32);
 
-/// Where a MAC address is.
+/// Where frames for a MAC address are sent.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Location {
@@ -25,14 +25,13 @@ pub enum Location {
 
 /// The complete configuration of one network on this node.
 ///
-/// A datagram of the network is accepted from [`vteps`](Self::vteps) and from every VTEP in the
-/// forwarding table. By default, frames are forwarded to the MAC addresses in the forwarding table,
-/// and to no others.
+/// Datagrams are accepted from [`vteps`](Self::vteps) and from every VTEP in the forwarding table.
+/// By default, frames are only forwarded to MAC addresses listed in that table.
 ///
 /// ```
 /// use overlay_core::{Learning, Network, Vni, Vtep};
 ///
-/// // As Linux's VXLAN devices with unicast flooding: MAC addresses are learned, and unknown ones flooded to all nodes.
+/// // Flood and learn, like a Linux VXLAN device with a static list of peers.
 /// let network = Network {
 ///     vteps: [[192, 0, 2, 2].into(), [192, 0, 2, 3].into()].into(),
 ///     flood: true,
@@ -61,14 +60,14 @@ pub struct Network {
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
     /// Copies broadcast and multicast frames to all ports and VTEPs. Otherwise they are dropped.
     pub flood: bool,
-    /// Every datagram of the network is encrypted. Plain datagrams are dropped, and none is sent.
+    /// Requires encryption: unencrypted datagrams are neither sent nor accepted.
     pub encrypted: bool,
-    /// The MTU for IP packets inside the network, at least 68. `None`: the size of packets is not
+    /// The MTU for IP packets inside the network, at least 68. With `None`, packet sizes are not
     /// checked.
     ///
-    /// A larger packet from a port is dropped. Its sender gets an ICMP error, unless it is an IPv4
-    /// packet that routers may fragment. The maximum segment size of TCP connections is lowered to
-    /// what fits, in both directions.
+    /// An oversized packet from a port is dropped and answered with an ICMP error, except that IPv4
+    /// packets without Don't Fragment are dropped silently. The TCP MSS is clamped to fit in both
+    /// directions.
     pub mtu: Option<u16>,
     /// Learns the location of MAC addresses from datagrams of other VTEPs.
     ///
@@ -78,9 +77,9 @@ pub struct Network {
     /// The source IP addresses that a port may use (IP source guard). A port that is not listed may
     /// use any.
     ///
-    /// Also allowed are the link-local address that belongs to the MAC address, and no address
-    /// where protocols need that: ARP probes, DHCP, IGMP, duplicate address detection, MLD. Router
-    /// advertisements and redirects are not.
+    /// A listed port may also use the link-local address derived from its MAC address, and the
+    /// unspecified address where a protocol requires it (ARP probes, DHCP, IGMP, MLD and duplicate
+    /// address detection). It may not send router advertisements or redirects.
     pub allowed_sources: BTreeMap<PortId, BTreeSet<IpAddr>>,
     /// The ports that forward packets for others or hold floating addresses. In addition to their
     /// [`allowed_sources`](Self::allowed_sources), they may use any address that is not in
@@ -130,25 +129,25 @@ impl Network {
     serde(default)
 )]
 pub struct Learning {
-    /// The most learned addresses. Further ones are counted, not learned. 4096.
+    /// Maximum number of learned addresses; any more are only counted. Defaults to 4096.
     pub max_entries: usize,
-    /// Time after the last datagram until an address is removed, at most ten years. 300 s, as
-    /// Linux.
+    /// How long an address is kept after its last datagram, capped at ten years. Defaults to 300 s,
+    /// as on Linux.
     pub ageing_time: Duration,
 }
 
-/// Why a network was refused. Nothing changed.
+/// Why a network configuration was rejected. The previous one stays in effect.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum NetworkError {
-    /// A port belongs to one network.
+    /// The port already belongs to another network.
     #[error("port {port} already belongs to network {vni}")]
     PortTaken { port: PortId, vni: Vni },
-    /// Frames cannot be forwarded to a multicast address or to zero.
+    /// The forwarding table contains a multicast or all-zero address.
     #[error("{mac} in the forwarding table is not a unicast address")]
     NotUnicast { mac: MacAddr },
-    /// Every IPv4 link carries packets of 68 bytes ([RFC 791 §3.2]).
+    /// The MTU is below the 68 bytes that IPv4 requires ([RFC 791 §3.2]).
     ///
     /// [RFC 791 §3.2]: https://www.rfc-editor.org/rfc/rfc791#section-3.2
     #[error("an MTU of {mtu} is below the minimum of 68")]

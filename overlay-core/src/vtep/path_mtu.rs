@@ -1,3 +1,5 @@
+//! Enforces a network's MTU with ICMP errors and TCP MSS clamping.
+
 use std::{
     net::{Ipv4Addr, Ipv6Addr},
     time::{Duration, Instant},
@@ -13,8 +15,8 @@ use crate::{
     },
 };
 
-/// Limits the ICMP errors that a port gets: a burst of 10, then 10 per second, as
-/// [RFC 4443 §2.4](https://www.rfc-editor.org/rfc/rfc4443#section-2.4) (f) suggests.
+/// Rate-limits ICMP errors per port to a burst of 10, then 10 per second, as suggested by
+/// [RFC 4443 §2.4](https://www.rfc-editor.org/rfc/rfc4443#section-2.4) (f).
 #[derive(Debug, Default)]
 pub(super) struct ErrorLimit {
     /// When a complete burst is allowed again.
@@ -55,8 +57,8 @@ pub(super) fn is_exceeded(mtu: u16, offload: Offload, frame: &[u8]) -> Result<bo
 
 /// Writes the ICMP error for the sender of a packet that is too big.
 ///
-/// Its source is the destination of the packet: there is no router in between, and the sender
-/// accepts packets from this address whatever it filters.
+/// There is no router on the path whose address we could use, so the error appears to come from the
+/// packet's destination, an address the sender already expects traffic from.
 pub(super) fn write_error(
     buffer: &mut ReplyBuffer,
     limit: &mut ErrorLimit,
@@ -112,8 +114,8 @@ pub(super) fn clamp_mss(mtu: u16, offload: Offload, frame: &mut [u8]) -> bool {
     }
 }
 
-/// As [`clamp_mss`], for a frame from another node. Its checksum may be partial if the kernel there
-/// left it to a network card, and the frame did not pass one.
+/// Like [`clamp_mss`], for a frame from another node. Its checksum may still be partial if the
+/// remote kernel offloaded it and the frame never crossed a physical NIC.
 #[inline]
 pub(super) fn clamp_received_mss(mtu: u16, frame: &mut [u8]) -> bool {
     match syn_headers_len(frame) {
@@ -125,8 +127,8 @@ pub(super) fn clamp_received_mss(mtu: u16, frame: &mut [u8]) -> bool {
     }
 }
 
-/// The smallest length of IP and TCP headers if the frame may be a `SYN`. A quick check: it parses
-/// no header completely.
+/// If the frame looks like a `SYN`, returns the minimum length of its IP and TCP headers. This runs
+/// for every frame, so it peeks at a few bytes instead of parsing the headers.
 #[inline]
 fn syn_headers_len(frame: &[u8]) -> Option<u16> {
     let (ethernet, packet) = frame.split_first_chunk::<{ EthernetHeader::LEN }>()?;
@@ -149,7 +151,7 @@ fn syn_headers_len(frame: &[u8]) -> Option<u16> {
         .then_some(headers_len)
 }
 
-/// An [`Offload`] with the frame's TCP checksum, if that covers only the pseudo header.
+/// Detects a TCP checksum that covers only the pseudo header and describes it as an [`Offload`].
 #[cold]
 fn partial_checksum(frame: &[u8]) -> Option<Offload> {
     let layout = Layout::parse(frame).ok()?;
@@ -175,9 +177,10 @@ fn partial_checksum(frame: &[u8]) -> Option<Offload> {
     })
 }
 
-/// [RFC 1122 §3.2.2](https://www.rfc-editor.org/rfc/rfc1122#section-3.2.2): no errors about ICMP
-/// errors, later fragments and addresses that are not those of one host. Packets that routers may
-/// fragment need no error.
+/// Whether we may send an ICMP error about this packet.
+/// [RFC 1122 §3.2.2](https://www.rfc-editor.org/rfc/rfc1122#section-3.2.2) forbids that for ICMP
+/// errors, non-initial fragments and addresses that do not identify a single host. "Fragmentation
+/// needed" also only applies when Don't Fragment is set.
 fn permits_error_v4(packet: &Ipv4Packet<'_>) -> bool {
     let header = packet.header;
     let is_icmp_error = header.protocol == protocol::ICMP
@@ -193,7 +196,8 @@ fn permits_error_v4(packet: &Ipv4Packet<'_>) -> bool {
         && is_host_v4(header.destination)
 }
 
-/// [RFC 4443 §2.4](https://www.rfc-editor.org/rfc/rfc4443#section-2.4) (e).
+/// Whether [RFC 4443 §2.4](https://www.rfc-editor.org/rfc/rfc4443#section-2.4) (e) allows an ICMPv6
+/// error about this packet.
 fn permits_error_v6(packet: &Ipv6Packet<'_>, icmp_type: Option<u8>) -> bool {
     let is_icmp_error = icmp_type.is_some_and(|icmp_type| icmp_type < 128);
     !is_icmp_error && is_host_v6(packet.header.source) && is_host_v6(packet.header.destination)

@@ -13,7 +13,7 @@ pub struct Reply<'a> {
     frame: &'a [u8],
 }
 
-/// Holds one reply.
+/// Reusable storage for one reply, so that replying does not allocate.
 #[derive(Debug)]
 pub(super) struct ReplyBuffer {
     bytes: [u8; Reply::MAX_LEN],

@@ -14,9 +14,9 @@ use crate::{
 pub(super) struct SourceGuard {
     v4: Box<[Ipv4Addr]>,
     v6: Box<[Ipv6Addr]>,
-    /// Whether the port may also use the addresses that no endpoint has.
+    /// Whether the port may also use addresses that belong to no endpoint.
     is_router: bool,
-    /// Whether it may send only to the addresses of endpoints.
+    /// Whether the port may only send to known endpoints.
     is_confined: bool,
 }
 
@@ -40,7 +40,7 @@ impl SourceGuard {
         }
     }
 
-    /// Checks the source address of a frame. Protocols other than IP and ARP have none.
+    /// Checks a frame's source IP address. Protocols other than IP and ARP always pass.
     #[inline]
     pub(super) fn check(
         &self,
@@ -127,7 +127,7 @@ impl SourceGuard {
             ROUTER_ADVERTISEMENT => is_allowed && self.is_router,
             REDIRECT => false,
             NEIGHBOUR_ADVERTISEMENT => is_allowed && is_allowed_target,
-            // Without a source address: duplicate address detection.
+            // Duplicate address detection uses the unspecified source, so check its target instead.
             NEIGHBOUR_SOLICITATION => is_allowed || (source.is_unspecified() && is_allowed_target),
             ROUTER_SOLICITATION | MLD_REPORT | MLD_DONE | MLD_REPORT_V2 => {
                 is_allowed || source.is_unspecified()
@@ -145,21 +145,22 @@ impl SourceGuard {
         self.v4.binary_search(&addr).is_ok() || self.may_route_for(tables, addr.into())
     }
 
-    /// Also allows the link-local address of the MAC address, which was checked before.
+    /// The link-local address derived from `mac` is also allowed, since the caller has verified
+    /// `mac`.
     fn allows_v6(&self, tables: &Tables, addr: Ipv6Addr, mac: MacAddr) -> bool {
         self.v6.binary_search(&addr).is_ok()
             || addr == mac.link_local()
             || self.may_route_for(tables, addr.into())
     }
 
-    /// A dual-stack socket would report an IPv4-mapped source as the IPv4 address, so those are
-    /// never allowed.
+    /// Whether this port is a router and `addr` belongs to no endpoint. IPv4-mapped addresses are
+    /// excluded, because a dual-stack socket would report them as the IPv4 address they embed.
     fn may_route_for(&self, tables: &Tables, addr: IpAddr) -> bool {
         self.is_router && addr == addr.to_canonical() && tables.neighbour(addr).is_none()
     }
 }
 
-/// Whether a unicast frame is for an IP address that no endpoint has.
+/// Whether a unicast frame is addressed to an IP address that belongs to no endpoint.
 fn needs_router(tables: &Tables, ethernet: &EthernetFrame<'_>) -> bool {
     let packet = ethernet.payload;
     let destination = match ethernet.header.ethertype {

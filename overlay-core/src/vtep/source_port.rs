@@ -25,13 +25,13 @@ pub(super) fn source_port(frame: &EthernetFrame<'_>) -> u16 {
         .map_or(0, |ports| u32::from_be_bytes(*ports));
     hash = mix(hash ^ u64::from(ports));
 
-    // The upper bits are mixed best.
+    // Use the upper bits, which are the best mixed.
     let [a, b, ..] = hash.to_be_bytes();
     u16::from_be_bytes([a, b]) | 0xc000
 }
 
-/// Both ports of TCP, UDP or SCTP. `None` for fragments: only the first one has ports, and all must
-/// take the same path.
+/// Returns the TCP, UDP or SCTP port pair. Fragments return `None`, because only the first one
+/// carries ports and all of them should take the same path.
 fn ipv4_ports(packet: &[u8]) -> Option<&[u8]> {
     let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else {
         return None;

@@ -10,7 +10,7 @@ pub enum DropReason {
     UnknownNetwork,
     /// The VTEP that sent the datagram does not take part in the network.
     UnknownVtep,
-    /// A header is damaged or incomplete.
+    /// A header is invalid or truncated.
     Malformed,
     /// The frame has a VLAN tag ([RFC 7348 §6.1]).
     ///
@@ -37,11 +37,11 @@ pub enum DropReason {
     /// A router reported congestion in the outer header, and the inner packet does not support ECN
     /// (RFC 6040).
     Congestion,
-    /// A plain datagram of an encrypted network.
+    /// An unencrypted datagram arrived for an encrypted network.
     NotEncrypted,
-    /// An encrypted datagram that was not decrypted before (`seal::Seal::open`).
+    /// An encrypted datagram was passed in without going through `seal::Seal::open`.
     NotDecrypted,
-    /// An encrypted datagram of a network that is not encrypted.
+    /// An encrypted datagram arrived for an unencrypted network.
     UnexpectedEncryption,
 }
 
@@ -65,10 +65,10 @@ pub struct VtepStats {
     pub not_learned: u64,
     /// TCP `SYN` packets whose maximum segment size was lowered.
     pub mss_clamped: u64,
-    /// Frames that the tokio driver lost because the queue of their port was full or closed. 0 with
-    /// other drivers.
+    /// Frames that the tokio driver dropped because the port's queue was full or closed. Always 0
+    /// with other drivers.
     pub delivery_failures: u64,
-    /// Datagrams that the socket of the tokio driver refused to send. 0 with other drivers.
+    /// Datagrams that the tokio driver failed to send. Always 0 with other drivers.
     pub send_failures: u64,
     dropped: [u64; DropReason::ALL.len()],
 }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{MacAddr, hash::FastHash};
 
-/// The number of MAC addresses that a network knows.
+/// The number of MAC addresses in a network's tables.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub struct TableSizes {
     /// Entries of [`Network::forwarding_table`].

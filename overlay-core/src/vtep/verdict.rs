@@ -12,7 +12,7 @@ use crate::{
 pub enum Verdict<'a> {
     /// Deliver the frame to ports of this node.
     Deliver {
-        /// At least one.
+        /// The receiving ports; never empty.
         ports: Ports<'a>,
         /// The inner frame.
         frame: &'a [u8],
@@ -27,7 +27,7 @@ pub enum Verdict<'a> {
     /// Deliver the frame and send it through the tunnel: a broadcast or multicast frame, or one for
     /// an unknown MAC address.
     Flood {
-        /// Without the port that sent the frame; may be empty.
+        /// The local ports other than the sender; may be empty.
         ports: Ports<'a>,
         /// How to encapsulate the frame, and where to send it; `vteps` may be empty.
         outer: OuterHeaders<'a>,
@@ -36,37 +36,37 @@ pub enum Verdict<'a> {
     },
     /// Deliver this frame to the port that sent the request.
     Reply(Reply<'a>),
-    /// Drop the frame. It is already counted.
+    /// Drop the frame. The drop has already been counted.
     Drop(DropReason),
 }
 
-/// The outer headers of a frame that goes through the tunnel, as one datagram for each VTEP.
+/// How to encapsulate a frame. Send one datagram to each of `vteps`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct OuterHeaders<'a> {
-    /// What stands between the UDP header and the frame.
+    /// The header that goes between UDP and the inner frame.
     pub encapsulation: Encapsulation,
-    /// UDP source port. All packets of an inner flow have the same, so that routers and network
-    /// cards can balance by it.
+    /// The UDP source port. It is constant for each inner flow, so that routers and NICs can spread
+    /// flows across paths and queues without reordering them.
     pub source_port: u16,
     /// The ECN field of the outer IP header ([RFC 6040]).
     ///
     /// [RFC 6040]: https://www.rfc-editor.org/rfc/rfc6040
     pub ecn: Ecn,
-    /// The receivers; their UDP port is [`VXLAN_PORT`](crate::VXLAN_PORT).
+    /// The destinations, which listen on [`VXLAN_PORT`](crate::VXLAN_PORT).
     pub vteps: &'a [IpAddr],
 }
 
 /// How a frame is encapsulated.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Encapsulation {
-    /// VXLAN: this header, then the frame.
+    /// Plain VXLAN: prepend this header to the frame.
     Vxlan(VxlanHeader),
-    /// Encrypted with the key of this network (`seal::Seal`). The frame must not leave the node as
-    /// plain text.
+    /// Encrypt the frame with this network's key using `seal::Seal`. It must never leave the node
+    /// in plaintext.
     Encrypted(Vni),
 }
 
-/// Ports of one network.
+/// An iterator over the local ports that should receive a frame.
 #[derive(Clone, Debug)]
 pub struct Ports<'a> {
     ports: std::slice::Iter<'a, PortId>,

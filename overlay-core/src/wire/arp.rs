@@ -58,12 +58,12 @@ pub enum ArpError {
     /// Shorter than a packet.
     #[error("ARP packet truncated: {len} of 28 bytes")]
     Truncated { len: usize },
-    /// Another hardware or protocol type.
+    /// The packet is not for IPv4 over Ethernet.
     #[error(
         "ARP hardware type {hardware} and protocol type {protocol:#06x} are not IPv4 over Ethernet"
     )]
     OtherNetwork { hardware: u16, protocol: u16 },
-    /// The lengths are not those of a MAC and an IPv4 address.
+    /// The address lengths do not match a MAC and an IPv4 address.
     #[error("ARP address lengths {hardware_len} and {protocol_len} instead of 6 and 4")]
     Lengths { hardware_len: u8, protocol_len: u8 },
     /// Neither request nor reply.
@@ -134,7 +134,7 @@ impl ArpPacket {
         *buffer = packet;
     }
 
-    /// The reply to this request: `mac` has the requested address.
+    /// Builds the reply announcing that the requested address is at `mac`.
     #[must_use]
     pub const fn reply(&self, mac: MacAddr) -> Self {
         Self {

@@ -106,7 +106,7 @@ impl Checksum {
     #[inline]
     #[must_use]
     pub const fn sum(self) -> u16 {
-        // Folds 64 bits to 33, 32, 17 and 16.
+        // Fold the carries back in, narrowing from 64 bits to 33, 32, 17 and finally 16.
         let sum = (self.0 & 0xffff_ffff) + (self.0 >> 32);
         let sum = (sum & 0xffff_ffff) + (sum >> 32);
         let sum = (sum & 0xffff) + (sum >> 16);
@@ -117,7 +117,7 @@ impl Checksum {
         }
     }
 
-    /// Whether the added data, which includes its checksum, is undamaged.
+    /// Whether the data added so far, including its checksum field, verifies correctly.
     #[inline]
     #[must_use]
     pub const fn is_valid(self) -> bool {
@@ -144,7 +144,7 @@ impl Checksum {
             .finish()
     }
 
-    /// Adds another sum. Both must have an even length.
+    /// Adds another sum. Both must cover an even number of bytes.
     #[inline]
     pub const fn add_sum(self, other: Self) -> Self {
         self.add(other.0)
@@ -161,9 +161,9 @@ impl Checksum {
 /// The sum of 32-bit words, which folds to the same 16 bits as the sum of 16-bit words (RFC 1071 §2
 /// C).
 ///
-/// It is computed from the sum of the 64-bit words and the sum of their upper halves, because
-/// compilers turn these loops into vector instructions. `all = lower + upper · 2³²` also holds when
-/// `all` wraps around.
+/// We sum whole 64-bit words and their upper halves separately, because compilers vectorise that
+/// loop. The lower halves then follow from `all = lower + upper · 2³²`, which holds even when `all`
+/// wraps around.
 fn sum_of_blocks(blocks: &[[u8; 64]]) -> u64 {
     let mut all = [0u64; 8];
     let mut upper = [0u64; 8];

@@ -22,7 +22,7 @@ pub enum Ecn {
     Ect1,
     /// The sender supports ECN; codepoint 0.
     Ect0,
-    /// A router was congested.
+    /// Congestion experienced: a router on the path marked the packet.
     Ce,
 }
 
@@ -49,9 +49,10 @@ impl Ecn {
         }
     }
 
-    /// The field of an inner header after decapsulation from an outer header ([RFC 6040 §4.2]).
+    /// Combines this inner ECN field with the outer one on decapsulation ([RFC 6040 §4.2]).
     ///
-    /// `None`: the packet must be dropped.
+    /// Returns `None` if the packet must be dropped, which is the only way to signal congestion to
+    /// a sender without ECN support.
     ///
     /// [RFC 6040 §4.2]: https://www.rfc-editor.org/rfc/rfc6040#section-4.2
     #[must_use]

@@ -39,7 +39,7 @@ pub struct EtherType(u16);
 pub struct EthernetFrame<'a> {
     /// The header.
     pub header: EthernetHeader,
-    /// Everything behind the header, including padding.
+    /// Everything after the header, including padding.
     pub payload: &'a [u8],
 }
 

@@ -36,16 +36,16 @@ pub enum Icmpv4Error {
     /// Another protocol, or another ICMP message.
     #[error("not an ICMP error \"fragmentation needed\"")]
     OtherMessage,
-    /// Shorter than a message.
+    /// The message is truncated.
     #[error("ICMP message truncated: {len} of 8 bytes")]
     Truncated { len: usize },
-    /// The message is damaged.
+    /// The checksum does not match.
     #[error("wrong ICMP checksum")]
     Checksum,
 }
 
 impl FragmentationNeeded {
-    /// Length of the longest message with its IPv4 header: every host can receive 576 bytes.
+    /// Maximum length including the IPv4 header. Every host must be able to receive 576 bytes.
     pub const MAX_LEN: usize = 576;
     /// Length of the headers in front of the quoted packet.
     pub const HEADER_LEN: usize = Ipv4Header::LEN + 8;
@@ -53,7 +53,8 @@ impl FragmentationNeeded {
     /// Parses an IPv4 packet. Returns the error and the quoted part of the packet that was too big.
     ///
     /// # Errors
-    /// [`Icmpv4Error::OtherMessage`] for other packets, another variant for an invalid message.
+    /// [`Icmpv4Error::OtherMessage`] for any other kind of packet. The remaining variants mean that
+    /// the message is malformed.
     pub fn parse<'a>(packet: &Ipv4Packet<'a>) -> Result<(Self, &'a [u8]), Icmpv4Error> {
         if packet.header.protocol != protocol::ICMP || packet.header.is_fragment() {
             return Err(Icmpv4Error::OtherMessage);

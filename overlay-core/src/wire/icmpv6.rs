@@ -35,10 +35,10 @@ pub enum Icmpv6Error {
     /// Another protocol, or another ICMPv6 message.
     #[error("not an ICMPv6 error \"packet too big\"")]
     OtherMessage,
-    /// Shorter than a message.
+    /// The message is truncated.
     #[error("ICMPv6 message truncated: {len} of 8 bytes")]
     Truncated { len: usize },
-    /// The message is damaged.
+    /// The checksum does not match.
     #[error("wrong ICMPv6 checksum")]
     Checksum,
 }
@@ -52,7 +52,8 @@ impl PacketTooBig {
     /// Parses an IPv6 packet. Returns the error and the quoted part of the packet that was too big.
     ///
     /// # Errors
-    /// [`Icmpv6Error::OtherMessage`] for other packets, another variant for an invalid message.
+    /// [`Icmpv6Error::OtherMessage`] for any other kind of packet. The remaining variants mean that
+    /// the message is malformed.
     pub fn parse<'a>(packet: &Ipv6Packet<'a>) -> Result<(Self, &'a [u8]), Icmpv6Error> {
         let header = packet.header;
         if header.next_header != protocol::ICMPV6 {

@@ -72,7 +72,7 @@ pub enum Ipv4Error {
     /// The header length is below 20 or above the total length.
     #[error("invalid header length {header_len} in an IPv4 packet of {total_len} bytes")]
     HeaderLength { header_len: usize, total_len: usize },
-    /// The header is damaged.
+    /// The header checksum does not match.
     #[error("wrong IPv4 header checksum")]
     Checksum,
 }
@@ -80,12 +80,13 @@ pub enum Ipv4Error {
 impl Ipv4Header {
     /// Length of a header without options in bytes.
     pub const LEN: usize = 20;
-    /// The longest payload behind a header without options.
+    /// The maximum payload length when there are no options.
     pub const MAX_PAYLOAD: u16 = u16::MAX - 20;
 
     /// Writes the header with its checksum.
     ///
-    /// A payload length above the maximum is reduced to it; a fragment offset is cut to 13 bits.
+    /// The payload length is clamped to the maximum, and the fragment offset is truncated to 13
+    /// bits.
     #[inline]
     pub fn emit(&self, buffer: &mut [u8; Self::LEN]) {
         let [l0, l1] = (self.payload_len.min(Self::MAX_PAYLOAD) + 20).to_be_bytes();
@@ -113,7 +114,7 @@ impl<'a> Ipv4Packet<'a> {
     /// Parses a packet and verifies the checksum of its header.
     ///
     /// # Errors
-    /// [`Ipv4Error`] if a length or the version is wrong, or the header is damaged.
+    /// [`Ipv4Error`] if a length, the version or the header checksum is wrong.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Ipv4Error> {
         let Some((header, _)) = bytes.split_first_chunk::<{ Ipv4Header::LEN }>() else {

@@ -1,6 +1,6 @@
 use core::net::Ipv6Addr;
 
-/// What an IPv6 header says ([RFC 8200 §3]); extension headers belong to the payload.
+/// The fixed IPv6 header ([RFC 8200 §3]). Extension headers are treated as payload.
 ///
 /// ```text
 ///  0                   1                   2                   3
@@ -21,7 +21,7 @@ use core::net::Ipv6Addr;
 pub struct Ipv6Header {
     /// DSCP in the upper six bits, ECN in the lower two.
     pub traffic_class: u8,
-    /// Names the flow; 20 bits.
+    /// The 20-bit flow label.
     pub flow_label: u32,
     /// Length of the payload in bytes, including extension headers.
     pub payload_len: u16,
@@ -61,7 +61,7 @@ impl Ipv6Header {
     /// Length of the header in bytes.
     pub const LEN: usize = 40;
 
-    /// Writes the header; a flow label is cut to 20 bits.
+    /// Writes the header, truncating the flow label to 20 bits.
     #[inline]
     pub fn emit(&self, buffer: &mut [u8; Self::LEN]) {
         let first =

@@ -164,7 +164,7 @@ impl Layout {
             && self.transport == EthernetHeader::LEN + header_len
     }
 
-    /// As [`is_plain`](Self::is_plain), and a UDP datagram fills its IP packet.
+    /// Like [`is_plain`](Self::is_plain), but also requires a UDP datagram to fill its IP packet.
     #[inline]
     pub(crate) fn is_plain_in(&self, frame: &[u8]) -> bool {
         if !self.is_plain() {
@@ -233,8 +233,8 @@ impl Layout {
                 len: rest.len(),
             };
 
-            // The length of the next extension header; `None` after the last one. A later fragment
-            // continues with payload, whatever protocol its header names.
+            // Find the length of the next extension header, if any. In a non-initial fragment, raw
+            // payload follows the fragment header whatever its next-header field says.
             let len = match (protocol, rest) {
                 _ if fragmentation == Fragmentation::Later => None,
                 (FRAGMENT, [_, _, a, b, ..]) => {
@@ -303,7 +303,7 @@ fn transport_len(
             if want < UdpHeader::LEN {
                 return Err(UdpError::Length { len }.into());
             }
-            // In a first fragment the length is that of the whole datagram.
+            // In a first fragment, the length field covers the whole datagram.
             if want > bytes.len() && matches!(fragmentation, Fragmentation::None) {
                 return Err(UdpError::Truncated {
                     want,

@@ -65,7 +65,7 @@ pub enum NdpError {
     /// Another protocol, or another ICMPv6 message.
     #[error("not a neighbour solicitation")]
     OtherMessage,
-    /// Shorter than a message.
+    /// The message is truncated.
     #[error("neighbour solicitation truncated: {len} of 24 bytes")]
     Truncated { len: usize },
     /// A router has forwarded the packet, so it comes from another link ([RFC 4861 §7.1.1]).
@@ -76,7 +76,7 @@ pub enum NdpError {
     /// The target is a multicast address.
     #[error("target {target} of a neighbour solicitation is a multicast address")]
     Target { target: Ipv6Addr },
-    /// The message is damaged.
+    /// The checksum does not match.
     #[error("wrong ICMPv6 checksum")]
     Checksum,
 }
@@ -85,7 +85,8 @@ impl NeighbourSolicitation {
     /// Parses an IPv6 packet. Options are ignored.
     ///
     /// # Errors
-    /// [`NdpError::OtherMessage`] for other packets, another variant for an invalid message.
+    /// [`NdpError::OtherMessage`] for any other kind of packet. The remaining variants mean that
+    /// the message is malformed.
     pub fn parse(packet: &Ipv6Packet<'_>) -> Result<Self, NdpError> {
         let message = Self::parse_without_checksum(packet)?;
 
@@ -140,8 +141,8 @@ impl NeighbourSolicitation {
         })
     }
 
-    /// The reply to this solicitation: `mac` has the address. Goes to all nodes if the sender has
-    /// no address.
+    /// Builds the advertisement announcing that the target is at `mac`. It is addressed to all
+    /// nodes if the solicitation had no source address.
     #[must_use]
     pub const fn reply(&self, mac: MacAddr) -> NeighbourAdvertisement {
         let destination = if self.source.is_unspecified() {
@@ -173,7 +174,8 @@ impl NeighbourAdvertisement {
             destination: self.destination,
         };
 
-        // "Override" replaces the address in the receiver's neighbour cache at once.
+        // Override makes the receiver replace any cached address. Solicited must not be set on a
+        // multicast advertisement (RFC 4861 §4.4).
         let flags = if self.destination.is_multicast() {
             OVERRIDE
         } else {

@@ -64,7 +64,7 @@ pub struct TcpSegment<'a> {
     pub header: TcpHeader,
     /// The options, `header.options_len` bytes; [`TcpSegment::options`] parses them.
     pub options: &'a [u8],
-    /// Everything behind the options.
+    /// Everything after the options.
     pub payload: &'a [u8],
 }
 
@@ -79,12 +79,12 @@ pub enum TcpOption<'a> {
     Other {
         /// Option kind ([IANA](https://www.iana.org/assignments/tcp-parameters)).
         kind: u8,
-        /// The bytes behind kind and length.
+        /// The bytes after the kind and length.
         value: &'a [u8],
     },
 }
 
-/// Iterates over the options of a segment. Padding is skipped; a damaged option ends the iteration.
+/// An iterator over a segment's options. It skips padding and stops at the first malformed option.
 #[derive(Clone, Debug)]
 pub struct TcpOptions<'a> {
     rest: &'a [u8],
@@ -107,11 +107,11 @@ pub enum TcpError {
 impl TcpHeader {
     /// Length of a header without options in bytes.
     pub const LEN: usize = 20;
-    /// The most bytes of options that the data offset allows.
+    /// The maximum options length that the data offset can express.
     pub const MAX_OPTIONS: u8 = 40;
 
-    /// Writes the header; the caller writes the options. Their length is cut to a multiple of four
-    /// within the maximum.
+    /// Writes the fixed header, leaving the options to the caller. `options_len` is clamped to the
+    /// maximum and rounded down to a multiple of four.
     #[inline]
     pub const fn emit(&self, buffer: &mut [u8; Self::LEN]) {
         let [s0, s1] = self.source_port.to_be_bytes();
@@ -123,7 +123,7 @@ impl TcpHeader {
         } else {
             self.options_len
         };
-        // The data offset counts words of four bytes; the fixed header has five.
+        // The data offset is in 32-bit words, five of which are the fixed header.
         let offset = (5 + options_len / 4) << 4;
         let [w0, w1] = self.window.to_be_bytes();
         let [c0, c1] = self.checksum.to_be_bytes();
@@ -210,7 +210,7 @@ impl<'a> TcpSegment<'a> {
         let [s0, s1, d0, d1, n0, n1, n2, n3, a0, a1, a2, a3,
             offset, flags, w0, w1, c0, c1, u0, u1] = *header;
 
-        // The data offset counts words of four bytes; the fixed header has five.
+        // The data offset is in 32-bit words, five of which are the fixed header.
         let header_len = usize::from(offset >> 4) * 4;
         let Some(options_len) = (offset >> 4).checked_sub(5).map(|words| words * 4) else {
             return Err(TcpError::Offset { header_len });

@@ -60,7 +60,7 @@ impl UdpHeader {
     /// The value of [`checksum`](Self::checksum) if the sender did not compute one.
     pub const NO_CHECKSUM: u16 = 0;
 
-    /// Writes the header. A payload length above the maximum is reduced to it.
+    /// Writes the header, clamping the payload length to the maximum.
     pub const fn emit(&self, buffer: &mut [u8; Self::LEN]) {
         let [s0, s1] = self.source_port.to_be_bytes();
         let [d0, d1] = self.destination_port.to_be_bytes();

@@ -53,8 +53,8 @@ pub enum VxlanError {
     /// [draft-smith-vxlan-group-policy]: https://datatracker.ietf.org/doc/html/draft-smith-vxlan-group-policy
     #[error("VXLAN flags {flags:#04x}: group policies are not supported")]
     GroupPolicy { flags: u8 },
-    /// The Generic Protocol Extension ([draft-ietf-nvo3-vxlan-gpe]): the payload may be another
-    /// protocol than Ethernet.
+    /// The Generic Protocol Extension ([draft-ietf-nvo3-vxlan-gpe]), whose payload need not be
+    /// Ethernet.
     ///
     /// [draft-ietf-nvo3-vxlan-gpe]: https://datatracker.ietf.org/doc/html/draft-ietf-nvo3-vxlan-gpe
     #[error("VXLAN flags {flags:#04x}: the Generic Protocol Extension is not supported")]

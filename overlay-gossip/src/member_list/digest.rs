@@ -8,7 +8,7 @@ use crate::hash::hash;
 use crate::{Member, MemberState, NodeName};
 
 impl MemberList {
-    /// Digests of `count` parts of the list. A member's name decides which part it belongs to.
+    /// Splits the members into `count` buckets by name and returns a digest of each.
     pub(crate) fn digest_buckets(&self, count: usize) -> Vec<u32> {
         let mut buckets = vec![0u32; count];
         let up = self
@@ -29,7 +29,7 @@ impl MemberList {
         if member.state.is_up() {
             self.up += 1;
             self.up_with_extensions += usize::from(member.versions.has_extensions());
-            // A sum does not depend on the order, and a member can be subtracted again.
+            // Summing makes the digest independent of order and lets us subtract a member later.
             self.digest = self.digest.wrapping_add(fingerprint(member));
         } else if member.state == MemberState::Dead {
             self.dead.insert(member.name.clone());
@@ -60,7 +60,7 @@ impl MemberList {
     }
 }
 
-/// The part of the digest that a member belongs to.
+/// The digest bucket that a member falls into.
 pub(crate) fn bucket_of(name: &NodeName, count: usize) -> usize {
     let hash = hash(&[name.as_str().as_bytes()]);
     usize::try_from(hash >> 32).unwrap_or(0) % count.max(1)

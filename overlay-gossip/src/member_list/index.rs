@@ -97,8 +97,7 @@ impl MemberList {
         }
     }
 
-    /// Points the address of a member to it. If several members have one address, the newest one
-    /// counts.
+    /// Indexes a member by its address. If several members share an address, the latest one wins.
     pub(super) fn index_addr(&mut self, id: u32) {
         let Some(addr) = self.entry(id).map(|entry| entry.member.addr) else {
             return;

@@ -1,7 +1,7 @@
 //! The member list, with indexes by name and address, an order for probes and a digest.
 //!
-//! An entry takes about 50 bytes beside the [`Member`], which simulated nodes share: ten thousand
-//! nodes that know each other fit into one process.
+//! Entries are kept small (about 50 bytes, plus a [`Member`] that simulated nodes share) so that a
+//! simulated cluster of ten thousand nodes fits into one process.
 
 mod digest;
 mod index;
@@ -25,7 +25,7 @@ use crate::{Member, MemberState, NodeName};
 pub(crate) struct MemberList {
     local_name: NodeName,
     start: Instant,
-    /// Keeps others from choosing names whose hashes collide.
+    /// Randomises the index hashes so that peers cannot choose colliding names.
     salt: u64,
     entries: Vec<Entry>,
     by_name: HashTable<u32>,
@@ -45,12 +45,12 @@ pub(crate) struct Entry {
     state_changed: Tick,
     /// Last time that this node received something from the member itself.
     last_received: Tick,
-    /// The member replied over TCP only, the last time that it was probed.
+    /// The member's last probe succeeded only over TCP.
     pub(crate) udp_blocked: bool,
 }
 
-/// Tenths of a second since the start of this node, plus one; 0 is [`NEVER`](Self::NEVER). Lasts
-/// for 13 years.
+/// A compact timestamp: tenths of a second since this node started, plus one, so that 0 can mean
+/// [`NEVER`](Self::NEVER). It saturates after 13 years.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Tick(u32);
 
@@ -68,7 +68,8 @@ impl Entry {
         self.state_changed
     }
 
-    /// Whether the member receives gossip: dead members do for a while.
+    /// Whether to gossip to this member. Recently dead members are included so that they can
+    /// refute.
     pub(crate) fn receives_gossip(&self, now: Tick, gossip_to_the_dead_time: Duration) -> bool {
         match self.member.state {
             MemberState::Alive | MemberState::Suspect => true,
@@ -123,8 +124,8 @@ impl MemberList {
         self.entries.first()
     }
 
-    /// For fields that are not part of the digest and the indexes; others are changed by
-    /// [`update`](Self::update).
+    /// Use this only for fields outside the digest and the indexes. Changes to those must go
+    /// through [`update`](Self::update).
     pub(crate) fn get_mut(&mut self, name: &str) -> Option<&mut Entry> {
         let id = self.id(name)?;
         self.entries.get_mut(to_usize(id))
@@ -135,7 +136,7 @@ impl MemberList {
         self.entry(id).map(|entry| &entry.member.name)
     }
 
-    /// Records that a datagram of the cluster arrived from this address.
+    /// Records that a valid datagram arrived from this address.
     pub(crate) fn received_from_addr(&mut self, now: Instant, addr: SocketAddr) {
         let tick = self.tick(now);
         if let Some(id) = self.addr_id(addr)
@@ -153,7 +154,7 @@ impl MemberList {
         }
     }
 
-    /// Whether this node has received something from the member itself, less than `max_age` ago.
+    /// Whether we have heard directly from the member within `max_age`.
     pub(crate) fn has_received_within(
         &self,
         now: Instant,

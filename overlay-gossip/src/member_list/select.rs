@@ -1,4 +1,4 @@
-//! Selection of members: in the order of probes, or at random.
+//! Picks members, either in probe order or at random.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -29,7 +29,7 @@ impl MemberList {
         self.dead.iter().choose(rng).cloned()
     }
 
-    /// Up to `count` different random members, other than this node, that match.
+    /// Picks up to `count` distinct members that satisfy `matches`, excluding this node.
     pub(crate) fn random(
         &self,
         rng: &mut StdRng,
@@ -42,8 +42,8 @@ impl MemberList {
             return selected;
         }
 
-        // Searches from a random position, and from a new one after each match, so that neighbours
-        // are not selected together.
+        // Jump to a new random position after each match. Otherwise members that are adjacent in
+        // the probe order would always be picked together.
         let mut position = rng.random_range(0..len);
         let mut misses = 0;
         while selected.len() < count && misses < len {

@@ -11,7 +11,7 @@ use crate::wire::message::{Alive, FailureReport};
 use crate::{Event, Evidence, Member, MemberState, NodeName};
 
 impl Membership {
-    /// Queues the message that this node is alive.
+    /// Queues an alive message for this node.
     pub(super) fn announce(&mut self) {
         if let Some(entry) = self.members.local() {
             let update = MemberUpdate::Alive(Arc::clone(&entry.member));
@@ -30,11 +30,11 @@ impl Membership {
     pub(super) fn rejoin(&mut self, now: Instant) {
         self.update_local(now, |member| member.state = MemberState::Alive);
         self.announce();
-        // The other members have removed the records of the generation that left.
+        // The others discarded our records when we left, so republish them under a new generation.
         self.tables.start_new_generation(now);
     }
 
-    /// Announces that this node leaves.
+    /// Announces that this node is leaving.
     pub(super) fn announce_leave(&mut self, now: Instant) {
         let by = self.config.name.clone();
         let incarnation = self
@@ -48,7 +48,7 @@ impl Membership {
         self.next_gossip = now;
     }
 
-    /// Announces that this node is alive, with a higher incarnation than the report that it is not.
+    /// Refutes a report that this node is suspect or dead by announcing a higher incarnation.
     pub(super) fn refute(&mut self, now: Instant, reported_incarnation: u32, by: &NodeName) {
         let Some(entry) = self.members.local() else {
             return;
@@ -72,7 +72,7 @@ impl Membership {
         };
         self.update_member(now, member);
 
-        // Lifeguard: a suspicion of this node is a sign that it is slow itself.
+        // Lifeguard treats being suspected as a sign that this node is running slowly.
         self.health.degrade(1);
         self.stats.refutations += 1;
 
@@ -92,8 +92,8 @@ impl Membership {
         });
     }
 
-    /// If a member still sends a report that this node has refuted, it has not received the
-    /// refutation: sends it again.
+    /// Resends our refutation directly to a member that evidently missed it, because it is still
+    /// spreading the old report.
     pub(super) fn repeat_refutation(
         &mut self,
         now: Instant,
@@ -120,8 +120,8 @@ impl Membership {
         }
     }
 
-    /// Another node has this node's name, or repeats a message of an earlier run of this node,
-    /// which must be replaced.
+    /// Handles an alive message bearing our own name. It may be an echo of our gossip, a leftover
+    /// from before a restart that we must supersede, or another node using the same name.
     pub(super) fn on_alive_self(&mut self, now: Instant, alive: &Alive<'_>, addr: SocketAddr) {
         let Some(entry) = self.members.local() else {
             return;
@@ -141,7 +141,7 @@ impl Membership {
             return;
         }
 
-        // This node's own gossip comes back, too. Anything else is from an earlier run.
+        // Ignore an exact echo of our own gossip. Anything else is from a previous run.
         let is_same = *alive.metadata.unwrap_or_default() == *member.metadata
             && alive.versions == Some(member.versions);
         if alive.incarnation > member.incarnation || !is_same {

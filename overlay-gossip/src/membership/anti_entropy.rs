@@ -6,8 +6,8 @@
 //!                                    ◀── ack with the other side's buckets; the same in return
 //! ```
 //!
-//! Members without this extension ignore the additional fields. With them, and if too much differs,
-//! a push-pull does the same.
+//! Members without this extension ignore the extra fields. For those members, and when the lists
+//! differ too much, we fall back to a full push-pull over TCP.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(super) struct AntiEntropy {
     attempts: u32,
     /// No comparison starts before this time.
     next: Instant,
-    /// Replies since `replies_since`, to limit them.
+    /// Replies sent since `replies_since`, for rate limiting.
     replies: u32,
     replies_since: Instant,
 }
@@ -48,7 +48,7 @@ impl AntiEntropy {
 }
 
 impl Membership {
-    /// A member has sent the digest of its member list.
+    /// Compares a member's digest with ours and starts a repair if they keep differing.
     pub(super) fn on_digest(&mut self, now: Instant, name: &NodeName, digest: u64) {
         if digest == self.members.digest() {
             self.anti_entropy.mismatches = 0;
@@ -57,7 +57,8 @@ impl Membership {
         }
         self.anti_entropy.mismatches = self.anti_entropy.mismatches.saturating_add(1);
 
-        // Gossip will repair the difference, unless so much is waiting that a comparison is faster.
+        // Leave the repair to pending gossip, unless the backlog is so long that comparing is
+        // faster.
         let gossip_is_sent = self.broadcasts.all_sent(self.max_transmits() / 2);
         let gossip_is_slow = self.gossip_backlog() > self.config.probe_interval / 2;
         let is_gossip_pending = !gossip_is_sent && !gossip_is_slow;
@@ -65,7 +66,7 @@ impl Membership {
             return;
         }
 
-        // One mismatch may be gossip that is still on its way.
+        // A single mismatch may just be gossip in flight, so normally wait for a second one.
         let (required_mismatches, pause) = if gossip_is_slow {
             (1, self.config.probe_interval / 2)
         } else {
@@ -86,8 +87,8 @@ impl Membership {
         }
     }
 
-    /// Compares the member list with another member's, by a push-pull if the member does not
-    /// support anything else.
+    /// Reconciles our member list with `name`, using bucket digests if it supports them and a
+    /// push-pull otherwise.
     pub(super) fn sync_with(&mut self, now: Instant, name: &NodeName) {
         let Some(entry) = self.members.get(name.as_str()) else {
             return;
@@ -120,8 +121,8 @@ impl Membership {
         self.transmit(to, &message, false);
     }
 
-    /// A member has sent digests of buckets: sends it the members in those that differ and, if
-    /// `reply_to` is given, this node's digests.
+    /// Sends `name` our entries for every bucket whose digest differs. If `reply_to` is set, also
+    /// sends our own digests so that it can do the same for us.
     pub(super) fn on_digest_buckets(
         &mut self,
         now: Instant,
@@ -167,8 +168,8 @@ impl Membership {
         }
     }
 
-    /// An unknown node has sent digests of buckets: replies with this node's, which are no longer
-    /// than the request, so that it sends what is missing here.
+    /// Replies to an unknown node with our bucket digests, prompting it to send the entries we
+    /// lack. The reply is no larger than the request, so it cannot be used for amplification.
     pub(super) fn on_digest_buckets_of_unknown_node(
         &mut self,
         now: Instant,
@@ -187,9 +188,9 @@ impl Membership {
         }
     }
 
-    /// A member has sent a message from another address than its known one. It has probably moved.
-    /// If it is dead or suspect here, it may not know that: sends it the suspicion, so that it can
-    /// refute.
+    /// Handles a message from a known member at an unexpected address, which probably means that it
+    /// has moved. It may be unaware that we consider it suspect or dead, so in that case we tell it
+    /// and let it refute. Otherwise we probe its old address.
     pub(super) fn on_unexpected_address(
         &mut self,
         now: Instant,
@@ -219,7 +220,7 @@ impl Membership {
         }
     }
 
-    /// Limits replies that are longer than the request.
+    /// Rate-limits replies that can be larger than their request, to prevent traffic amplification.
     pub(super) fn may_reply(&mut self, now: Instant) -> bool {
         let state = &mut self.anti_entropy;
         if now.saturating_duration_since(state.replies_since) >= self.config.probe_interval {
@@ -231,7 +232,7 @@ impl Membership {
         state.replies <= MAX_REPLIES_PER_INTERVAL
     }
 
-    /// The states of the members in the selected buckets, as the messages of each datagram.
+    /// Encodes the members in the selected buckets, grouped by datagram.
     fn members_in_buckets(&self, is_selected: &[bool]) -> Vec<Vec<Bytes>> {
         let room = self.compound_room();
         let mut datagrams = Vec::new();
@@ -267,8 +268,8 @@ impl Membership {
     }
 }
 
-/// The message with which this node passes on the state of a member. A dead member is reported as
-/// suspect, so that it can refute.
+/// Encodes a member's state for a peer. A dead member is reported as merely suspect, so that it
+/// still has a chance to refute.
 fn current_state(member: &Arc<Member>, local_name: &NodeName) -> Bytes {
     let incarnation = member.incarnation;
     let update = match member.state {
@@ -294,15 +295,15 @@ fn is_valid_count(buckets: usize) -> bool {
     buckets.is_power_of_two() && buckets <= MAX_BUCKETS
 }
 
-/// Bytes of the digest of one bucket.
+/// The length of one bucket's digest, in bytes.
 const BUCKET_LEN: usize = 4;
 const MIN_BUCKETS: usize = 16;
-/// 1 KiB of a datagram.
+/// Keeps the digests within 1 KiB so that they fit into one datagram.
 const MAX_BUCKETS: usize = 256;
-/// If more differs, a push-pull is cheaper.
+/// If a repair needs more datagrams than this, a push-pull is cheaper.
 const MAX_DATAGRAMS: usize = 6;
 /// A compound message counts its parts in one byte.
 const MAX_MESSAGES_PER_DATAGRAM: usize = 250;
 const MAX_REPLIES_PER_INTERVAL: u32 = 16;
-/// After so many comparisons without success, a push-pull follows.
+/// Fall back to a push-pull after this many comparisons have failed to converge.
 const MAX_ATTEMPTS: u32 = 3;

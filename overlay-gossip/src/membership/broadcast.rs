@@ -1,4 +1,4 @@
-//! Messages about members that wait to be gossiped.
+//! The queue of membership updates waiting to be gossiped.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,16 +9,16 @@ use bytes::Bytes;
 use crate::wire::message::{Alive, FailureReport, IpBytes, Message};
 use crate::{Member, NodeName};
 
-/// Each message is sent a limited number of times, the least sent first. A newer message about a
-/// member replaces older ones.
+/// Sends each update a limited number of times, favouring those that have been sent least. A newer
+/// update about a member replaces older ones.
 ///
-/// Messages are encoded when they are sent: they take little memory, also in simulations with ten
-/// thousand queues.
+/// Updates are only encoded when they are sent, which keeps memory use low even in a simulation
+/// with ten thousand queues.
 #[derive(Debug, Default)]
 pub(super) struct BroadcastQueue {
     order: BTreeMap<Rank, u32>,
     by_topic: BTreeMap<Topic, u32>,
-    /// Positions are the ids in the two indexes.
+    /// A slab whose indices are the ids stored in `order` and `by_topic`.
     items: Vec<Option<Item>>,
     free_ids: Vec<u32>,
     last_seq: u64,
@@ -53,7 +53,7 @@ struct Rank {
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Priority {
-    /// Refutations: after a delay, a live member may be declared dead.
+    /// Used for refutations, since delaying one could get a live member declared dead.
     Urgent,
     Normal,
 }
@@ -62,7 +62,7 @@ enum Priority {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Topic {
     member: NodeName,
-    /// For suspicions: those of different members are independent.
+    /// Set for suspicions, so that reports from different members do not replace each other.
     suspected_by: Option<NodeName>,
 }
 
@@ -99,7 +99,7 @@ impl MemberUpdate {
     }
 }
 
-/// Appends the message that a member is alive.
+/// Appends an alive message for `member`.
 pub(super) fn emit_alive(member: &Member, out: &mut Vec<u8>) {
     let ip = IpBytes::new(member.addr.ip());
     Message::Alive(Alive {
@@ -143,13 +143,13 @@ impl BroadcastQueue {
         self.push(Topic::state_of(name), update, Priority::Normal);
     }
 
-    /// As [`replace`](Self::replace), ahead of all other messages.
+    /// Like [`replace`](Self::replace), but jumps to the front of the queue.
     pub(super) fn replace_urgently(&mut self, name: &NodeName, update: MemberUpdate) {
         self.remove_all(name);
         self.push(Topic::state_of(name), update, Priority::Urgent);
     }
 
-    /// Queues the suspicion of `by` beside those of other members.
+    /// Queues a suspicion raised by `by`, keeping those raised by other members.
     pub(super) fn add_suspicion(&mut self, name: &NodeName, by: &NodeName, update: MemberUpdate) {
         let topic = Topic {
             member: name.clone(),
@@ -159,8 +159,8 @@ impl BroadcastQueue {
         self.push(topic, update, Priority::Normal);
     }
 
-    /// Queues a message and keeps those that it makes obsolete. Only nodes that violate a rule on
-    /// purpose do this.
+    /// Queues a message without removing those it supersedes. This is deliberately wrong, and
+    /// exists to test the simulator's checks.
     pub(super) fn push_without_replacing(&mut self, name: &NodeName, update: MemberUpdate) {
         self.last_seq += 1;
         let unique =
@@ -172,8 +172,8 @@ impl BroadcastQueue {
         self.push(topic, update, Priority::Normal);
     }
 
-    /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that
-    /// have been sent `max_transmits` times leave the queue.
+    /// Takes as many messages as fit into `room` bytes, allowing `overhead` bytes for each. A
+    /// message is dropped from the queue once it has been sent `max_transmits` times.
     pub(super) fn take(&mut self, room: usize, overhead: usize, max_transmits: u32) -> Vec<Bytes> {
         let selected = self.select(room, overhead);
 
@@ -194,7 +194,8 @@ impl BroadcastQueue {
             .collect()
     }
 
-    /// Removes the least sent messages that fit from the order, longest first.
+    /// Picks the messages that fit, least sent first and then longest first, and removes them from
+    /// `order`.
     fn select(&mut self, mut room: usize, overhead: usize) -> Vec<(Rank, u32)> {
         let mut selected: Vec<(Rank, u32)> = Vec::new();
         let mut next = self.order.keys().next().copied();
@@ -230,7 +231,7 @@ impl BroadcastQueue {
         selected
     }
 
-    /// Puts a message that was sent back into the order, unless it was sent often enough.
+    /// Counts a transmission and requeues the message unless it has reached its limit.
     fn requeue(&mut self, rank: Rank, id: u32, max_transmits: u32) {
         let rank = Rank {
             transmits: rank.transmits + 1,
@@ -378,7 +379,7 @@ fn to_usize(id: u32) -> usize {
 /// Compound messages have at most this many parts.
 const MAX_PER_DATAGRAM: usize = 255;
 
-/// No message about a member is shorter.
+/// A lower bound on the encoded length of a membership message.
 const MIN_MESSAGE_LEN: usize = 24;
 
 #[cfg(test)]

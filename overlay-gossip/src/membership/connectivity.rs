@@ -1,9 +1,8 @@
-//! Whether this node is connected to the cluster.
+//! Detects when this node itself has lost contact with the cluster.
 //!
-//! A node that receives nothing most likely has a problem of its own: its process was paused, or
-//! its network is down. It declares no member dead until it has received messages without a gap for
-//! a while. If it receives nothing for longer than the longest suspicion, it declares the other
-//! members dead.
+//! A node that hears from no one has most likely been paused or lost its own network, so it should
+//! not blame its peers. It holds off declaring members dead until messages have been arriving
+//! steadily again, or until the silence has outlasted the maximum suspicion timeout.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use crate::NodeName;
 #[derive(Debug)]
 pub(super) struct Connectivity {
     last_received: Instant,
-    /// Since then, messages have arrived without a gap.
+    /// When the last gap in incoming messages ended.
     connected_since: Instant,
 }
 
@@ -29,7 +28,7 @@ impl Connectivity {
 }
 
 impl Membership {
-    /// A datagram of the cluster arrived from this address.
+    /// Records the arrival of a valid datagram.
     pub(super) fn on_received(&mut self, now: Instant, from: SocketAddr) {
         self.members.received_from_addr(now, from);
 
@@ -52,7 +51,7 @@ impl Membership {
         silence <= self.max_gap() && connected_for >= self.max_gap()
     }
 
-    /// Whether nothing was received since `then`, and for less than the longest suspicion.
+    /// Whether we have heard nothing since `then` and should still assume that the fault is ours.
     pub(super) fn is_isolated_since(&self, now: Instant, then: Instant) -> bool {
         // With one other member, its silence and this node's isolation look the same.
         if !self.config.detect_isolation || self.members.up() <= 2 {
@@ -64,7 +63,8 @@ impl Membership {
         last_received <= then && now.saturating_duration_since(last_received) < timeouts.max
     }
 
-    /// After a gap, suspects get another chance to refute.
+    /// Gives suspects another chance after a gap, during which we may have missed their
+    /// refutations.
     fn probe_suspects(&mut self, now: Instant) {
         if !self.config.detect_isolation {
             return;

@@ -13,11 +13,11 @@ use crate::{Action, DialError, DialId, Event, InputError, Output};
 pub(super) enum DialPurpose {
     /// Part of the probe with this sequence number.
     Ping { seq: u32 },
-    /// A push-pull; with a seed if this node joins.
+    /// A full state exchange. `seed` is set when this node is joining.
     PushPull { seed: Option<SocketAddr> },
     /// Checks whether a dead member is back.
     Reconnect { to: SocketAddr },
-    /// An idle connection that breaks when the member's process ends.
+    /// An idle connection that breaks when the member's process exits.
     Monitor,
     /// A table message that is too long for a datagram.
     TableMessage,
@@ -48,7 +48,7 @@ impl Membership {
         id
     }
 
-    /// Sends a message of the tables that is too long for a datagram.
+    /// Sends a table message over TCP because it is too long for a datagram.
     pub(super) fn dial_with_table_message(&mut self, to: SocketAddr, body: &[u8]) {
         let message = stream::user_message(body);
         self.dial(

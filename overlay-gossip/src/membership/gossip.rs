@@ -1,4 +1,4 @@
-//! Datagrams: rounds of gossip, and other messages with gossip in the rest of the datagram.
+//! Sends gossip, both in periodic rounds and piggybacked on other datagrams.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::wire::packet::{self, COMPOUND_OVERHEAD};
 use crate::{Event, Output, Transmit};
 
 impl Membership {
-    /// Sends waiting messages to some random members, if it is time.
+    /// Sends queued messages to a few random members if a round is due.
     pub(super) fn run_gossip(&mut self, now: Instant) {
         if now < self.next_gossip || !self.has_gossip() {
             return;
@@ -56,14 +56,15 @@ impl Membership {
         !self.broadcasts.is_empty()
     }
 
-    /// Moves the next round of gossip forward, for an urgent message.
+    /// Brings the next gossip round forward for an urgent message.
     pub(super) fn advance_gossip(&mut self, now: Instant) {
-        // Many urgent messages at most quadruple the rate of gossip.
+        // Keep a minimum spacing, so that a burst of urgent messages at most quadruples the gossip
+        // rate.
         let earliest = self.last_gossip + self.config.gossip_interval / 4;
         self.next_gossip = self.next_gossip.min(earliest.max(now));
     }
 
-    /// Time that it takes to send each waiting message once.
+    /// How long it would take to send every queued message once.
     pub(super) fn gossip_backlog(&self) -> Duration {
         let len_per_round = self
             .config
@@ -79,7 +80,7 @@ impl Membership {
         self.config.retransmit_multiplier * log_scale(self.members.up())
     }
 
-    /// Sends the waiting messages of the tables.
+    /// Sends the queued table messages.
     pub(super) fn send_table_messages(&mut self) {
         while let Some(message) = self.tables.poll_message() {
             let Some(member) = self.members.member(message.to.as_str()) else {
@@ -123,13 +124,13 @@ impl Membership {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Bytes that a datagram has for the parts of a compound message.
+    /// The space in a datagram for the parts of a compound message, in bytes.
     pub(super) fn compound_room(&self) -> usize {
-        // Its header has the type and the number of parts.
+        // The compound header takes one byte for the type and one for the part count.
         self.datagram_room().saturating_sub(2)
     }
 
-    /// Bytes that a datagram has for a message.
+    /// The space in a datagram for a single message, in bytes.
     pub(super) fn datagram_room(&self) -> usize {
         self.config
             .max_datagram_len

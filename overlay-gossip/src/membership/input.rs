@@ -1,4 +1,4 @@
-//! Parses what arrives and passes each message on.
+//! Decodes incoming datagrams and streams and dispatches their messages.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -16,7 +16,7 @@ use crate::{Action, Event, InputError, Output, Stats, StreamId};
 #[derive(Debug)]
 enum StreamReply {
     Message(Vec<u8>),
-    /// It stays open, to show that this process runs.
+    /// Hold the connection open so that the peer notices if this process exits.
     KeepOpen,
     Close,
 }
@@ -37,7 +37,8 @@ impl Membership {
         // A dual-stack socket reports IPv4 senders as IPv4-mapped IPv6 addresses.
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
 
-        // The messages borrow from the decoder while their handlers change `self`.
+        // Move the decoder out, because the messages borrow from it while their handlers mutate
+        // `self`.
         let mut decoder = std::mem::take(&mut self.decoder);
         let result = self.on_messages(now, from, &mut decoder, payload);
         self.decoder = decoder;
@@ -48,8 +49,8 @@ impl Membership {
             .map_err(InputError::from)
     }
 
-    /// Handles the messages of a datagram. After the first one, an error is counted and ends the
-    /// datagram.
+    /// Handles every message in a datagram. Once the first has been decoded, state may have
+    /// changed, so later errors are counted rather than returned.
     fn on_messages(
         &mut self,
         now: Instant,
@@ -102,7 +103,7 @@ impl Membership {
         }
     }
 
-    /// Handles a message of the tables, of serf or of the application.
+    /// Dispatches a user message to the tables, serf or the application.
     pub(super) fn on_user_message(&mut self, now: Instant, body: &[u8]) {
         #[cfg(feature = "serf")]
         if self.serf.is_some() && !is_table_message(body) {
@@ -175,7 +176,8 @@ impl Membership {
                 #[cfg(not(feature = "serf"))]
                 let user = remote.user;
 
-                // The reply is the state before the merge.
+                // Build the reply before merging, so that we do not echo the peer's own state back
+                // to it.
                 let reply = self.push_pull_message(false, is_table_message(user));
                 self.merge_push_pull(now, &remote, false)?;
                 Ok(StreamReply::Message(reply))

@@ -1,7 +1,8 @@
 //! Lifeguard's local health score.
 
-/// 0 is healthy. The score grows when probes fail for reasons on this side; it extends the time
-/// between probes and their timeouts.
+/// Estimates how likely this node is to be the cause of failed probes, with 0 meaning healthy. A
+/// higher score stretches probe intervals and timeouts, so that a slow node does not accuse healthy
+/// ones.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalHealth {
     score: u32,

@@ -1,7 +1,7 @@
-//! Log messages (feature `tracing`). `node` is this node, `peer` the other one.
+//! Logging for the `tracing` feature. The `node` field is this node and `peer` is the other one.
 //!
-//! Failed joins, suspicions and deaths are no warnings: each start and restart of a member causes
-//! them, and only the application knows whether that was intended.
+//! Failed joins, suspicions and deaths are logged at info level rather than as warnings. They
+//! accompany every ordinary restart, and only the application knows whether one was intended.
 
 use std::time::Instant;
 
@@ -10,7 +10,7 @@ use tracing::{debug, info, warn};
 use super::suspicion::Suspicion;
 use crate::{Event, Evidence, Member, NodeName};
 
-/// Logs an event. Suspicions and deaths have functions of their own, which log the evidence.
+/// Logs an event. Suspicions and deaths are logged separately, along with their evidence.
 pub(super) fn event(node: &NodeName, event: &Event) {
     match event {
         Event::MemberUp { name, addr } => info!(%node, peer = %name, %addr, "member is up"),
@@ -101,7 +101,7 @@ pub(super) fn refuted(node: &NodeName, now: Instant, member: &Member, suspicion:
     );
 }
 
-/// `suspicion`: absent if another member declared it dead before this node suspected it.
+/// Logs a death. `suspicion` is `None` if another member reported it before we suspected anything.
 pub(super) fn dead(
     node: &NodeName,
     now: Instant,

@@ -1,7 +1,7 @@
-//! Merges what messages say about other members into the member list.
+//! Applies alive, suspect and dead messages to the member list.
 //!
-//! A member alone raises its incarnation. A message with a higher incarnation wins; with the same
-//! incarnation, suspect wins over alive, and dead over both.
+//! These are SWIM's precedence rules: a higher incarnation always wins, and only the member itself
+//! may increment it. At the same incarnation, suspect overrides alive, and dead overrides both.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,7 +21,7 @@ impl Membership {
             return;
         };
 
-        // Most messages are known already. The check needs no allocation.
+        // Most gossip is a duplicate, so filter that out before allocating anything.
         let entry = self.members.get(alive.node);
         if let Some(entry) = entry
             && entry.member.addr == addr
@@ -71,7 +71,7 @@ impl Membership {
             return;
         }
 
-        // Another address gets the name only if its holder is gone.
+        // A node at a different address may take over the name only once its holder is gone.
         let time_in_state = self.members.tick(now).since(entry.state_changed());
         let is_free = match old.state {
             MemberState::Left => true,
@@ -173,9 +173,9 @@ impl Membership {
         self.broadcasts.add_suspicion(name, by, update);
     }
 
-    /// A report from the member itself means that it leaves.
+    /// Handles a dead message. A member that reports its own death is leaving gracefully.
     pub(super) fn on_dead(&mut self, now: Instant, report: &FailureReport<'_>) {
-        // Most reports are known already. The check needs no allocation.
+        // Most reports are duplicates, so filter those out before allocating anything.
         let Some(member) = self.members.member(report.node) else {
             return;
         };
@@ -207,7 +207,7 @@ impl Membership {
         let leaves = leaves || self.has_announced_leave(&member.name);
         let is_new = match member.state {
             MemberState::Alive | MemberState::Suspect => true,
-            // The message that it leaves may arrive after the verdict.
+            // A member's leave message may arrive after we have already declared it dead.
             MemberState::Dead => leaves,
             MemberState::Left => false,
         };
@@ -272,7 +272,7 @@ impl Membership {
         self.transfer_name(now, &name);
     }
 
-    /// Stores a member as alive and passes the message on. `old`: what was known about the member.
+    /// Marks a member as alive and gossips the news. `old` is its previous entry, if any.
     pub(super) fn accept_alive(&mut self, now: Instant, new: Member, old: Option<Arc<Member>>) {
         let name = new.name.clone();
         let addr = new.addr;
@@ -282,8 +282,8 @@ impl Membership {
             super::log::refuted(&self.config.name, now, &new, suspicion);
         }
 
-        // Many suspicions that turn out to be wrong mean that the cluster is overloaded. Each one causes
-        // work on all members, so without more patience they would keep each other going.
+        // Many concurrent suspicions that turn out to be false point to an overloaded cluster. Each
+        // one creates work for every member and so provokes more, unless we back off.
         if self.suspicions.remove(&name).is_some() && self.suspicions.len() >= MANY_SUSPICIONS {
             self.health.degrade(1);
         }
@@ -331,8 +331,7 @@ impl Membership {
         }
     }
 
-    /// Replaces a member in the list, and informs the tables and the connections that monitor
-    /// members.
+    /// Updates the member list and notifies the tables and the TCP monitors.
     pub(super) fn update_member(&mut self, now: Instant, member: Member) {
         let name = member.name.clone();
         let state = member.state;
@@ -374,15 +373,15 @@ impl Membership {
             return false;
         }
 
-        // The largest incarnation cannot be raised: there, the member's own message wins over
-        // suspicions.
+        // An incarnation of `u32::MAX` cannot be incremented, so a suspicion at that value could
+        // never be refuted. Let the alive message win the tie instead.
         let is_refutation = incarnation == u32::MAX
             && known.incarnation == u32::MAX
             && matches!(known.state, MemberState::Suspect | MemberState::Dead);
         incarnation <= known.incarnation && !is_refutation
     }
 
-    /// A name that shares the memory of the member's entry, if there is one.
+    /// Converts a string to a name, reusing the member's existing allocation if possible.
     fn shared_name(&self, name: &str) -> Option<NodeName> {
         match self.members.get(name) {
             Some(entry) => Some(entry.member.name.clone()),
@@ -391,5 +390,5 @@ impl Membership {
     }
 }
 
-/// More members than this rarely fail at the same time.
+/// It is rare for this many members to really fail at the same time.
 const MANY_SUSPICIONS: usize = 4;

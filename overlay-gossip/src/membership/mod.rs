@@ -53,11 +53,12 @@ use crate::{
     Output, Phase, PublishError, Record, RecordKey, Stats, TableSnapshot,
 };
 
-/// Membership and tables of one node, without sockets, clock or threads.
+/// The membership protocol and replicated tables of one node, as a state machine without I/O.
 ///
-/// Pass inputs to [`handle_input`](Self::handle_input) and call
-/// [`handle_timeout`](Self::handle_timeout) at the time of [`poll_timeout`](Self::poll_timeout).
-/// After each call, handle outputs until [`poll_output`](Self::poll_output) returns `None`.
+/// Feed received data to [`handle_input`](Self::handle_input), and call
+/// [`handle_timeout`](Self::handle_timeout) when the deadline from
+/// [`poll_timeout`](Self::poll_timeout) passes. After each call, drain
+/// [`poll_output`](Self::poll_output) until it returns `None`.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -76,7 +77,7 @@ pub struct Membership {
     envelope: Envelope,
     members: MemberList,
     health: LocalHealth,
-    /// Grows while timers run late, and slows the tables down.
+    /// Rises while timers fire late, and throttles table replication.
     overload: LocalHealth,
     connectivity: Connectivity,
     broadcasts: BroadcastQueue,
@@ -106,15 +107,15 @@ pub struct Membership {
     stats: Stats,
 }
 
-/// Why an input was rejected. It has changed nothing, except that an unreadable reply ends its
-/// exchange.
+/// Why an input was rejected. The state is unchanged, except that an unreadable reply still
+/// completes its exchange.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InputError {
-    /// The bytes are not a message of this cluster.
+    /// The data is malformed or belongs to a different cluster.
     #[error("not a message of this cluster: {0}")]
     Wire(#[from] WireError),
-    /// There is no exchange with this [`DialId`], or it has ended already.
+    /// No exchange with this [`DialId`] is pending.
     #[error("reply matches no pending request")]
     UnknownDial,
 }
@@ -123,19 +124,19 @@ pub enum InputError {
 enum LeaveState {
     /// The node has not left.
     Member,
-    /// serf's intent to leave is being gossiped, until this time at most.
+    /// Gossiping serf's leave intent, until this deadline at the latest.
     #[cfg(feature = "serf")]
     Announced(Instant),
-    /// The message that the node leaves is being gossiped, until this time at most.
+    /// Gossiping the leave message, until this deadline at the latest.
     Leaving(Instant),
     Left,
 }
 
 impl Membership {
-    /// Creates a node that knows no other members.
+    /// Creates a node that has not joined a cluster yet.
     ///
-    /// `seed` determines all random choices. It must be unpredictable and different in each run if
-    /// the cluster has keys: nonces are derived from it.
+    /// `seed` determines all random choices, including encryption nonces. If the cluster uses keys,
+    /// it must therefore be unpredictable and different on every run.
     #[must_use]
     pub fn new(mut config: Config, now: Instant, seed: u64) -> Self {
         config
@@ -203,8 +204,8 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`InputError`] when the sender is wrong; [`stats`](Self::stats) counts it. If a datagram has
-    /// several messages and the first one is valid, invalid ones are only counted.
+    /// [`InputError`] if the input is invalid; see also [`stats`](Self::stats). Invalid messages
+    /// within an otherwise valid datagram are counted but not returned as errors.
     pub fn handle_input(&mut self, now: Instant, input: Input<'_>) -> Result<(), InputError> {
         match input {
             Input::Datagram { from, payload } => self.on_datagram(now, from, payload),
@@ -214,7 +215,7 @@ impl Membership {
         }
     }
 
-    /// Does everything that is due.
+    /// Runs all timers that have expired by `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         #[cfg(feature = "serf")]
         self.run_leave_intent(now);
@@ -241,13 +242,13 @@ impl Membership {
         self.send_table_messages();
     }
 
-    /// The next output. Call it until it returns `None`.
+    /// Returns the next output. Call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Time at which to call [`handle_timeout`](Self::handle_timeout); `None`: no timeout is
-    /// pending.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) should next be called, or `None` if no
+    /// timer is pending.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let leave = match self.leave_state {
@@ -276,7 +277,7 @@ impl Membership {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Joins the cluster of the node at this address. Tries again until it has replied once.
+    /// Joins a cluster through the node at `peer`, retrying until it replies.
     pub fn join(&mut self, now: Instant, peer: SocketAddr) {
         if self.leave_state != LeaveState::Member {
             self.leave_state = LeaveState::Member;
@@ -302,31 +303,30 @@ impl Membership {
         self.announce_leave(now);
     }
 
-    /// Whether this node has left the cluster. It sends nothing then.
+    /// Whether this node has left the cluster and stopped sending.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.leave_state == LeaveState::Left
     }
 
-    /// Attaches this node to a network: it stores and distributes the tables of that network.
+    /// Subscribes this node to a network, so that it stores and relays that network's tables.
     pub fn join_network(&mut self, now: Instant, network: &NetworkId) {
         self.tables.join_network(now, network, &self.members);
         self.send_table_messages();
     }
 
-    /// Detaches this node from a network: withdraws its records there and removes those of other
-    /// nodes.
+    /// Unsubscribes from a network, withdrawing this node's records and forgetting everyone else's.
     pub fn leave_network(&mut self, now: Instant, network: &NetworkId) {
         self.tables.leave_network(now, network);
         self.send_table_messages();
     }
 
-    /// Creates or changes a record of this node; [`Phase::Gone`] withdraws it. Joins the network if
-    /// necessary.
+    /// Creates or updates one of this node's records, joining its network if necessary. Publish
+    /// [`Phase::Gone`] to withdraw the record.
     ///
     /// # Errors
     ///
-    /// [`PublishError`] when a limit is exceeded, or a record would start again.
+    /// [`PublishError`] if a limit is exceeded or the record would go back to [`Phase::Starting`].
     pub fn publish(
         &mut self,
         now: Instant,
@@ -342,7 +342,8 @@ impl Membership {
         result
     }
 
-    /// Replaces the keys of the cluster: the first one encrypts, all of them decrypt.
+    /// Replaces the cluster's keys. The first is used to encrypt, and all are tried when
+    /// decrypting.
     pub fn set_keys(&mut self, keys: Vec<Key>) {
         self.envelope.set_keys(&keys);
         self.config.keys = keys;
@@ -354,8 +355,8 @@ impl Membership {
         self.announce_metadata(now);
     }
 
-    /// Reports that a connection to a member was lost. It counts as a refused connection; the
-    /// member can refute.
+    /// Reports that the application lost its own connection to a member. This raises a suspicion
+    /// just as a refused connection would, which the member can refute.
     pub fn report_lost_connection(&mut self, now: Instant, name: &NodeName) {
         self.suspect(now, name, SuspicionReason::ConnectionRefused);
     }
@@ -373,20 +374,20 @@ impl Membership {
         self.members.get(name.as_str()).map(|entry| &*entry.member)
     }
 
-    /// The records of a table, ordered by owner and key, without withdrawn ones.
+    /// Returns a table's records, ordered by owner and key. Withdrawn records are omitted.
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> Vec<Record> {
         self.tables.records(network, table, &self.members)
     }
 
-    /// One of [`records`](Self::records).
+    /// Looks up a single record, as it would appear in [`records`](Self::records).
     #[must_use]
     pub fn record(&self, owner: &NodeName, key: RecordKey<'_>) -> Option<Record> {
         self.tables.record(owner, key, &self.members)
     }
 
-    /// Brings a snapshot of a table up to date. `changes` must be all changes since the snapshot;
-    /// if they name single records, only these are read.
+    /// Brings a table snapshot up to date, rereading only the changed records where possible.
+    /// `changes` must cover everything since the snapshot was last updated.
     pub fn update_snapshot(
         &self,
         snapshot: &mut TableSnapshot,
@@ -412,26 +413,26 @@ impl Membership {
         }
     }
 
-    /// The live nodes that are attached to a network, ordered by name; this node included if it is
-    /// attached.
+    /// Returns the live nodes that have joined a network, possibly including this one, ordered by
+    /// name.
     #[must_use]
     pub fn peers(&self, network: &NetworkId) -> Vec<NodeName> {
         self.tables.peers(network, &self.members)
     }
 
-    /// Networks with attached nodes.
+    /// Returns the networks that at least one node has joined.
     pub fn networks(&self) -> impl Iterator<Item = &NetworkId> {
         self.tables.networks()
     }
 
-    /// What has changed since the last call.
+    /// Returns what has changed since the last call.
     pub fn take_changes(&mut self) -> Changes {
         let mut changes = self.tables.take_changes();
         changes.members |= std::mem::take(&mut self.members_changed);
         changes
     }
 
-    /// Counters since the start, and current sizes.
+    /// Returns cumulative counters and current sizes.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let tables = self.tables.stats();
@@ -447,8 +448,8 @@ impl Membership {
         }
     }
 
-    /// Lets a periodic chore wait a little for the next probe. Waking up costs an idle member more than
-    /// most chores do.
+    /// Delays periodic work slightly if it can then share a wakeup with the next probe. On an idle
+    /// member, the wakeup costs more than most of the work does.
     fn with_next_probe(&self, due: Instant) -> Instant {
         let probe = self.probes.next_probe();
         let is_soon = probe <= due + self.config.probe_interval / 8;
@@ -464,7 +465,7 @@ impl Membership {
     }
 }
 
-/// Shortest time until a probe tries TCP, and for the connection.
+/// The shortest timeout for a probe's UDP ping, and for its TCP fallback.
 const MIN_PROBE_TIMEOUT: Duration = Duration::from_millis(50);
-/// The largest factor by which an overloaded node stretches the intervals of its tables.
+/// The maximum factor by which an overloaded node slows table replication.
 const MAX_SLOWDOWN: u32 = 6;

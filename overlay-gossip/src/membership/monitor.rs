@@ -1,4 +1,4 @@
-//! Idle TCP connections to a few members: they break at the moment when the member's process ends.
+//! Detects process exits immediately by holding idle TCP connections to a few members.
 //!
 //! ```text
 //!   this node                                        monitored member
@@ -7,9 +7,8 @@
 //!      │── ping, TCP ping ──▶ refused: suspect
 //! ```
 //!
-//! Members form a ring in the order of their hashed names. Each one monitors its successors, so
-//! that each is monitored by about as many members as it monitors. Members without this extension
-//! are not monitored.
+//! Members are arranged in a ring by the hash of their name, and each monitors its next few
+//! successors, which spreads the connections evenly. Members without this extension are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -24,9 +23,9 @@ use crate::{Action, DialId, NodeName, Output, StreamId};
 pub(super) struct Monitors {
     /// Monitored members by their distance on the ring.
     successors: BTreeMap<u64, Monitor>,
-    /// A successor was lost: others must be considered.
+    /// Set when a successor has gone down and we need to look for a replacement.
     pub(super) is_incomplete: bool,
-    /// Connections of members that monitor this node.
+    /// Connections from members that monitor this node.
     incoming: BTreeSet<IncomingMonitor>,
 }
 
@@ -41,7 +40,7 @@ struct Monitor {
 struct IncomingMonitor {
     since: Instant,
     id: StreamId,
-    /// Sequence number of the ping, for the ack at the end.
+    /// The ping's sequence number, echoed in the ack when we close the connection.
     seq: u32,
 }
 
@@ -85,7 +84,7 @@ impl Membership {
         }
     }
 
-    /// Completes the list of monitored members and dials one of them. Runs with each probe.
+    /// Replaces lost successors and dials at most one of them. Called once per probe.
     pub(super) fn run_monitors(&mut self, now: Instant) {
         if self.monitors.is_incomplete {
             self.monitors.is_incomplete = false;
@@ -126,8 +125,8 @@ impl Membership {
         }
     }
 
-    /// Keeps the connection of a member that monitors this node open; `false` if there are too
-    /// many.
+    /// Holds open a connection from a member that monitors us. Returns `false` if we already have
+    /// too many.
     pub(super) fn keep_open(&mut self, now: Instant, id: StreamId, seq: u32) -> bool {
         if self.monitors.incoming.len() >= MAX_INCOMING {
             return false;
@@ -149,8 +148,8 @@ impl Membership {
             .map(|monitor| monitor.since + CONNECTION_TIME)
     }
 
-    /// Closes incoming connections that are old enough, or all of them. The ack shows that this
-    /// process still runs.
+    /// Closes expired incoming connections, or all of them if `all` is set. We send an ack first so
+    /// that the peer does not mistake the close for a crash.
     pub(super) fn close_monitors(&mut self, now: Instant, all: bool) {
         while let Some(monitor) = self.monitors.incoming.first().copied() {
             if !all && now < monitor.since + CONNECTION_TIME {
@@ -167,7 +166,7 @@ impl Membership {
         }
     }
 
-    /// The connection to a monitored member has ended; `is_broken`: without an ack.
+    /// Handles the end of a monitoring connection. `is_broken` means that it closed without an ack.
     pub(super) fn on_monitor_ended(&mut self, now: Instant, id: DialId, is_broken: bool) {
         let mut monitors = self.monitors.successors.values_mut();
         let Some(monitor) = monitors.find(|monitor| monitor.dial == Some(id)) else {
@@ -178,7 +177,8 @@ impl Membership {
 
         let name = monitor.name.clone();
         if is_broken {
-            // Until now its host was reachable. This makes a refused connection evidence.
+            // Record that the host was reachable until now, because a refused connection is only
+            // accepted as evidence from a host that we have heard from recently.
             self.members.received_from(now, &name);
             self.probe_out_of_turn(now, &name, super::MIN_PROBE_TIMEOUT);
         }

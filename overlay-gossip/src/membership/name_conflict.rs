@@ -1,8 +1,8 @@
-//! Members whose names are claimed from another address.
+//! Handles a member's name being claimed from a different address.
 //!
-//! The member may have moved. As long as it replies at its known address, it keeps the name. If it
-//! is declared dead, the node at the other address takes over at once and need not announce itself
-//! again.
+//! The member may simply have moved, but it keeps the name as long as it replies at its old
+//! address. We remember the claim, so that if the member is declared dead the claimant can take
+//! over immediately without announcing itself again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,8 +65,8 @@ impl Membership {
 
     /// Gives the name of a member that is dead or has left to a node at another address.
     pub(super) fn move_member(&mut self, now: Instant, old: Arc<Member>, claimant: Member) {
-        // The claim may be a late message of the member that has left. A node that really runs
-        // there refutes this.
+        // The claim could be a delayed message from the member that left, so record the address
+        // without reviving it. If a node really is running there, it will refute the leave.
         if old.state == MemberState::Left && claimant.incarnation <= old.incarnation {
             let moved = Member {
                 addr: claimant.addr,

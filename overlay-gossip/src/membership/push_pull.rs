@@ -1,5 +1,4 @@
-//! Push-pulls: two nodes exchange their complete state over TCP, to join, and to repair what gossip
-//! missed.
+//! Push-pull, a full state exchange over TCP that is used to join and to repair what gossip missed.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -31,7 +30,8 @@ impl Membership {
             return;
         }
 
-        // A new seed is more likely to help than an old one, above all one that has replied.
+        // Make room by evicting an idle seed, preferably one that has already replied and so has
+        // done its job.
         if self.seeds.len() >= MAX_SEEDS && !self.seeds.contains_key(&peer) {
             let idle = self.seeds.iter().filter(|(_, seed)| !seed.is_dialled);
             let Some((&former, _)) = idle.max_by_key(|(_, seed)| seed.has_replied) else {
@@ -70,7 +70,7 @@ impl Membership {
         }
     }
 
-    /// The state of this node as a message. `with_tables`: the receiver understands table digests.
+    /// Encodes this node's full state. Set `with_tables` if the receiver understands table digests.
     pub(super) fn push_pull_message(&self, join: bool, with_tables: bool) -> Vec<u8> {
         let mut user = Vec::new();
         #[cfg(feature = "serf")]
@@ -79,7 +79,7 @@ impl Membership {
             user.append(&mut self.tables.summary());
         }
 
-        // The nodes of the message borrow their addresses.
+        // Collect the addresses first, because each `NodeState` borrows one.
         let ips: Vec<IpBytes> = self
             .members
             .iter()
@@ -106,8 +106,8 @@ impl Membership {
         .to_vec()
     }
 
-    /// Merges the state of another node. Members that are dead there become suspects here, so that
-    /// they can refute.
+    /// Merges another node's state. Members that it considers dead only become suspects here, so
+    /// that they have a chance to refute.
     #[cfg_attr(
         not(feature = "serf"),
         expect(unused_variables, reason = "only serf needs `joining`")
@@ -161,8 +161,8 @@ impl Membership {
         Ok(())
     }
 
-    /// A seed has replied. It may not know nodes that joined at the same time: soon, some more
-    /// members are asked.
+    /// Completes a join. The seed may not have heard yet of nodes that joined concurrently, so we
+    /// also schedule a sync with a few other members.
     pub(super) fn on_joined(&mut self, now: Instant, peer: SocketAddr, members: usize) {
         if let Some(seed) = self.seeds.get_mut(&peer) {
             seed.has_replied = true;
@@ -208,8 +208,8 @@ impl Membership {
         self.dial(peer, &message, purpose, self.config.tcp_timeout);
     }
 
-    /// Dials some seeds that have not replied yet, or any if this node is alone; and
-    /// sometimes a dead member.
+    /// Retries a few unresponsive seeds (or any seeds, if we are alone) and occasionally a dead
+    /// member.
     fn reconnect(&mut self) {
         // After a long partition, the seeds may be the only way back.
         let is_alone = self.members.up() <= 1;
@@ -223,8 +223,8 @@ impl Membership {
             self.dial_seed(peer);
         }
 
-        // All members do this: the probability keeps the number of connections to each dead member
-        // constant.
+        // Every member runs this, so scale the probability to keep the number of attempts per dead
+        // member independent of the cluster size.
         let dials_in_cluster = self.members.dead().saturating_mul(DIALS_PER_DEAD_MEMBER);
         if self.rng.random_range(0..self.members.up().max(1)) >= dials_in_cluster {
             return;
@@ -241,7 +241,7 @@ impl Membership {
         self.dial(to, &ping, purpose, self.config.tcp_timeout);
     }
 
-    /// Whether each live member, here and there, speaks versions that all others understand.
+    /// Whether every live member in both lists speaks a version that all the others understand.
     fn is_compatible(&self, remote: &PushPull<'_>) -> bool {
         let remote_versions = remote
             .nodes
@@ -280,7 +280,7 @@ pub(super) fn next_time(now: Instant, interval: Duration) -> Option<Instant> {
     }
 }
 
-/// A random part of an interval.
+/// Returns a random fraction of `interval`.
 pub(super) fn random_part(rng: &mut StdRng, interval: Duration) -> Duration {
     interval.mul_f64(rng.random_range(0.0..1.0))
 }
@@ -294,8 +294,8 @@ fn pop_due(queue: &mut BTreeSet<(Instant, NodeName)>, now: Instant) -> Option<No
     queue.pop_first().map(|(_, name)| name)
 }
 
-/// As memberlist: from 32 members on, the interval between push-pulls grows by one with each
-/// doubling.
+/// Scales the push-pull interval as memberlist does: the factor grows by one each time the cluster
+/// doubles beyond 32 members.
 fn interval_factor(members: usize) -> u32 {
     members
         .saturating_sub(1)
@@ -304,7 +304,7 @@ fn interval_factor(members: usize) -> u32 {
 }
 
 const MAX_SEEDS: usize = 64;
-/// Each exchange carries the whole member list, and one that succeeds is enough.
+/// Kept low because each exchange carries the whole member list, and one success is enough.
 const SEEDS_PER_RECONNECT: usize = 4;
 
 /// Average number of members that dial a dead one in each reconnect interval.

@@ -1,4 +1,4 @@
-//! serf's protocol: carries out its effects, and connects it with the membership.
+//! Connects the serf layer to the membership protocol and applies its effects.
 
 use std::time::Instant;
 
@@ -11,8 +11,8 @@ use crate::wire::packet::{COMPOUND_OVERHEAD, parts_len};
 use crate::{Config, Event, MemberState, NodeName, ProtocolVersions};
 
 impl Membership {
-    /// As [`new`](Self::new), for a node that speaks serf. It has [`ProtocolVersions::SERF`] and
-    /// the tags as metadata.
+    /// Like [`new`](Self::new), but the node also speaks serf. It announces
+    /// [`ProtocolVersions::SERF`] and uses its tags as metadata.
     #[must_use]
     pub fn with_serf(mut config: Config, options: Options, now: Instant, seed: u64) -> Self {
         config.versions = ProtocolVersions::SERF;
@@ -24,13 +24,13 @@ impl Membership {
         node
     }
 
-    /// Sends a user event to all members, including this node: [`serf::Event::User`]. With
-    /// `coalesce`, members deliver only the last one of several events of this name within a short
-    /// time.
+    /// Broadcasts a user event, which every member including this one receives as
+    /// [`serf::Event::User`]. With `coalesce`, receivers may reduce a burst of events with the same
+    /// name to the latest one.
     ///
     /// # Errors
     ///
-    /// [`EventError`] when name and payload have more than 512 bytes, or serf is not enabled.
+    /// [`EventError`] if the name and payload together exceed 512 bytes, or serf is not enabled.
     pub fn send_event(
         &mut self,
         now: Instant,
@@ -113,7 +113,7 @@ impl Membership {
         }
     }
 
-    /// Announces that this node leaves; `false` if serf is not enabled.
+    /// Queues our leave intent. Returns `false` if serf is not enabled.
     pub(super) fn send_leave_intent(&mut self, now: Instant) -> bool {
         let Some(serf) = &mut self.serf else {
             return false;
@@ -140,15 +140,15 @@ impl Membership {
         }
     }
 
-    /// Whether a member has announced that it leaves.
+    /// Whether we have received a leave intent from this member.
     pub(super) fn has_announced_leave(&self, name: &NodeName) -> bool {
         self.serf
             .as_ref()
             .is_some_and(|serf| serf.is_leaving(name.as_str()))
     }
 
-    /// Gossip for one datagram if messages of serf are waiting. They get a third of the room, and
-    /// what is left of the rest.
+    /// Fills a datagram with gossip if any serf messages are queued. Those are guaranteed up to a
+    /// third of the space, plus whatever the membership messages leave unused.
     pub(super) fn take_gossip_with_serf(
         &mut self,
         room: usize,
@@ -161,8 +161,8 @@ impl Membership {
             .take(room - reserved, COMPOUND_OVERHEAD, max_transmits);
         let remaining = room - parts_len(&messages);
 
-        // Push-pulls repeat lost messages. With anti-entropy there are no regular push-pulls:
-        // messages are sent more often instead.
+        // serf relies on periodic push-pulls to recover lost messages. Anti-entropy replaces those,
+        // so we compensate with extra retransmissions.
         let additional = if self.config.anti_entropy {
             ADDITIONAL_TRANSMITS
         } else {
@@ -177,7 +177,7 @@ impl Membership {
 
     /// Queues a message for all members.
     fn queue_serf_message(&mut self, body: &[u8], is_relayed: bool) {
-        // A message that fits into no datagram would never leave the queue.
+        // A message too large for any datagram would stay in the queue forever.
         if body.len() >= self.compound_room().saturating_sub(COMPOUND_OVERHEAD) {
             return;
         }
@@ -188,7 +188,8 @@ impl Membership {
         }
     }
 
-    /// `received`: the message that caused the effects.
+    /// Applies serf's effects. `received` is the message that caused them, in case it must be
+    /// relayed.
     fn apply_effects(&mut self, now: Instant, effects: Vec<Effect>, received: &[u8]) {
         for effect in effects {
             match effect {
@@ -201,7 +202,7 @@ impl Membership {
         }
     }
 
-    /// A member leaves, or an operator declares that a dead one has left.
+    /// Handles a leave intent, sent either by the member or by an operator removing a dead one.
     fn on_member_left(&mut self, now: Instant, name: &NodeName, prune: bool) {
         let Some(entry) = self.members.get(name.as_str()) else {
             return;
@@ -218,6 +219,6 @@ impl Membership {
     }
 }
 
-/// With 98 members, each message is sent 8 times, and 3 % of them miss a member (98·e⁻⁸). With 12
-/// times, 0.06 % do.
+/// With 98 members, a message sent the usual 8 times misses someone about 3 % of the time (98·e⁻⁸).
+/// Sending it 12 times reduces that to 0.06 %.
 const ADDITIONAL_TRANSMITS: u32 = 4;

@@ -1,4 +1,4 @@
-//! What the simulator in `dev/gossip-tools` needs beside the public API. Not a stable interface.
+//! Hooks for the simulator in `dev/gossip-tools`. This is not a stable interface.
 
 use std::sync::Arc;
 use std::time::Instant;

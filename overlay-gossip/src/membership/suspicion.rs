@@ -1,7 +1,7 @@
-//! Suspicions: the time in which a suspect can refute, and the evidence against it.
+//! Tracks the evidence against each suspect and how long it has left to refute.
 //!
-//! The time is long at first. Each member that confirms the suspicion shortens it; reports of
-//! refused connections and of unanswered pings shorten it more.
+//! The timeout starts long and shrinks as other members confirm the suspicion. It is cut further
+//! once enough of them report refused connections or unanswered pings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -25,25 +25,25 @@ pub(super) struct Suspicion {
     pub(super) by: NodeName,
     /// Other members that suspect it.
     pub(super) confirmed_by: BTreeSet<NodeName>,
-    /// Members whose connections its host refused.
+    /// Members that had a connection refused by the suspect's host.
     pub(super) refused: BTreeSet<NodeName>,
-    /// Members whose pings over UDP and TCP it left without reply.
+    /// Members that failed to reach the suspect over both UDP and TCP.
     pub(super) unanswered: BTreeSet<NodeName>,
     deadline: Instant,
     /// Number of pings that this node sent after the deadline.
     pub(super) final_checks: u32,
 }
 
-/// Limits for the time in which a suspect can refute.
+/// The bounds of the suspicion timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SuspicionTimeouts {
-    /// Number of confirmations that reduce the time to `min`.
+    /// How many confirmations reduce the timeout to `min`.
     expected_confirmations: usize,
     min: Duration,
     pub(super) max: Duration,
 }
 
-/// How many reports it takes to reduce the time further, and to what.
+/// For each kind of direct evidence, how many reports are needed and which timeout then applies.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quorums {
     pub(super) refusals: usize,
@@ -93,7 +93,7 @@ impl Suspicions {
         }
     }
 
-    /// Adds a report about a suspect; `false` if it changes nothing.
+    /// Records a report about a suspect and returns whether it added any evidence.
     pub(super) fn add_report(
         &mut self,
         now: Instant,
@@ -150,7 +150,7 @@ impl Suspicion {
         }
     }
 
-    /// Adds a member's report; `false` if it changes nothing.
+    /// Records a member's report and returns whether it added any evidence.
     pub(super) fn add_report(
         &mut self,
         now: Instant,
@@ -165,8 +165,8 @@ impl Suspicion {
         refused || unanswered || confirmed
     }
 
-    /// Whether [`add_report`](Self::add_report) would change nothing. Most reports are known
-    /// already; this needs no allocation.
+    /// Whether [`add_report`](Self::add_report) would have no effect. This filters out duplicates,
+    /// which are the common case, without allocating.
     pub(super) fn is_known(&self, report: &FailureReport<'_>, quorums: &Quorums) -> bool {
         let refusal_known = !report.refused
             || quorums.refusal_timeout.is_zero()
@@ -225,8 +225,8 @@ impl Suspicion {
         true
     }
 
-    /// Reduces the time to `timeout` after the start, but leaves at least a quarter of it from now
-    /// on.
+    /// Brings the deadline forward to `timeout` after the start, but no closer than a quarter of
+    /// `timeout` from now, so that a refutation in flight can still arrive.
     fn limit_time(&mut self, now: Instant, timeout: Duration) {
         let limit = Instant::max(self.started + timeout, now + timeout / 4);
         self.deadline = self.deadline.min(limit);
@@ -245,7 +245,8 @@ impl SuspicionTimeouts {
             confirmations
         };
 
-        // As memberlist: gossip needs a time in proportion to the logarithm of the cluster size.
+        // Scale with log(cluster size) as memberlist does, since that is how long gossip takes to
+        // spread.
         let factor =
             f64::from(config.suspicion_multiplier) * f64::max(1.0, to_f64(members).log10());
         let min = config.probe_interval.mul_f64(factor);
@@ -262,7 +263,7 @@ impl SuspicionTimeouts {
         }
     }
 
-    /// As memberlist: the time shrinks with the logarithm of the number of confirmations.
+    /// The timeout after `count` confirmations. It shrinks logarithmically, as in memberlist.
     fn after_confirmations(&self, count: usize) -> Duration {
         let share = to_f64(count + 1).ln() / to_f64(self.expected_confirmations + 1).ln();
         let reduction = self
@@ -274,19 +275,20 @@ impl SuspicionTimeouts {
 }
 
 impl Quorums {
-    /// Failed pings of one member are no evidence: the fault may be its own.
+    /// Failed probes only count if at least two members must report them, since a lone reporter may
+    /// itself be at fault.
     fn counts_probe_failures(&self) -> bool {
         !self.probe_failure_timeout.is_zero() && self.probe_failures >= 2
     }
 }
 
-/// Whether a report of this member adds nothing to those of `members`, of which `quorum` are
-/// needed.
+/// Whether a report from `member` is redundant, because it has already reported or the quorum is
+/// met.
 fn is_counted(member: &str, members: &BTreeSet<NodeName>, quorum: usize) -> bool {
     members.len() >= quorum || members.contains(member)
 }
 
-/// Adds a member to those that have reported, up to `quorum`; `false` if that changes nothing.
+/// Records a reporter unless the quorum is already met. Returns whether it was added.
 fn add_member(member: &NodeName, members: &mut BTreeSet<NodeName>, quorum: usize) -> bool {
     members.len() < quorum && members.insert(member.clone())
 }

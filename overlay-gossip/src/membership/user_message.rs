@@ -1,4 +1,4 @@
-//! Messages of the application from one member to another, as memberlist's `SendBestEffort`.
+//! Unicast application messages, equivalent to memberlist's `SendBestEffort`.
 
 use super::Membership;
 use crate::NodeName;
@@ -17,7 +17,7 @@ pub enum SendError {
     /// [`Config::max_datagram_len`](crate::Config::max_datagram_len).
     #[error("the message has {len} bytes; at most {max} fit into a datagram")]
     TooLong { len: usize, max: usize },
-    /// The receiver would take it for a message of the tables.
+    /// The receiver would mistake the payload for a table message.
     #[error("the message begins with the bytes c7 6f 67, which are reserved for the tables")]
     ReservedPrefix,
     /// This node has left the cluster, or has been shut down.
@@ -26,8 +26,8 @@ pub enum SendError {
 }
 
 impl Membership {
-    /// Sends a message to one member, in a datagram that may be lost or duplicated. The receiver
-    /// gets [`Event::Message`](crate::Event::Message) if it has
+    /// Sends a message to one member as a datagram, which may be lost or duplicated. It arrives as
+    /// [`Event::Message`](crate::Event::Message) if the receiver has enabled
     /// [`Config::user_messages`](crate::Config::user_messages).
     ///
     /// # Errors

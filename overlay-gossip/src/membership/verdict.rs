@@ -37,7 +37,7 @@ impl Membership {
         self.on_suspect(now, &report);
     }
 
-    /// Declares suspects dead whose time to refute is over.
+    /// Declares suspects dead once their timeout has expired.
     pub(super) fn run_suspicions(&mut self, now: Instant) {
         while let Some((deadline, name)) = self.suspicions.next().cloned() {
             if deadline > now {
@@ -45,13 +45,13 @@ impl Membership {
             }
 
             if self.was_paused(now, deadline) {
-                // A refutation may have arrived meanwhile and not been read yet.
+                // We were paused, so a refutation may be waiting unread.
                 self.suspicions
                     .postpone(&name, now + self.config.probe_interval * 2);
                 continue;
             }
 
-            // Without confirmations the time would end at `latest`. No deferral goes beyond that.
+            // Never defer beyond the timeout that an unconfirmed suspicion would have had.
             let Some(latest) = self
                 .suspicions
                 .get(name.as_str())
@@ -93,14 +93,14 @@ impl Membership {
         }
     }
 
-    /// Whether the verdict about a suspect must wait although its time is over, and for how long.
+    /// Returns how much longer to wait if there is reason to doubt that an expired suspect is dead.
     fn defer_verdict(&mut self, now: Instant, name: &NodeName) -> Option<Duration> {
         if !self.config.detect_isolation {
             return None;
         }
 
-        // A suspect that still sends is not dead, and a node with a gap in what it received may
-        // have missed the refutation.
+        // A suspect that we still hear from is not dead, and if we were cut off ourselves we may
+        // have missed its refutation.
         let interval = self.config.probe_interval;
         let is_active = self.members.has_received_within(now, name, interval);
         let is_connected = self.is_connected(now);
@@ -110,7 +110,7 @@ impl Membership {
             return Some(interval / 2);
         }
 
-        // With a bad health score, the fault may be on this side: ping the suspect again.
+        // If our own health is poor the fault may be ours, so ping the suspect again first.
         if suspicion.final_checks >= MAX_FINAL_CHECKS || self.health.score() == 0 {
             return None;
         }
@@ -119,8 +119,8 @@ impl Membership {
         Some(interval * 3 / 4 * self.health.factor())
     }
 
-    /// With a bad health score, sends the verdict to the member itself first, so that it can refute
-    /// before others learn of it.
+    /// If our own health is poor, tells the member directly that we are declaring it dead, so that
+    /// it can refute before the news spreads.
     fn notify_dead_member(&mut self, report: &FailureReport<'_>) {
         let Some(to) = self.members.addr_of(report.node) else {
             return;
@@ -131,5 +131,5 @@ impl Membership {
     }
 }
 
-/// Number of pings to a suspect after its deadline.
+/// How many extra pings a suspect may be sent after its deadline.
 const MAX_FINAL_CHECKS: u32 = 2;

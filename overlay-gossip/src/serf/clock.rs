@@ -1,14 +1,14 @@
 //! serf's logical clock.
 
-/// A Lamport clock: its next time is greater than all times that it has received.
+/// A Lamport clock, which always stays ahead of every timestamp it has seen.
 ///
-/// Any member may send any time. No clock counts up to [`MAX_COUNTED`]; beyond it, a received time
-/// may exceed the clock only by [`MAX_JUMP`]. So a false time cannot use up the remaining ones, and
-/// members that received it still accept later times.
+/// Timestamps are untrusted, and a bogus one near `u64::MAX` would exhaust the clock for good. No
+/// honest clock reaches [`MAX_COUNTED`], so beyond that point a timestamp may only advance the
+/// clock by [`MAX_JUMP`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LamportClock {
     time: u64,
-    /// A time of another member was received.
+    /// Whether we have seen a timestamp from another member yet.
     is_synchronized: bool,
 }
 
@@ -28,7 +28,8 @@ impl LamportClock {
         self.time = self.time.saturating_add(1);
     }
 
-    /// Advances the clock beyond a received time; `false` if the time is implausible.
+    /// Advances the clock past a received timestamp. Returns `false` if the timestamp is
+    /// implausible.
     pub(super) fn witness(&mut self, time: u64) -> bool {
         let max = if self.is_synchronized {
             self.time.max(MAX_COUNTED).saturating_add(MAX_JUMP)
@@ -45,10 +46,11 @@ impl LamportClock {
     }
 }
 
-/// At a million ticks per second, a clock needs 292,000 years for it.
+/// Reaching this would take 292,000 years at a million ticks per second.
 const MAX_COUNTED: u64 = 1 << 63;
 const MAX_JUMP: u64 = 1 << 32;
-/// The largest time that a clock accepts first. It takes 2³⁰ jumps to reach it.
+/// The limit for the first timestamp we see, which is generous because the cluster's clock may
+/// already have jumped. Reaching it takes 2³⁰ jumps.
 const MAX_INITIAL: u64 = MAX_COUNTED + (1 << 62);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! User events: removes duplicates, and coalesces events of one name.
+//! Deduplicates and coalesces user events.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::wire::Writer;
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum EventError {
-    /// serf nodes reject longer events.
+    /// The event exceeds serf's size limit.
     #[error("name and payload of the event have {len} bytes; {max} are allowed")]
     TooLong { len: usize, max: usize },
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
@@ -25,7 +25,7 @@ pub enum EventError {
     Disabled,
 }
 
-/// Events of the last [`MAX_AGE`] ticks, and events that wait for newer ones.
+/// The events of the last [`MAX_AGE`] ticks, for deduplication, and those held back for coalescing.
 #[derive(Debug)]
 pub(super) struct Events {
     pub(super) clock: LamportClock,
@@ -33,7 +33,7 @@ pub(super) struct Events {
     pub(super) min_time: u64,
     recent: BTreeMap<u64, Vec<RecentEvent>>,
     recent_len: usize,
-    /// By name.
+    /// Events held back for coalescing, by name.
     waiting: BTreeMap<String, WaitingEvents>,
     waiting_len: usize,
     first_waiting: Option<Instant>,
@@ -46,7 +46,7 @@ struct RecentEvent {
     payload: Bytes,
 }
 
-/// Events of one name with the greatest time so far.
+/// The events with the highest timestamp seen so far for one name.
 #[derive(Debug)]
 struct WaitingEvents {
     ltime: u64,
@@ -82,7 +82,7 @@ impl Events {
         }
     }
 
-    /// Stores a received event; `false` if it is known or too old.
+    /// Records an event. Returns `false` if it is a duplicate, too old or over a limit.
     pub(super) fn add(&mut self, event: &UserEventMessage<'_>) -> bool {
         let len = event.name.len() + event.payload.len();
         if !self.clock.witness(event.ltime) {
@@ -112,7 +112,7 @@ impl Events {
         true
     }
 
-    /// Returns the event if it must be delivered at once. Otherwise it waits for newer ones.
+    /// Holds the event back for coalescing, or returns it if it should be delivered immediately.
     pub(super) fn coalesce(
         &mut self,
         now: Instant,
@@ -172,8 +172,8 @@ impl Events {
             .collect()
     }
 
-    /// Writes the recent events as serf's push-pull has them: one slot for each of the last ticks,
-    /// most of them empty.
+    /// Encodes the recent events in serf's push-pull format, which has one (usually empty) slot per
+    /// tick.
     pub(super) fn emit(&self, w: &mut Writer<'_>) {
         w.array(usize::try_from(MAX_AGE).unwrap_or_default());
 
@@ -210,7 +210,8 @@ impl Events {
                 return;
             }
 
-            // Without this, a removed event that arrives again would be delivered again.
+            // We can no longer recognise duplicates of an evicted event, so reject its tick from
+            // now on.
             self.min_time = self.min_time.max(oldest.key().saturating_add(1));
             self.recent_len -= oldest.remove().iter().map(RecentEvent::len).sum::<usize>();
         }
@@ -230,11 +231,11 @@ pub(crate) fn check_event(name: &str, payload: &[u8]) -> Result<(), EventError> 
     }
 }
 
-/// As serf's default.
+/// serf's default size limit.
 const MAX_SENT_LEN: usize = 512;
-/// As the largest limit that serf can be configured to.
+/// The highest size limit that serf can be configured with.
 const MAX_RECEIVED_LEN: usize = 9 * 1024;
-/// In ticks, as serf.
+/// How many ticks an event is remembered for, as in serf.
 const MAX_AGE: u64 = 512;
 const MAX_EVENTS_PER_TICK: usize = 64;
 const MAX_TOTAL_LEN: usize = 256 << 10;

@@ -1,14 +1,14 @@
-//! serf's protocol above the membership: intents, tags and user events. `serf members` shows nodes
-//! of this crate like its own, and both can be in one cluster.
+//! Interoperability with serf: join and leave intents, tags and user events. Nodes using this
+//! module can share a cluster with serf agents and appear in `serf members`.
 //!
 //! ```text
 //!   user message ──▶ clock ─┬─ join, leave ──▶ status of members: left or failed
 //!                           └─ user event ───▶ without duplicates, coalesced ──▶ Event::User
 //! ```
 //!
-//! [`Membership::with_serf`](crate::Membership::with_serf) and `Agent::bind_serf` create nodes that
-//! speak it. They neither answer nor relay queries, which includes those of `serf keys`;
-//! [`Stats::ignored`](crate::Stats::ignored) counts them.
+//! Create such a node with [`Membership::with_serf`](crate::Membership::with_serf) or
+//! `Agent::bind_serf`. Queries, including those behind `serf keys`, are not supported: they are
+//! neither answered nor relayed, only counted in [`Stats::ignored`](crate::Stats::ignored).
 
 mod clock;
 mod events;
@@ -37,10 +37,10 @@ pub(crate) use self::state::{Effect, Serf};
 pub struct Options {
     /// The node's tags. They replace [`Config::metadata`](crate::Config::metadata).
     pub tags: Tags,
-    /// Time for which a user event that may be coalesced waits for a newer one of its name. Zero,
-    /// as serf's library: events do not wait. The serf agent: 1 s.
+    /// How long to hold a coalescable event in case a newer one with the same name follows. The
+    /// default of zero disables coalescing, as in the serf library; the serf agent uses 1 s.
     pub quiescent_period: Duration,
-    /// Longest time that such an event waits while newer ones arrive. The serf agent: 3 s.
+    /// The longest that events are held while newer ones keep arriving. The serf agent uses 3 s.
     pub coalesce_period: Duration,
 }
 
@@ -55,13 +55,13 @@ pub enum Event {
 /// An event that a member sent to all members.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct UserEvent {
-    /// Lamport time. An event is greater than all events that its sender had received before.
+    /// The Lamport timestamp, which orders this event after all that its sender had seen.
     pub ltime: u64,
-    /// Its name.
+    /// The event's name.
     pub name: String,
-    /// Its content.
+    /// The event's payload.
     pub payload: Bytes,
-    /// Of several events of this name within a short time, only the last one is delivered.
+    /// Whether this event may be superseded by a newer one with the same name.
     pub coalesce: bool,
 }
 

@@ -35,8 +35,7 @@ impl Serf {
         out
     }
 
-    /// Merges the state of another node. `joining`: this node has just joined, and ignores earlier
-    /// events.
+    /// Merges another node's state. When `joining`, events from before the join are not delivered.
     pub(crate) fn merge(
         &mut self,
         now: Instant,
@@ -45,7 +44,7 @@ impl Serf {
     ) -> Result<Vec<Effect>, WireError> {
         let remote = RemoteState::parse(state)?;
 
-        // The state has the next time of each clock, not the last one.
+        // The state carries each clock's next value, whereas `witness` expects the last one used.
         self.clock.witness(remote.clock.saturating_sub(1));
         let is_event_clock_plausible = self
             .events
@@ -76,7 +75,8 @@ impl Serf {
                 continue;
             }
 
-            // The status time may be that of the join before the leave.
+            // The stored timestamp may belong to the member's join, so add one to make the leave
+            // win.
             let status_time = remote.status_times.get(node).copied().unwrap_or(0);
             let intent = Intent {
                 ltime: status_time.saturating_add(1),
@@ -176,7 +176,7 @@ fn parse_event_slot<'a>(
         Ok(true)
     })?;
 
-    // The time belongs to the slot, and may follow its events.
+    // The timestamp is stored per slot and may be encoded after the events, so fill it in last.
     for event in events.iter_mut().skip(first) {
         event.ltime = ltime;
         event.coalesce = false;
@@ -197,5 +197,5 @@ pub(crate) fn after_serf_state(state: &[u8]) -> &[u8] {
     }
 }
 
-/// Events of one push-pull. There are 512 ticks, and rarely two events in one.
+/// Limits the events read from one push-pull. Its 512 ticks rarely hold more than one event each.
 const MAX_EVENTS: usize = 4096;

@@ -1,11 +1,11 @@
-//! Messages that wait to be gossiped.
+//! The queue of serf messages waiting to be gossiped.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// A bounded queue: messages are sent a limited number of times, the least sent first, then this
-/// node's own, then the oldest.
+/// A bounded queue that sends each message a limited number of times. The least sent messages go
+/// first, with ties broken in favour of our own and then the oldest.
 #[derive(Debug, Default)]
 pub(crate) struct BroadcastQueue {
     messages: BTreeMap<Rank, Bytes>,
@@ -49,8 +49,8 @@ impl BroadcastQueue {
         }
     }
 
-    /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that
-    /// have been sent `max_transmits` times leave the queue.
+    /// Takes as many messages as fit into `room` bytes, allowing `overhead` bytes for each. A
+    /// message is dropped from the queue once it has been sent `max_transmits` times.
     pub(crate) fn take(
         &mut self,
         mut room: usize,

@@ -1,4 +1,4 @@
-//! The state of serf's protocol. It returns effects, which the membership carries out.
+//! The serf state machine, which returns effects for the membership layer to apply.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,11 +18,11 @@ pub(crate) struct Serf {
     local_name: NodeName,
     options: Options,
     pub(crate) queue: BroadcastQueue,
-    /// Clock of intents.
+    /// Orders join and leave intents.
     pub(super) clock: LamportClock,
     pub(super) events: Events,
     statuses: BTreeMap<NodeName, Status>,
-    /// Time of the last removal of statuses without members.
+    /// When we last pruned the statuses of non-members.
     last_cleanup: Option<Instant>,
 }
 
@@ -38,11 +38,11 @@ struct Status {
 pub(crate) enum Effect {
     /// Gossip the message that was received.
     Relay,
-    /// Gossip a message of this node.
+    /// Gossip a new message from this node.
     Broadcast(Vec<u8>),
     Event(Event),
-    /// A member leaves, or an operator declares that a dead one has left. `prune`: remove it from
-    /// the list.
+    /// A member is leaving, or an operator has removed a dead one. With `prune`, also drop it from
+    /// the member list.
     MemberLeft {
         name: NodeName,
         prune: bool,
@@ -64,7 +64,7 @@ impl Serf {
         }
     }
 
-    /// `is_leaving`: this node leaves.
+    /// Handles a serf message. `is_leaving` is whether this node is currently leaving.
     pub(crate) fn handle_message(
         &mut self,
         now: Instant,
@@ -118,26 +118,26 @@ impl Serf {
         self.new_intent(false).join_message()
     }
 
-    /// Announces that this node leaves.
+    /// Announces that this node is leaving.
     pub(crate) fn leave_intent(&mut self) -> Vec<u8> {
         self.new_intent(true).leave_message()
     }
 
-    /// Whether a member has announced that it leaves.
+    /// Whether the member's latest intent was to leave.
     pub(crate) fn is_leaving(&self, name: &str) -> bool {
         self.statuses
             .get(name)
             .is_some_and(|status| status.is_leaving)
     }
 
-    /// A member is new, or has returned.
+    /// Clears the leave intent of a member that has joined or returned.
     pub(crate) fn on_member_up(&mut self, name: &NodeName) {
         if let Some(status) = self.statuses.get_mut(name) {
             status.is_leaving = false;
         }
     }
 
-    /// If the limit of statuses is reached, removes those without a member.
+    /// Prunes the statuses of non-members once the table is full.
     pub(crate) fn remove_unused_statuses(
         &mut self,
         now: Instant,
@@ -148,7 +148,7 @@ impl Serf {
             .is_some_and(|at| now.saturating_duration_since(at) < CLEANUP_INTERVAL);
         if self.statuses.len() >= MAX_STATUSES && !is_recent {
             self.last_cleanup = Some(now);
-            // Intents can name any node. Forged ones must not keep out those of members.
+            // An intent can carry any name, so forged ones could otherwise crowd out real members.
             self.statuses.retain(|name, _| is_member(name));
         }
     }
@@ -169,7 +169,7 @@ impl Serf {
         self.statuses.get(name).map_or(0, |status| status.ltime)
     }
 
-    /// `false`: the intent is outdated.
+    /// Applies a join intent. Returns `false` if it is outdated.
     pub(super) fn on_join_intent(&mut self, intent: Intent<'_>) -> bool {
         if !self.clock.witness(intent.ltime) {
             return false;
@@ -185,7 +185,7 @@ impl Serf {
         true
     }
 
-    /// `is_leaving`: this node leaves.
+    /// Applies a leave intent. `is_leaving` is whether this node is currently leaving.
     pub(super) fn on_leave_intent(
         &mut self,
         intent: Intent<'_>,
@@ -202,7 +202,8 @@ impl Serf {
         };
 
         if is_own {
-            // An operator or an earlier run says that this node leaves. A newer join refutes that.
+            // The intent came from an operator or a previous run of this node. Unless we really are
+            // leaving, refute it with a newer join.
             if !is_leaving {
                 effects.push(Effect::Broadcast(self.join_intent()));
             }
@@ -222,7 +223,7 @@ impl Serf {
         }
     }
 
-    /// Delivers a user event, unless it waits for newer ones.
+    /// Delivers a user event unless it is held back for coalescing.
     pub(super) fn deliver(&mut self, now: Instant, event: &UserEventMessage<'_>) -> Option<Event> {
         let event = UserEvent {
             ltime: event.ltime,
@@ -263,7 +264,7 @@ impl Serf {
 }
 
 pub(super) const MAX_STATUSES: usize = 65_536;
-/// There may be more members than [`MAX_STATUSES`]: limits the time for useless searches.
+/// Rate-limits pruning, which frees nothing if there really are more than [`MAX_STATUSES`] members.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

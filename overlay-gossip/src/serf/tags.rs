@@ -108,8 +108,8 @@ impl Tags {
         out
     }
 
-    /// Parses the metadata of a member. Plain text is the tag `role`, as in the first versions of
-    /// serf. Invalid metadata has no tags. Neither has metadata whose tags would be too long for
+    /// Parses a member's metadata. A plain string becomes the `role` tag, as in early versions of
+    /// serf. The result is empty if the metadata is invalid or would be too long for
     /// [`to_metadata`](Self::to_metadata).
     #[must_use]
     pub fn parse(metadata: &[u8]) -> Self {

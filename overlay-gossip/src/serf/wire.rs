@@ -7,11 +7,11 @@ pub(super) enum Message<'a> {
     Leave(Intent<'a>),
     Join(Intent<'a>),
     UserEvent(UserEventMessage<'a>),
-    /// A valid message without effect here, such as a query.
+    /// A valid message that we do not act on, such as a query.
     Other,
 }
 
-/// A member announces that it has joined, or that it leaves.
+/// A member's announcement that it has joined or is leaving.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Intent<'a> {
     pub(super) ltime: u64,

@@ -1,4 +1,4 @@
-//! What readers of the tables have to read again.
+//! Tracks changes so that readers can update incrementally.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,15 @@ pub struct Changes {
     pub members: bool,
     /// Changed tables by network and name.
     pub tables: BTreeSet<(NetworkId, String)>,
-    /// Owners and keys, for those of the tables in which only a few records have changed.
+    /// The owners and keys of changed records, for tables with only a few changes.
     #[cfg_attr(feature = "serde", serde(skip))]
     records: BTreeMap<(NetworkId, String), Vec<(NodeName, String)>>,
 }
 
 impl Changes {
-    /// Owner and key of the records that have changed in one of [`tables`](Self::tables), for
-    /// [`Membership::record`](crate::Membership::record). `None`: any record may have, for example
-    /// after more than 256 changes.
+    /// Returns the owner and key of each changed record in one of [`tables`](Self::tables), for use
+    /// with [`Membership::record`](crate::Membership::record). Returns `None` if the whole table
+    /// must be reread, for example after more than 256 changes.
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> Option<&[(NodeName, String)]> {
         self.records
@@ -42,7 +42,7 @@ impl Changes {
             self.records.insert(table.clone(), Vec::new());
         }
 
-        // A table without a list of records is read completely.
+        // The list has already overflowed, so the reader will reread the whole table.
         let Some(records) = self.records.get_mut(&table) else {
             return;
         };

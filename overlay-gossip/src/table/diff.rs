@@ -3,8 +3,10 @@
 use super::snapshot::id;
 use crate::{NetworkId, Record, TableSnapshot};
 
-/// Computes the changes between consecutive snapshots of one table. Applied in order, they give the
-/// last snapshot, even if intermediate states were missed. Only changed records are cloned.
+/// Computes the changes between consecutive snapshots of a table.
+///
+/// Applying the changes in order always reproduces the latest snapshot, even if intermediate states
+/// were skipped. Only changed records are cloned.
 ///
 /// ```
 /// use overlay_gossip::{NetworkId, RecordChange, TableDiff};
@@ -34,7 +36,7 @@ pub struct TableDiff {
 pub enum RecordChange {
     /// The record is new.
     Added(Record),
-    /// Its value, phase or version changed, or whether it is stale.
+    /// The record's value, phase, version or staleness changed.
     Changed {
         /// In the older snapshot.
         old: Record,

@@ -1,4 +1,4 @@
-//! Distribution of changed records: at once, and then a few more times by gossip.
+//! Pushes changed records to other nodes, promptly at first and then in a few more gossip rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,15 +11,17 @@ use super::{TableKey, Tables};
 use crate::member_list::{Entry, MemberList, log_scale};
 use crate::{NetworkId, NodeName};
 
-/// Records that are still to be sent. Their content is read from the store at that time.
+/// The records waiting to be sent. Only their ids are queued, so each round sends the latest
+/// version.
 #[derive(Debug, Default)]
 pub(super) struct DistributionQueue {
     /// Ordered by the number of times that each record was sent.
     order: BTreeSet<(u32, RecordId)>,
     transmits: BTreeMap<RecordId, u32>,
     due: Option<Instant>,
-    /// A token bucket for the rounds: the time at which it is full again, and the earliest next round.
+    /// Rounds are paced by a token bucket, which will be full again at this time.
     refilled: Option<Instant>,
+    /// The earliest time at which the bucket allows another round.
     not_before: Option<Instant>,
 }
 
@@ -37,7 +39,7 @@ impl DistributionQueue {
             .map(|due| self.not_before.map_or(due, |at| at.max(due)))
     }
 
-    /// Records a round. A few can follow each other at once; after that they are `interval` apart.
+    /// Takes a token for a round. After a short burst, rounds are spaced `interval` apart.
     fn start_round(&mut self, now: Instant, interval: Duration) {
         let refilled = self.refilled.map_or(now, |at| at.max(now)) + interval;
         let debt = refilled - now;
@@ -47,7 +49,7 @@ impl DistributionQueue {
         self.not_before = Some(now + debt.saturating_sub(interval * ROUNDS_IN_BURST));
     }
 
-    /// Queues a new version of a record. `transmits`: number of times that it counts as sent.
+    /// Queues a new version of a record, treating it as already sent `transmits` times.
     pub(super) fn add(&mut self, id: RecordId, transmits: u32, due: Instant) {
         self.remove(&id);
         self.insert(id, transmits);
@@ -73,7 +75,8 @@ impl DistributionQueue {
 impl Tables {
     /// Sends the least sent records, up to [`MAX_LEN_PER_ROUND`], to nodes of their networks.
     pub(super) fn distribute(&mut self, now: Instant, members: &MemberList, slowdown: u32) {
-        // Every node relays every record, so a large cluster has to put several into each datagram.
+        // Every node relays every record, so larger clusters space their rounds further apart to
+        // batch more records into each datagram.
         let relaying = members.up().saturating_sub(MAX_DIRECT_RECEIVERS);
         let interval = INTERVAL_PER_MEMBER * u32::try_from(relaying).unwrap_or(u32::MAX);
         self.distribution.start_round(
@@ -135,7 +138,8 @@ impl Tables {
 
         let mut messages = self.pack(&records, self.settings.max_message_len);
         if messages.len() > MAX_DATAGRAMS {
-            // Many datagrams at once would be lost. Long messages are sent over TCP.
+            // A large burst of datagrams is likely to be dropped, so repack into long messages,
+            // which go over TCP.
             messages = self.pack(&records, MAX_STREAM_MESSAGE_LEN);
         }
         for to in receivers {
@@ -222,20 +226,20 @@ impl Tables {
     }
 }
 
-/// Whether a member is up and understands the messages of the tables.
+/// Whether a member is up and supports tables.
 pub(super) fn has_tables(entry: &Entry) -> bool {
     entry.member.versions.has_extensions() && entry.member.state.is_up()
 }
 
 /// In networks with up to this many nodes, the owner of a new record sends it to all of them.
 const MAX_DIRECT_RECEIVERS: usize = 12;
-/// While records keep changing, each further member adds this to the time between two rounds.
+/// Under sustained changes, rounds are spaced this much further apart for each additional member.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(3);
-/// Enough for the rounds of two changes.
+/// Lets two consecutive changes complete their rounds without being throttled.
 const ROUNDS_IN_BURST: u32 = 8;
-/// A short outage must not swallow all rounds of a record.
+/// Spreads a record over enough rounds to survive a brief outage.
 const MIN_ROUNDS: u32 = 3;
-/// Datagrams to send to one node at once.
+/// The most datagrams sent to one node per round before switching to TCP.
 const MAX_DATAGRAMS: usize = 8;
 const MAX_LEN_PER_ROUND: usize = 1 << 20;
 /// Estimated length of a record without its value.

@@ -1,11 +1,12 @@
-//! Generations: the numbers of an owner's runs.
+//! Generations, which distinguish an owner's records before and after a restart.
 //!
-//! A record of a newer generation replaces all versions of older ones. When an owner starts a new
-//! generation, its older records are stale, and removed after a while.
+//! A record from a newer generation supersedes every version from older ones. When an owner starts
+//! a new generation, its old records become stale and are removed after a grace period.
 //!
-//! Any node may claim any generation and version of any owner. So each new one may exceed the last
-//! known one, or the largest that a clock gives, only by a margin. The owner can always exceed a
-//! false claim, and other nodes accept that.
+//! Any node can forge a generation or version for any owner, and a maximal value would lock the
+//! real owner out forever. We therefore only accept a bounded step beyond the last known generation
+//! (or the largest that a clock could produce), which leaves the owner room to overtake a false
+//! claim.
 
 use std::time::Instant;
 
@@ -16,9 +17,9 @@ use crate::{MemberState, NetworkId, NodeName};
 /// What this node knows about the generations of an owner.
 #[derive(Debug, Default)]
 pub(super) struct OwnerGenerations {
-    /// The newest one; 0: none is known.
+    /// The newest generation seen, or 0 if none.
     pub(super) current: u64,
-    /// The owner has left the cluster in this generation: records of it and of older ones are
+    /// The generation in which the owner left the cluster. Records up to and including it are
     /// ignored.
     ended: u64,
     /// Time at which records of older generations are removed.
@@ -38,7 +39,7 @@ impl OwnerGenerations {
 }
 
 impl Tables {
-    /// The state of a member has changed.
+    /// Updates the tables after a member's state has changed.
     pub(crate) fn on_owner_state(
         &mut self,
         now: Instant,
@@ -62,8 +63,8 @@ impl Tables {
                 self.remove_all_records(owner);
             }
             MemberState::Alive => {
-                // After it had left, the owner may return with any generation: its clock may have
-                // been set back.
+                // Accept any generation from an owner that left and came back, since its clock may
+                // have been set back in the meantime.
                 if let Some(generations) = self.generations.get_mut(owner)
                     && generations.ended != 0
                 {
@@ -81,14 +82,13 @@ impl Tables {
         self.generations.remove(owner);
     }
 
-    /// Starts a new generation of this node, after it had left.
+    /// Starts a new generation when this node rejoins after leaving.
     pub(crate) fn start_new_generation(&mut self, now: Instant) {
         let next = self.generation.saturating_add(1).min(MAX_GENERATION);
         self.set_generation(now, next, self.version);
     }
 
-    /// Writes all records of this node again, in a generation and with versions above
-    /// `min_version`.
+    /// Republishes all our records under `generation`, with versions above `min_version`.
     pub(super) fn set_generation(&mut self, now: Instant, generation: u64, min_version: u64) {
         self.generation = generation;
         self.version = self.version.max(min_version).max(first_version(generation));
@@ -106,8 +106,8 @@ impl Tables {
         }
     }
 
-    /// Whether records of this generation of another node are accepted. The first one of a new
-    /// generation limits the time of older records.
+    /// Decides whether to accept an owner's records from `generation`. Seeing a new generation
+    /// starts the countdown to removing the older records.
     pub(super) fn accept_generation(
         &mut self,
         now: Instant,
@@ -184,7 +184,7 @@ impl Tables {
             .get(owner)
             .and_then(|known| known.remove_older_at);
         let remove_older = remove_older_at.is_some_and(|at| at <= now);
-        // Records can arrive before the news of their owner, so they stay as long as tombstones.
+        // Records can arrive before we hear of their owner, so keep them for as long as tombstones.
         let is_unknown = members.get(owner.as_str()).is_none();
 
         self.remove_records(network, owner, |record| {
@@ -203,8 +203,7 @@ impl Tables {
         }
     }
 
-    /// Marks the records of this owner as changed: they may be stale now, or not
-    /// any more.
+    /// Reports all of an owner's records as changed, because their staleness may have flipped.
     fn mark_changed(&mut self, owner: &NodeName) {
         for network in self.store.networks_of(owner) {
             if network.is_cluster() {
@@ -225,7 +224,7 @@ pub(super) const fn first_version(generation: u64) -> u64 {
     generation << VERSION_BITS
 }
 
-/// The largest version of a generation that is accepted. No owner writes so many records.
+/// The highest version accepted in a generation, far beyond what a real owner reaches.
 pub(super) const fn max_version(generation: u64) -> u64 {
     first_version(generation) + (1 << 42)
 }
@@ -235,9 +234,9 @@ pub(super) fn max_next(current: u64) -> u64 {
     current.max(MAX_CLOCK_GENERATION) + MARGIN
 }
 
-/// The largest generation. Its largest version has 63 bits, as many as the wire format.
+/// The highest generation whose versions still fit the wire format's 63-bit integers.
 pub(super) const MAX_GENERATION: u64 = (1 << 43) - (1 << 22) - 1;
-/// The largest generation that a clock gives: in milliseconds since 1970, the year 2109.
+/// The highest generation expected from a clock: the year 2109, in Unix milliseconds.
 pub(super) const MAX_CLOCK_GENERATION: u64 = 1 << 42;
 /// How much a new generation may exceed the last one or [`MAX_CLOCK_GENERATION`].
 pub(super) const MARGIN: u64 = 1 << 20;

@@ -43,8 +43,8 @@ impl Tables {
             return;
         }
 
-        // The owner sends new records to all nodes of a small network itself: relaying them is less
-        // urgent there.
+        // In a small network the owner has already sent the records to everyone, so relaying can
+        // wait.
         let (transmits, due) = if self.is_sent_directly(&network, members) {
             (1, now + self.settings.gossip_interval)
         } else {
@@ -72,8 +72,8 @@ impl Tables {
         }
     }
 
-    /// Whether a record is newer than the stored one and within the limits. Counts it if it is
-    /// refused.
+    /// Whether a record is within the limits and newer than our copy. Counts those that exceed a
+    /// limit.
     fn accept_record(&mut self, id: &RecordId, generation: u64, record: &RecordUpdate) -> bool {
         if record.version > max_version(generation)
             || record.value.len() > self.settings.max_value_len
@@ -138,8 +138,8 @@ impl Tables {
         }
     }
 
-    /// Another node has sent a record of this node: of an older generation, or one that was
-    /// withdrawn and removed here.
+    /// Handles one of our own records coming back from another node. If that copy is obsolete or
+    /// forged, we publish something newer to supersede it.
     fn on_own_record(
         &mut self,
         now: Instant,
@@ -152,7 +152,8 @@ impl Tables {
         }
 
         if generation < self.generation {
-            // Other nodes learn of the new generation by any of its records.
+            // Peers learn of our new generation from any of its records, so make sure that there is
+            // one.
             let cluster = NetworkId::cluster();
             if self.store.owner(&cluster, &self.local_name).is_none() {
                 let key = TableKey::new(PRESENCE_TABLE, "");
@@ -162,8 +163,8 @@ impl Tables {
         }
 
         if generation > self.generation || record.version > self.version {
-            // Continues above the record, and in the next generation if few versions are left in
-            // this one.
+            // We never wrote this version. Overtake it, moving to a new generation if the record's
+            // own is ahead of ours or nearly out of versions.
             let is_used_up = record.version > max_version(generation) - MARGIN;
             let next = if generation > self.generation || is_used_up {
                 generation + 1
@@ -174,8 +175,8 @@ impl Tables {
             return;
         }
 
-        // The sender has missed the withdrawal, and the tombstone has expired here: write a new
-        // one.
+        // If we no longer have the record, the sender missed its withdrawal and our tombstone has
+        // since expired. Write a new one.
         let key = TableKey::new(&record.table, &record.key);
         let is_stored = self.store.get(network, &self.local_name, &key).is_some();
         let has_space = self.store.len() < self.settings.max_records;
@@ -184,15 +185,16 @@ impl Tables {
         }
     }
 
-    /// Generation and version of an owner's attachment to a network. Its records there are newer.
+    /// The generation and version at which an owner last joined or left a network. Any of its
+    /// records that are older than this are obsolete.
     fn attachment_version(&self, network: &NetworkId, owner: &NodeName) -> Option<(u64, u64)> {
         let key = TableKey::new(ATTACHMENT_TABLE, network.as_str());
         let record = self.store.get(&NetworkId::cluster(), owner, &key)?;
         Some((record.generation, record.version))
     }
 
-    /// An owner was detached from a network: removes its records there, whose own withdrawals may
-    /// have been lost.
+    /// Removes the records of an owner that has left a network, in case their individual
+    /// withdrawals were lost.
     fn remove_detached(&mut self, attachment: &TableKey, owner: &NodeName, version: u64) {
         if let Ok(network) = NetworkId::new(&*attachment.key) {
             self.remove_records(&network, owner, |record| record.version < version);

@@ -1,4 +1,4 @@
-//! The wire format of the tables: bodies of memberlist's user messages.
+//! The wire format of table messages, which are carried as memberlist user messages.
 //!
 //! ```text
 //!   c7 'o' 'g' version=1 kind from:text …
@@ -44,7 +44,7 @@ pub(super) struct RecordUpdate {
     pub(super) value: Bytes,
 }
 
-/// Hashes of the records that a node stores of a network.
+/// Per-owner hashes of the records that a node holds for one network.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct NetworkDigest {
     pub(super) network: NetworkId,
@@ -320,7 +320,7 @@ impl<'a> Reader<'a> {
         let generation = self.int()?;
         let count = self.int()?;
 
-        // The count is untrusted: no memory is reserved for it.
+        // The count is untrusted, so do not use it to preallocate.
         let mut records = Vec::new();
         for _ in 0..count {
             records.push(RecordUpdate {
@@ -357,10 +357,10 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Limits the memory for parsed messages. Nodes send shorter ones.
+/// Bounds the memory used for parsing. Well-behaved nodes stay below it.
 const MAX_BODY_LEN: usize = 4 << 20;
 
-/// No message of serf starts with these bytes.
+/// Distinguishes table messages from serf's, none of which start with these bytes.
 const MAGIC: &[u8] = &[0xc7, b'o', b'g'];
 const VERSION: u8 = 1;
 const RECORDS: u8 = 1;

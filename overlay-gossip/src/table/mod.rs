@@ -1,13 +1,13 @@
-//! Replicated tables: each record has one owner, who alone writes it, and is stored by all nodes of
-//! its network.
+//! Eventually consistent tables. Each record is written only by its owner, so writes never
+//! conflict, and is replicated to every node in its network.
 //!
 //! ```text
 //!   publish ─▶ store ─▶ distribution: at once to all nodes of the network, or to some, which relay it
 //!                └────▶ sync: a random node per network compares hashes; records that differ are sent
 //! ```
 //!
-//! That a node is attached to a network is itself a record, in a network without a name that all
-//! nodes belong to.
+//! Which networks a node has joined is itself stored as records, called attachments, in an unnamed
+//! network that all nodes belong to.
 
 mod changes;
 mod diff;
@@ -49,7 +49,7 @@ pub(crate) struct Tables {
     local_name: NodeName,
     rng: StdRng,
     settings: Settings,
-    /// Number of this run of the node.
+    /// Identifies this run of the node.
     generation: u64,
     /// Version of the last record that this node wrote.
     version: u64,
@@ -63,7 +63,7 @@ pub(crate) struct Tables {
     outgoing: VecDeque<OutgoingMessage>,
     next_sync: Instant,
     next_cleanup: Instant,
-    /// New nodes to compare with, by the network in which they have appeared.
+    /// Newly seen nodes to sync with, by network.
     new_peers: BTreeMap<NetworkId, BTreeSet<NodeName>>,
     new_peers_due: Option<Instant>,
     changes: Changes,
@@ -83,7 +83,7 @@ pub(crate) struct OutgoingMessage {
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The name of a table has 1 to 255 bytes, a key at most 255.
+    /// The table name must be 1 to 255 bytes long, and the key at most 255.
     #[error(
         "the name of the table has {table} bytes and the key {key}; 1 to 255 and 0 to 255 are allowed"
     )]
@@ -91,10 +91,10 @@ pub enum PublishError {
     /// The value is longer than [`Config::max_value_len`].
     #[error("the value has {len} bytes; {max} are allowed")]
     ValueTooLong { len: usize, max: usize },
-    /// There are [`Config::max_records`] records.
+    /// The node already stores [`Config::max_records`] records.
     #[error("the limit of {max} records is reached")]
     TooManyRecords { max: usize },
-    /// Only a new record can be starting. Withdraw the record to start again.
+    /// A record cannot go back to [`Phase::Starting`] unless it is withdrawn first.
     #[error("the record is {from} and cannot become {to}")]
     PhaseBackwards { from: Phase, to: Phase },
     /// The agent has been shut down.
@@ -231,7 +231,7 @@ impl Tables {
         self.write(now, &NetworkId::cluster(), key, Phase::Gone, Bytes::new());
         self.joined.remove(network);
 
-        // This node's tombstones stay: they are still to be sent.
+        // Keep our own tombstones, because they still have to be sent.
         for owner in self.store.owner_names(network) {
             if owner != local_name {
                 self.remove_records(network, &owner, |_| true);
@@ -265,7 +265,8 @@ impl Tables {
         }
 
         let key = TableKey::new(table, key);
-        // A tombstone is no obstacle for any phase, and its place in the store is reused.
+        // A withdrawn record may restart in any phase. It replaces its tombstone, so it does not
+        // count against the limit.
         let stored = self.store.get(network, &self.local_name, &key);
         match stored.filter(|stored| stored.phase != Phase::Gone) {
             None if phase == Phase::Gone => return Ok(()),
@@ -294,7 +295,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Handles a message of another node.
+    /// Handles a table message from another node.
     pub(crate) fn handle_message(
         &mut self,
         now: Instant,
@@ -325,7 +326,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Attaches this node to a network; `false` if it is attached already.
+    /// Joins a network. Returns `false` if we had already joined it.
     fn attach(&mut self, now: Instant, network: &NetworkId) -> bool {
         let is_new = self.joined.insert(network.clone());
         if is_new {
@@ -335,7 +336,7 @@ impl Tables {
         is_new
     }
 
-    /// Writes a record of this node.
+    /// Stores a new version of one of our records and queues it for distribution.
     fn write(
         &mut self,
         now: Instant,
@@ -366,8 +367,8 @@ impl Tables {
             .add(id, 0, now + self.settings.batch_delay);
     }
 
-    /// Updates changes and attachments; `true` if another node was attached to a network of this
-    /// node.
+    /// Notes a change for readers and updates `attached`. Returns `true` if another node has just
+    /// joined one of our networks.
     fn on_record_change(
         &mut self,
         network: &NetworkId,

@@ -1,4 +1,4 @@
-//! What readers get from the tables.
+//! Read access to the tables.
 
 use super::store::{StoredRecord, TableKey};
 use super::{Changes, Phase, Record, RecordKey, Tables};
@@ -37,7 +37,7 @@ impl Tables {
             .collect()
     }
 
-    /// One of [`records`](Self::records).
+    /// Looks up a single record, as it would appear in [`records`](Self::records).
     pub(crate) fn record(
         &self,
         owner: &NodeName,
@@ -53,7 +53,7 @@ impl Tables {
             .next()
     }
 
-    /// Stored records as readers get them.
+    /// Converts stored records to their public form, skipping tombstones and marking stale ones.
     fn visible<'s>(
         &self,
         network: &NetworkId,

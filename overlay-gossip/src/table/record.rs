@@ -15,11 +15,11 @@ pub struct Record {
     pub network: NetworkId,
     /// The name of the table.
     pub table: String,
-    /// The key; each owner has its own keys.
+    /// The key, which is scoped to the owner: different owners may use the same key.
     pub key: String,
     /// The node that wrote the record.
     pub owner: NodeName,
-    /// Grows with each write of the owner, also across restarts.
+    /// Increases with every write, even across restarts of the owner.
     pub version: u64,
     /// The phase of what the record describes.
     pub phase: Phase,
@@ -40,9 +40,11 @@ pub struct RecordKey<'a> {
     pub key: &'a str,
 }
 
-/// Phases of what a record describes, in their order. A record can change between
-/// [`Ready`](Self::Ready) and [`Draining`](Self::Draining) in both directions, as a health check
-/// decides. It starts again only after it was [`Gone`](Self::Gone).
+/// The lifecycle phase of whatever a record describes, typically an endpoint.
+///
+/// A record may move back and forth between [`Ready`](Self::Ready) and
+/// [`Draining`](Self::Draining), for example to follow a health check. It can only start over after
+/// it has been [`Gone`](Self::Gone).
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "lowercase"))]
@@ -51,13 +53,13 @@ pub enum Phase {
     Starting,
     /// Ready for traffic.
     Ready,
-    /// Existing connections continue; there are no new ones.
+    /// Serving existing connections, but accepting no new ones.
     Draining,
     /// The record is withdrawn.
     Gone,
 }
 
-/// The text is not a [`Phase`].
+/// The error returned when a string does not name a [`Phase`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("a phase is one of starting, ready, draining, gone")]
 pub struct PhaseError;

@@ -1,14 +1,14 @@
-//! The records of a table at one moment.
+//! Copy-on-write snapshots of a table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::{NodeName, Record};
 
-/// The records of a table at one moment, ordered by owner and key.
+/// A point-in-time view of a table's records, ordered by owner and key.
 ///
-/// Clones share their memory, also after some records were [`set`](Self::set). So a change copies
-/// at most 256 records, and [`TableDiff`](crate::TableDiff) compares only these.
+/// Records are stored in shared chunks, so cloning is cheap. [`set`](Self::set) copies one chunk of
+/// at most 256 records, and [`TableDiff`](crate::TableDiff) only compares the chunks that differ.
 ///
 /// ```
 /// use overlay_gossip::{NodeName, TableSnapshot};
@@ -37,7 +37,7 @@ impl TableSnapshot {
         self.chunks.iter().map(|chunk| chunk.len()).sum()
     }
 
-    /// Whether there is no record.
+    /// Whether the snapshot is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
@@ -51,7 +51,7 @@ impl TableSnapshot {
         chunk.get(position)
     }
 
-    /// Adds a record, or replaces the one with its owner and key.
+    /// Adds a record, replacing any with the same owner and key.
     pub fn set(&mut self, record: Record) {
         let index = self.chunk_of(&record.owner, &record.key);
         let chunks = Arc::make_mut(&mut self.chunks);
@@ -89,7 +89,7 @@ impl TableSnapshot {
         }
     }
 
-    /// The records that are not in memory shared with the other snapshot.
+    /// The records in chunks that are not shared with `other`.
     pub(super) fn not_shared_with(&self, other: &Self) -> impl Iterator<Item = &Record> + use<'_> {
         let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
         self.chunks
@@ -130,7 +130,7 @@ impl PartialEq for TableSnapshot {
 
 impl Eq for TableSnapshot {}
 
-/// What a snapshot is sorted by.
+/// The sort key of a record.
 pub(super) fn id(record: &Record) -> (&NodeName, &str) {
     (&record.owner, &record.key)
 }

@@ -1,4 +1,4 @@
-//! The stored records. Hashes show whether two nodes have the same ones.
+//! Record storage, with running hashes that let two nodes compare their tables cheaply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ struct NetworkRecords {
 #[derive(Debug, Default)]
 pub(super) struct OwnerRecords {
     pub(super) records: BTreeMap<TableKey, StoredRecord>,
-    /// The same on each node that stores the same records; withdrawn ones do not count.
+    /// A hash of the live records. Tombstones are excluded, since nodes expire them at different
+    /// times.
     pub(super) hash: u64,
 }
 
@@ -117,7 +118,7 @@ impl Store {
         let records = network.owners.entry(owner.clone()).or_default();
         let old_share = records.share_of_network_hash(owner);
 
-        // Hashes are sums, so a change does not need the other records.
+        // The hash is a sum, so it can be updated without visiting the other records.
         records.hash = records.hash.wrapping_add(record_hash(&key, &record));
         match records.records.insert(key.clone(), record) {
             Some(old) => records.hash = records.hash.wrapping_sub(record_hash(&key, &old)),

@@ -1,5 +1,5 @@
-//! Comparison of tables with another node: first one hash per network, then one per owner, then the
-//! records that differ.
+//! Anti-entropy for tables, which repairs whatever gossip missed. Two nodes compare one hash per
+//! network, then one per owner, and finally exchange the records of the owners that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -16,7 +16,7 @@ use crate::member_list::MemberList;
 use crate::{NetworkId, NodeName};
 
 impl Tables {
-    /// One hash for each network of this node, as a message.
+    /// Encodes a summary message with one hash for each network we have joined.
     pub(crate) fn summary(&self) -> Vec<u8> {
         self.summary_of(self.joined.iter())
     }
@@ -30,7 +30,7 @@ impl Tables {
             if network.is_cluster() && self.store.hash(&network) == 0 {
                 continue;
             }
-            // A node that was chosen for another network is as random, and needs no further datagram.
+            // Reuse a peer already chosen for another network if possible, which saves a datagram.
             let mut chosen = networks_by_peer.keys();
             let peers = match chosen.find(|peer| self.is_attached(peer, &network)) {
                 Some(peer) => vec![peer.clone()],
@@ -51,8 +51,8 @@ impl Tables {
         }
     }
 
-    /// Plans a comparison with a node that has appeared in a network. In a large network, only some
-    /// nodes do that.
+    /// Schedules a sync with a node that has just appeared in a network. Only a few random nodes do
+    /// this, so that the newcomer is not swamped.
     pub(super) fn add_new_peer(
         &mut self,
         now: Instant,
@@ -72,8 +72,8 @@ impl Tables {
         self.new_peers_due = Some(self.new_peers_due.map_or(due, |at| at.min(due)));
     }
 
-    /// To a node that has just joined, all others are new. It asks only a few, because each of them
-    /// would send the same records.
+    /// Syncs with a sample of the new peers. When we have just joined, every node is new to us, and
+    /// they would all send the same records.
     pub(super) fn sync_with_new_peers(&mut self, members: &MemberList) {
         self.new_peers_due = None;
 
@@ -103,7 +103,7 @@ impl Tables {
     }
 
     pub(super) fn on_summary(&mut self, from: &NodeName, hashes: &[(NetworkId, u64)]) {
-        // A message may name a network many times. Each one is answered once.
+        // Deduplicate, so that repeating a network in the request cannot inflate our reply.
         let hashes: BTreeMap<&NetworkId, u64> = hashes
             .iter()
             .map(|(network, hash)| (network, *hash))
@@ -122,8 +122,7 @@ impl Tables {
         }
     }
 
-    /// Sends the records that the other node does not have and, if it wants a reply, digests of
-    /// this node's.
+    /// Sends the records that the peer is missing and, if it wants a reply, our own digests.
     pub(super) fn on_digest(
         &mut self,
         from: &NodeName,
@@ -131,7 +130,7 @@ impl Tables {
         networks: &[NetworkDigest],
         members: &MemberList,
     ) {
-        // A message may name a network many times. Each one is answered once.
+        // Deduplicate, so that repeating a network in the request cannot inflate our reply.
         let networks: BTreeMap<&NetworkId, &NetworkDigest> = networks
             .iter()
             .map(|digest| (&digest.network, digest))
@@ -183,8 +182,8 @@ impl Tables {
             }
             differs = true;
 
-            // Records of removed members are not sent: nodes would give them back to each other for
-            // ever.
+            // Skip removed members. Otherwise nodes would keep restoring each other's copies of
+            // their records, and those would never expire.
             let is_removed = *owner != self.local_name && members.get(owner.as_str()).is_none();
             let generation = self.generation_of(owner);
             if remote_generation > generation || is_removed {

@@ -38,12 +38,11 @@ pub(super) struct Driver {
     leave_waiters: Vec<oneshot::Sender<()>>,
     /// Tables whose snapshot is outdated.
     outdated_tables: BTreeSet<(NetworkId, String)>,
-    /// Next time for snapshots of tables. It limits the processor time for large tables that change
-    /// often.
+    /// When whole tables may next be reread. This bounds the CPU time spent on large, busy tables.
     next_snapshot: Instant,
 }
 
-/// The task's ends of the connections to [`Agent`](super::Agent).
+/// The driver's side of its channels to [`Agent`](super::Agent).
 pub(super) struct Handles {
     pub(super) commands: UnboundedReceiver<Command>,
     pub(super) events: UnboundedSender<Event>,
@@ -110,7 +109,8 @@ impl Driver {
                 command = self.handles.commands.recv() => {
                     let Some(command) = command else { return };
                     if let ControlFlow::Break(done) = self.on_commands(command) {
-                        // The caller may bind the port again as soon as it gets the answer.
+                        // Close the sockets before replying, because the caller may rebind the port
+                        // immediately.
                         drop(self);
                         let _ = done.send(());
                         return;
@@ -118,7 +118,8 @@ impl Driver {
                 }
                 accepted = self.tcp.accept() => match accepted {
                     Ok((stream, from)) => self.on_connection(stream, from),
-                    // Most likely there are too many open files.
+                    // We have probably run out of file descriptors, so back off instead of
+                    // spinning.
                     Err(_) => ::tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
                 },
                 Some(joined) = self.tasks.join_next() => {
@@ -131,7 +132,8 @@ impl Driver {
                     }
                 }
                 () = sleep_until(deadline) => {
-                    // An ack that has arrived in time must be read before its timeout fires.
+                    // Drain the socket first, so that an ack that arrived in time is not counted as
+                    // a timeout.
                     let received = self.udp.try_recv_from(&mut buf);
                     self.on_datagrams(&mut buf, received);
                     self.membership.handle_timeout(now());
@@ -144,7 +146,7 @@ impl Driver {
         while let Some(output) = self.membership.poll_output() {
             match output {
                 Output::Transmit(transmit) => {
-                    // Datagrams may be lost, so an error needs no handling.
+                    // The protocol tolerates packet loss, so send errors can be ignored.
                     let _ = self.udp.send_to(&transmit.payload, transmit.to).await;
                 }
                 Output::Event(event) => {
@@ -198,7 +200,7 @@ impl Driver {
             let payload = buf.get(..len).unwrap_or_default();
             self.input(Input::Datagram { from, payload });
 
-            // A datagram that is read must be handled, so the last turn reads none.
+            // Stop before reading another datagram, which we would otherwise lose.
             if remaining == 0 {
                 return;
             }
@@ -249,7 +251,7 @@ impl Driver {
 
     /// Publishes what has changed to [`Agent`](super::Agent).
     fn update_snapshot(&mut self) {
-        // Everything is read before the lock is taken, so that readers do not wait for it.
+        // Do the expensive work before taking the lock, so that readers are not blocked.
         let changes = self.membership.take_changes();
         let mut tables = self.update_changed_tables(&changes);
         tables.append(&mut self.read_outdated_tables());
@@ -277,8 +279,8 @@ impl Driver {
         }
     }
 
-    /// New snapshots of the tables in which a few records have changed. Marks other changed tables as
-    /// outdated.
+    /// Patches the snapshots of tables with only a few changes, and marks the other changed tables
+    /// as outdated.
     fn update_changed_tables(
         &mut self,
         changes: &Changes,
@@ -298,7 +300,7 @@ impl Driver {
         tables
     }
 
-    /// New snapshots of the outdated tables, if it is time for them.
+    /// Rebuilds the snapshots of outdated tables, subject to rate limiting.
     fn read_outdated_tables(&mut self) -> Vec<((NetworkId, String), TableSnapshot)> {
         let start = now();
         let mut tables = Vec::new();
@@ -311,7 +313,7 @@ impl Driver {
             tables.push(((network, table), records.into()));
         }
 
-        // At most a fifth of the time is spent on reading whole tables.
+        // Spend at most a quarter of our time rereading whole tables.
         self.next_snapshot = start + now().saturating_duration_since(start) * 4;
         tables
     }

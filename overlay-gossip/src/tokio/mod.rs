@@ -1,4 +1,4 @@
-//! The driver: runs a [`Membership`] with sockets and the system's clock.
+//! Runs a [`Membership`] on tokio, with real sockets and the system clock.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -40,11 +40,11 @@ use crate::{
     RecordKey, SendError, Stats, TableSnapshot,
 };
 
-/// A running member: a task with a UDP and a TCP socket on one port.
+/// A handle to a member running in a background task, which listens on one port for UDP and TCP.
 ///
-/// Clones control the same member. Commands take effect in their order, but not at once; queries
-/// return snapshots. When the last clone is dropped, the sockets close as with
-/// [`shutdown`](Self::shutdown). Await [`stopped`](Self::stopped) to notice a failure of the task.
+/// Clones control the same member. Commands are applied asynchronously but in order, and queries
+/// read the latest snapshot. Dropping the last clone closes the sockets, like
+/// [`shutdown`](Self::shutdown). Await [`stopped`](Self::stopped) to find out if the task fails.
 #[derive(Clone, Debug)]
 pub struct Agent {
     task: Arc<DriverTask>,
@@ -65,22 +65,23 @@ enum Command {
 }
 
 impl Agent {
-    /// Binds the sockets and starts the member. It knows no other members yet.
+    /// Binds the sockets and starts a member. Call [`join`](Self::join) to connect it to a cluster.
     ///
-    /// `advertise` is the address at which other members reach this one. Port 0 stands for the
-    /// bound port, an unspecified address for the address of `bind`. The channel of events is
-    /// unbounded; drop the receiver if it is not read.
+    /// `advertise` is the address at which other members reach this one. An unspecified IP address
+    /// or a port of 0 is filled in from the bound socket. The event channel is unbounded, so drop
+    /// the receiver if you do not intend to read it.
     ///
-    /// A specific address in `bind` is also the source of all datagrams and connections. Use one on
-    /// a host with several addresses: members recognise each other by their source addresses.
+    /// On a host with several addresses, bind to a specific one. It is then used as the source of
+    /// all outgoing traffic, which matters because members recognise each other by source address.
     ///
     /// # Errors
     ///
-    /// Errors of the sockets, and `InvalidInput` when both addresses are unspecified.
+    /// Fails if the sockets cannot be bound, or with `InvalidInput` if both addresses are
+    /// unspecified.
     ///
     /// # Panics
     ///
-    /// When it is not called from a tokio runtime with time and IO enabled.
+    /// Panics if called outside a tokio runtime with I/O and time enabled.
     pub async fn bind(
         config: Config,
         bind: SocketAddr,
@@ -139,7 +140,7 @@ impl Agent {
         self.addr
     }
 
-    /// Joins the cluster of these nodes. Tries each one again until it has replied once.
+    /// Joins a cluster through `peers`, retrying each until it replies.
     pub fn join(&self, peers: Vec<SocketAddr>) {
         self.call(move |membership, now| {
             for peer in peers {
@@ -156,16 +157,16 @@ impl Agent {
         let _ = left.await;
     }
 
-    /// Closes the sockets and returns when they are closed. Other members will consider this node
-    /// dead unless it has [left](Self::leave).
+    /// Stops the member and waits until its sockets are closed. Other members will declare it dead
+    /// unless it has [left](Self::leave) first.
     pub async fn shutdown(&self) {
         let (done, closed) = oneshot::channel();
         let _ = self.commands.send(Command::Shutdown(done));
         let _ = closed.await;
     }
 
-    /// Waits until the member has stopped, which normally takes a [`shutdown`](Self::shutdown). Any
-    /// number of clones can wait, and cancelling the wait has no effect.
+    /// Waits until the member stops, normally because of [`shutdown`](Self::shutdown). This is
+    /// cancel safe, and any number of clones may wait concurrently.
     ///
     /// # Errors
     ///
@@ -180,21 +181,21 @@ impl Agent {
         self.snapshot.members()
     }
 
-    /// Attaches this node to a network: it stores and distributes the tables of that network.
+    /// Subscribes this node to a network, so that it stores and relays that network's tables.
     pub fn join_network(&self, network: NetworkId) {
         self.call(move |membership, now| membership.join_network(now, &network));
     }
 
-    /// Detaches this node from a network and withdraws its records there.
+    /// Unsubscribes from a network and withdraws this node's records from it.
     pub fn leave_network(&self, network: NetworkId) {
         self.call(move |membership, now| membership.leave_network(now, &network));
     }
 
-    /// Creates or changes a record of this node; [`Phase::Gone`] withdraws it. Joins the network if
-    /// necessary.
+    /// Creates or updates one of this node's records, joining its network if necessary. Publish
+    /// [`Phase::Gone`] to withdraw the record.
     ///
-    /// Errors are only counted, in [`Stats::records_refused`]; [`try_publish`](Self::try_publish)
-    /// returns them.
+    /// Failures are only counted in [`Stats::records_refused`]. Use
+    /// [`try_publish`](Self::try_publish) if you need the error.
     pub fn publish(&self, network: NetworkId, table: &str, key: &str, phase: Phase, value: Bytes) {
         let table = table.to_owned();
         let key = key.to_owned();
@@ -208,7 +209,7 @@ impl Agent {
         });
     }
 
-    /// As [`publish`](Self::publish), and returns the result.
+    /// Like [`publish`](Self::publish), but waits for the result.
     ///
     /// # Errors
     ///
@@ -249,26 +250,28 @@ impl Agent {
         sent.await.unwrap_or(Err(SendError::Stopped))
     }
 
-    /// The records of a table, ordered by owner and key: with stale ones, without withdrawn ones.
+    /// Returns a table's records, ordered by owner and key. Stale records are included, withdrawn
+    /// ones are not.
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> TableSnapshot {
         self.snapshot.records(network, table)
     }
 
-    /// The live nodes that are attached to a network, ordered by name; this node included if it is
-    /// attached.
+    /// Returns the live nodes that have joined a network, possibly including this one, ordered by
+    /// name.
     #[must_use]
     pub fn peers(&self, network: &NetworkId) -> Vec<NodeName> {
         self.snapshot.peers(network)
     }
 
-    /// A counter that grows with each change of members, attached networks or records.
+    /// Returns a receiver that is notified whenever members, their networks or records change.
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.changed.clone()
     }
 
-    /// Replaces the keys of the cluster: the first one encrypts, all of them decrypt.
+    /// Replaces the cluster's keys. The first is used to encrypt, and all are tried when
+    /// decrypting.
     pub fn set_keys(&self, keys: Vec<Key>) {
         self.call(move |membership, _| membership.set_keys(keys));
     }
@@ -278,27 +281,26 @@ impl Agent {
         self.call(move |membership, now| membership.set_metadata(now, metadata));
     }
 
-    /// Counters since the start, and current sizes.
+    /// Returns cumulative counters and current sizes.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.snapshot.stats()
     }
 
-    /// Reports that a connection to a member was lost. It counts as a refused connection; the
-    /// member can refute.
+    /// Reports that the application lost its own connection to a member. This raises a suspicion
+    /// just as a refused connection would, which the member can refute.
     pub fn report_lost_connection(&self, name: &NodeName) {
         let name = name.clone();
         self.call(move |membership, now| membership.report_lost_connection(now, &name));
     }
 
-    /// Calls a function of the membership in the task. Does nothing after
-    /// [`shutdown`](Self::shutdown).
+    /// Runs `operation` on the driver task. Does nothing after [`shutdown`](Self::shutdown).
     fn call(&self, operation: impl FnOnce(&mut Membership, Instant) + Send + 'static) {
         let _ = self.commands.send(Command::Call(Box::new(operation)));
     }
 }
 
-/// Takes what `advertise` leaves unspecified from the address of the sockets.
+/// Fills in the unspecified parts of `advertise` from the bound address.
 fn advertised_addr(bound: SocketAddr, advertise: SocketAddr) -> SocketAddr {
     let mut addr = SocketAddr::new(advertise.ip(), advertise.port());
     if addr.ip().is_unspecified() {

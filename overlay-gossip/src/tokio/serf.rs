@@ -1,4 +1,4 @@
-//! What an agent that speaks serf can do.
+//! The serf-specific methods of `Agent`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,12 +11,12 @@ use crate::serf::{EventError, Options, Tags, check_event};
 use crate::{Config, Event, Membership};
 
 impl Agent {
-    /// As [`bind`](Self::bind), for a member that speaks serf: `serf members` shows it with its
-    /// tags.
+    /// Like [`bind`](Self::bind), but the member also speaks serf and appears with its tags in
+    /// `serf members`.
     ///
     /// # Errors
     ///
-    /// Those of [`bind`](Self::bind).
+    /// See [`bind`](Self::bind).
     pub async fn bind_serf(
         config: Config,
         options: Options,
@@ -33,8 +33,8 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// [`EventError::TooLong`] when name and payload have more than 512 bytes. A node without serf
-    /// sends nothing.
+    /// [`EventError::TooLong`] if the name and payload together exceed 512 bytes. If serf is not
+    /// enabled, the event is silently discarded.
     pub fn send_event(&self, name: &str, payload: Bytes, coalesce: bool) -> Result<(), EventError> {
         check_event(name, &payload)?;
         let name = name.to_owned();

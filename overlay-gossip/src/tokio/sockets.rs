@@ -48,13 +48,13 @@ fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
 fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
-    // Large clusters send bursts. The kernel may grant less.
+    // Ask for a large buffer to absorb bursts in big clusters. The kernel may grant less.
     let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_LEN);
     socket.bind(&addr.into())?;
     UdpSocket::from_std(socket.into())
 }
 
 const MAX_ATTEMPTS: u32 = 16;
-/// While the process is paused, its kernel accepts connections until this queue is full.
+/// Large, so that the kernel keeps accepting connections while the process is paused.
 const TCP_BACKLOG: i32 = 4096;
 const RECEIVE_BUFFER_LEN: usize = 1 << 20;

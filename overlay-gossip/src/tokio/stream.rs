@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::sockets;
 use crate::{DialError, DialId, FrameScanner};
 
-/// What the tasks of the connections report to the driver.
+/// What a connection's task reports to the driver.
 #[derive(Debug)]
 pub(super) enum StreamEvent {
     Request {
@@ -37,7 +37,7 @@ pub(super) enum StreamEvent {
 #[derive(Clone, Debug)]
 pub(super) struct Streams {
     events: UnboundedSender<StreamEvent>,
-    /// The source address of outgoing connections; unspecified: the routes select it.
+    /// The source address for outgoing connections. If unspecified, the kernel chooses.
     source: IpAddr,
     /// One permit for each incoming connection.
     incoming: Arc<Semaphore>,
@@ -97,12 +97,12 @@ impl Streams {
             return;
         }
 
-        // The reply to a member that monitors this node comes when the connection shall end. The
-        // member may close it earlier.
+        // On a monitoring connection the reply is minutes away, so also watch for the peer hanging
+        // up.
         let mut buf = [0; 16];
         let reply = ::tokio::select! {
             reply = &mut received_reply => reply.unwrap_or_default(),
-            // The other side may have closed one direction only, and still wait for the reply.
+            // The peer may only have half-closed the connection and still be waiting for the reply.
             _ = stream.read(&mut buf) => match timeout(self.timeout, received_reply).await {
                 Ok(reply) => reply.unwrap_or_default(),
                 Err(_) => return,
@@ -175,7 +175,8 @@ impl Streams {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
 
-            // Senders are not authenticated yet, so all connections share one limit of memory.
+            // The sender is not authenticated yet, so all connections draw on one shared memory
+            // budget.
             while payload.len() > granted_len {
                 let Ok(permit) = Arc::clone(&self.memory).try_acquire_owned() else {
                     return Err(io::ErrorKind::OutOfMemory.into());
@@ -200,7 +201,7 @@ impl Streams {
     }
 }
 
-/// As memberlist.
+/// The limit on concurrent incoming connections, as in memberlist.
 const MAX_INCOMING: usize = 128;
 /// Length that each connection may read without a permit.
 const FREE_LEN: usize = 16 << 10;

@@ -1,9 +1,10 @@
-//! Splits datagrams into messages. Allocates only until the buffers have their final size.
+//! Splits datagrams into messages, without allocating once its buffers have warmed up.
 
 use super::packet::{self, Envelope};
 use super::{Reader, WireError, lzw, tag};
 
-/// Splits datagrams into messages. Keep it for all datagrams: it reuses its buffers.
+/// Splits datagrams into messages. Reuse one decoder for all datagrams to avoid reallocating its
+/// buffers.
 ///
 /// ```
 /// use overlay_gossip::wire::{Decoder, Envelope, Message};
@@ -57,8 +58,8 @@ impl Decoder {
             plain = rest;
         }
 
-        // The buffer is allocated only in clusters that compress. It cannot grow later, because
-        // messages borrow from it.
+        // Allocate lazily, since only some clusters compress, but at full size, because the buffer
+        // cannot grow once messages borrow from it.
         if decompressed.is_empty() && may_contain_compressed(plain) {
             decompressed.resize(MAX_DECOMPRESSED_LEN, 0);
         }
@@ -183,7 +184,7 @@ impl<'d> Compound<'d> {
     }
 }
 
-/// Parses a compress message without its type byte; the result is LZW.
+/// Extracts the LZW data from a compress message whose type byte has been removed.
 pub(crate) fn compressed_content(body: &[u8]) -> Result<&[u8], WireError> {
     let mut algorithm = 0;
     let mut content: &[u8] = &[];
@@ -196,7 +197,7 @@ pub(crate) fn compressed_content(body: &[u8]) -> Result<&[u8], WireError> {
         Ok(true)
     })?;
 
-    // 0 is LZW, the only algorithm of memberlist.
+    // Algorithm 0 is LZW, the only one that memberlist defines.
     if algorithm == 0 {
         Ok(content)
     } else {
@@ -218,8 +219,8 @@ fn may_contain_compressed(plain: &[u8]) -> bool {
     }
 }
 
-/// Largest number of nested compound and compressed messages.
+/// The maximum nesting depth of compound and compressed messages.
 pub const MAX_DEPTH: usize = 4;
 
-/// Largest length of all decompressed messages of a datagram.
+/// The maximum total decompressed length of one datagram.
 pub const MAX_DECOMPRESSED_LEN: usize = 128 << 10;

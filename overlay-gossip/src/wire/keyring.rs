@@ -1,4 +1,4 @@
-//! Encryption of messages: AES-GCM in the format of memberlist.
+//! AES-GCM encryption in memberlist's format.
 
 use std::fmt;
 
@@ -35,7 +35,8 @@ impl Keyring {
         self.keys.is_empty()
     }
 
-    /// Encrypts to `version nonce ciphertext tag`, with version 1; `None` without keys.
+    /// Encrypts to `version nonce ciphertext tag` using format version 1. Returns `None` if there
+    /// are no keys.
     pub(crate) fn seal(&self, plain: &[u8], aad: &[u8], rng: &mut impl RngCore) -> Option<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         rng.fill_bytes(&mut nonce);
@@ -60,7 +61,7 @@ impl Keyring {
         Some(sealed)
     }
 
-    /// Decrypts with any of the keys: version 1, and version 0, whose plain text is padded.
+    /// Tries each key in turn. Accepts format version 1, and version 0 with its padded plaintext.
     pub(crate) fn open(&self, sealed: &[u8], aad: &[u8]) -> Result<Vec<u8>, WireError> {
         let mut plain = Vec::new();
         self.open_into(sealed, aad, &mut plain)?;
@@ -85,7 +86,8 @@ impl Keyring {
         }
 
         for key in &self.keys {
-            // A failed attempt may leave the buffer changed.
+            // Decryption works in place and a failed attempt may clobber the buffer, so copy
+            // afresh.
             plain.clear();
             plain.extend_from_slice(body);
             let Some(len) = key.open(*nonce, aad, plain) else {

@@ -5,8 +5,9 @@
 //!   0..=255 a byte │ 256 clear the table │ 257 end │ 258.. a sequence of earlier output and one more byte
 //! ```
 //!
-//! Each code stands for a part of the output, so the table stores positions instead of bytes, and
-//! the length of the output is known before it is written.
+//! Every code refers to a range of earlier output, so the table stores positions instead of bytes.
+//! That lets us compute the decompressed length, and reject an oversized message, before writing
+//! anything.
 
 use weezl::BitOrder;
 
@@ -78,7 +79,8 @@ fn write_sequence(sequence: Sequence, out: &mut [u8], at: usize) -> Result<(), W
         .ok_or(WireError::Malformed)?;
     copy.copy_from_slice(source);
 
-    // A sequence can overlap itself by one byte, which is equal to its first one.
+    // A code that was only just defined overlaps its own output by one byte, which must equal its
+    // first byte.
     if let Some(last) = overlap.first_mut()
         && let Some(first) = copy.first()
     {

@@ -40,7 +40,7 @@ pub enum WireError {
     /// The checksum is wrong.
     #[error("wrong checksum")]
     WrongChecksum,
-    /// No key decrypts the message, or it is plain text although there are keys.
+    /// None of the keys decrypts the message, or it is plaintext although keys are configured.
     #[error("not encrypted with a key of this cluster")]
     Undecryptable,
     /// The message has the label of another cluster.
@@ -59,8 +59,8 @@ pub enum WireError {
 ///
 /// # Errors
 ///
-/// [`WireError::Limit`] when the result is longer than `max_len`; other errors when the input is no
-/// LZW.
+/// [`WireError::Limit`] if the output would exceed `max_len`, or another variant if the input is
+/// not valid LZW.
 pub fn decompress(compressed: &[u8], max_len: usize) -> Result<Vec<u8>, WireError> {
     lzw::decompress(compressed, max_len, &mut lzw::Table::default())
 }

@@ -1,5 +1,5 @@
-//! MessagePack as memberlist writes it: maps with sorted keys, and the type `raw` of the old
-//! specification for text and bytes. [`Reader`] accepts the new specification, too.
+//! The MessagePack dialect that memberlist writes, with sorted map keys and the old specification's
+//! `raw` type for both strings and bytes. [`Reader`] also accepts the current specification.
 
 use super::WireError;
 
@@ -59,7 +59,7 @@ impl Writer<'_> {
         self.0.push(if value { 0xc3 } else { 0xc2 });
     }
 
-    /// Text or bytes; `None` is nil, as Go writes an empty slice.
+    /// Writes a string or bytes. `None` becomes nil, which is how Go encodes a nil slice.
     pub(crate) fn optional(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.raw(bytes),
@@ -83,9 +83,9 @@ pub enum Token<'a> {
     Float(f64),
     /// Text or bytes. The old specification does not distinguish them.
     Raw(&'a [u8]),
-    /// An array; this number of values follows.
+    /// An array header, followed by this many values.
     Array(u64),
-    /// A map; this number of keys follows, each with its value.
+    /// A map header, followed by this many key-value pairs.
     Map(u64),
     /// An extension type with its content.
     Ext(u8, &'a [u8]),
@@ -111,12 +111,13 @@ pub struct Reader<'a>(
 );
 
 impl<'a> Reader<'a> {
-    /// Reads a map. `field` gets each key; it reads the value and returns `true`, or returns
-    /// `false` to skip the value.
+    /// Reads a map, calling `field` for each key. The callback either reads the value and returns
+    /// `true`, or returns `false` to have it skipped.
     ///
     /// # Errors
     ///
-    /// [`WireError::Malformed`] when the value is no map or a key is no text; the errors of `field`.
+    /// [`WireError::Malformed`] if the value is not a map with string keys, or any error from
+    /// `field`.
     #[inline]
     pub fn map(
         &mut self,
@@ -138,7 +139,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Text or bytes.
+    /// Reads a string or byte array.
     ///
     /// # Errors
     ///
@@ -148,7 +149,7 @@ impl<'a> Reader<'a> {
         self.optional()?.ok_or(WireError::Malformed)
     }
 
-    /// Text or bytes, or nil.
+    /// Reads a string or byte array, or `None` for nil.
     ///
     /// # Errors
     ///
@@ -167,7 +168,7 @@ impl<'a> Reader<'a> {
         self.take(len).map(Some)
     }
 
-    /// Text.
+    /// Reads a UTF-8 string.
     ///
     /// # Errors
     ///
@@ -177,7 +178,7 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.raw()?).map_err(|_| WireError::Malformed)
     }
 
-    /// An integer in any format that is not negative.
+    /// Reads a non-negative integer in any encoding.
     ///
     /// # Errors
     ///
@@ -198,7 +199,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An integer of at most 32 bits.
+    /// Reads an integer that fits into a `u32`.
     ///
     /// # Errors
     ///
@@ -208,7 +209,7 @@ impl<'a> Reader<'a> {
         u32::try_from(self.uint()?).map_err(|_| WireError::Malformed)
     }
 
-    /// An integer of at most 16 bits.
+    /// Reads an integer that fits into a `u16`.
     ///
     /// # Errors
     ///
@@ -218,7 +219,7 @@ impl<'a> Reader<'a> {
         u16::try_from(self.uint()?).map_err(|_| WireError::Malformed)
     }
 
-    /// A boolean.
+    /// Reads a boolean.
     ///
     /// # Errors
     ///
@@ -232,7 +233,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The length of an array whose values follow; 0 for nil.
+    /// Reads an array header and returns its length, treating nil as empty.
     ///
     /// # Errors
     ///
@@ -251,21 +252,22 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Skips one value. Needs no recursion, and time in proportion to the length.
+    /// Skips one value in linear time. This does not recurse, so deep nesting cannot overflow the
+    /// stack.
     ///
     /// # Errors
     ///
-    /// Those of [`token`](Self::token).
+    /// See [`token`](Self::token).
     pub fn skip(&mut self) -> Result<(), WireError> {
         self.skip_values(&mut 1)
     }
 
-    /// Skips this number of values.
+    /// Skips `values` values, counting it down.
     ///
     /// # Errors
     ///
-    /// Those of [`token`](Self::token). The reader is then before the token that failed, and
-    /// `values` is the number of values that are left, so the caller can continue with more bytes.
+    /// See [`token`](Self::token). After an error the reader points at the failed token and
+    /// `values` holds the remaining count, so the caller can resume once more data has arrived.
     pub fn skip_values(&mut self, values: &mut u64) -> Result<(), WireError> {
         while *values > 0 {
             let mut ahead = self.clone();
@@ -288,7 +290,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// The next value or header.
+    /// Reads the next value or container header.
     ///
     /// # Errors
     ///

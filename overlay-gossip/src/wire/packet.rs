@@ -1,4 +1,4 @@
-//! The layers of a datagram around its messages.
+//! The layers that wrap the messages in a datagram.
 
 use bytes::Bytes;
 use rand::RngCore;
@@ -7,8 +7,8 @@ use super::keyring::{self, Keyring};
 use super::{WireError, Writer, lzw, tag};
 use crate::Key;
 
-/// The outer layers of all messages of a cluster: label, encryption, compression. By default, there
-/// are none.
+/// The label, encryption and compression applied to all of a cluster's messages. The default
+/// applies none of them.
 #[derive(Debug)]
 pub struct Envelope {
     pub(super) keyring: Keyring,
@@ -27,8 +27,9 @@ impl Default for Envelope {
 }
 
 impl Envelope {
-    /// Encrypts with the first key and decrypts with all of them; without keys, everything is plain
-    /// text. An empty label means none; labels of more than 255 bytes are truncated.
+    /// Creates an envelope that encrypts with the first key and decrypts with any of them. Empty
+    /// `keys` disable encryption and an empty `label` disables labelling. The label is truncated to
+    /// 255 bytes.
     #[must_use]
     pub fn new(keys: &[Key], label: &str) -> Self {
         let mut label = label.as_bytes().to_vec();
@@ -46,7 +47,7 @@ impl Envelope {
         self.keyring = Keyring::new(keys);
     }
 
-    /// Largest length that the layers add to a message.
+    /// The most bytes that the layers can add to a message.
     pub(crate) fn overhead(&self) -> usize {
         let label = if self.label.is_empty() {
             0
@@ -65,7 +66,8 @@ impl Envelope {
         self.verify_outgoing && !self.keyring.is_empty()
     }
 
-    /// Wraps a message for a datagram. `checksum`: the receiver supports checksums.
+    /// Wraps a message for sending as a datagram. Set `checksum` if the receiver supports
+    /// checksums.
     pub(crate) fn wrap(&self, message: &[u8], checksum: bool, rng: &mut impl RngCore) -> Bytes {
         let compressed = self.compressed(message);
         let message = match &compressed {
@@ -95,7 +97,7 @@ impl Envelope {
         labelled.into()
     }
 
-    /// The message in a compress message; `None` if compression is off.
+    /// Compresses a message, or returns `None` if compression is disabled.
     pub(super) fn compressed(&self, message: &[u8]) -> Option<Vec<u8>> {
         if self.compress {
             compress_message(message)
@@ -104,8 +106,8 @@ impl Envelope {
         }
     }
 
-    /// Decrypts a body. `header` is the authenticated clear text before it: the label; in streams,
-    /// the five bytes of the frame and the label.
+    /// Decrypts a body. `header` is the associated data: the label for a datagram, or the five-byte
+    /// frame header followed by the label for a stream.
     ///
     /// # Errors
     ///
@@ -114,8 +116,8 @@ impl Envelope {
         self.keyring.open(body, header)
     }
 
-    /// Decrypts the body of a datagram into a buffer; `false` if it is plain text and that is
-    /// allowed.
+    /// Decrypts a datagram's body into `decrypted`. Returns `false` if it should be treated as
+    /// plaintext instead.
     pub(super) fn open_into(
         &self,
         body: &[u8],
@@ -171,7 +173,7 @@ pub(crate) fn parts_len(messages: &[Bytes]) -> usize {
         .sum()
 }
 
-/// The message in a compress message.
+/// Compresses a message and wraps it in a compress message.
 pub(super) fn compress_message(message: &[u8]) -> Option<Vec<u8>> {
     let compressed = lzw::compress(message)?;
     let mut out = vec![tag::COMPRESS];

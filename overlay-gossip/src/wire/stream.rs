@@ -8,8 +8,8 @@ use super::packet::{self, Envelope};
 use super::{Reader, WireError, Writer, decoder, decompress, keyring, tag};
 use crate::{MemberState, ProtocolVersions};
 
-/// Finds the end of a message in a TCP stream. Needs no keys. Create one for each stream and
-/// direction.
+/// Finds the end of a message in a TCP stream, without decrypting it. Use a new scanner for each
+/// stream and direction.
 ///
 /// ```
 /// use overlay_gossip::FrameScanner;
@@ -31,18 +31,19 @@ pub struct FrameScanner {
 enum Part {
     Label,
     Header,
-    /// Values such as the members of a push-pull, and the application's data after them. Each byte
-    /// is scanned once: this happens before the sender is authenticated.
+    /// MessagePack values, such as the members in a push-pull, followed by `user_len` bytes of
+    /// application data. The sender is not authenticated yet, so we scan each byte only once;
+    /// otherwise trickling in a long message would cost quadratic time.
     Values {
         left: u64,
         user_len: usize,
     },
-    /// Anything up to this position.
+    /// Opaque bytes up to this offset.
     End(usize),
 }
 
 impl FrameScanner {
-    /// For a message of at most `max_len` bytes.
+    /// Creates a scanner for a message of at most `max_len` bytes.
     #[must_use]
     pub fn new(max_len: usize) -> Self {
         Self {
@@ -52,8 +53,8 @@ impl FrameScanner {
         }
     }
 
-    /// The length of the message at the start of `buf`; `None` if it is incomplete. `buf` must
-    /// start with the bytes of the previous call.
+    /// Returns the length of the message at the start of `buf`, or `None` if more data is needed.
+    /// Each call must pass everything received so far.
     ///
     /// # Errors
     ///
@@ -88,8 +89,8 @@ impl FrameScanner {
                     result?;
                 }
                 Part::Values { mut left, user_len } => {
-                    // The progress is stored before an error is returned: the next call continues
-                    // there.
+                    // Save our progress before returning an error, so that the next call resumes
+                    // from here.
                     let mut reader = Reader(rest);
                     let skipped = reader.skip_values(&mut left);
                     self.scanned += rest.len() - reader.0.len();
@@ -150,18 +151,18 @@ pub enum StreamMessage<'a> {
     PushPull(PushPull<'a>),
     /// A [`Ping`](Message::Ping), [`Ack`](Message::Ack) or [`Error`](Message::Error).
     Message(Message<'a>),
-    /// A message of the application above the membership.
+    /// An application-level message.
     User(&'a [u8]),
 }
 
-/// The complete state of a node, for another one.
+/// A node's full state, as exchanged when joining or resynchronising.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct PushPull<'a> {
-    /// The sender joins the cluster.
+    /// Whether the sender is joining the cluster.
     pub join: bool,
     /// The sender's member list.
     pub nodes: Vec<NodeState<'a>>,
-    /// State of the application above the membership.
+    /// Application-level state.
     pub user: &'a [u8],
 }
 
@@ -258,7 +259,7 @@ impl Envelope {
 }
 
 impl<'a> StreamMessage<'a> {
-    /// Parses a message without layers.
+    /// Parses a message whose envelope has already been removed.
     ///
     /// # Errors
     ///
@@ -287,7 +288,7 @@ impl<'a> PushPull<'a> {
             return Err(WireError::Limit);
         }
 
-        // The count is untrusted: no memory is reserved for it.
+        // The count is untrusted, so do not use it to preallocate.
         let mut nodes = Vec::new();
         for _ in 0..count {
             nodes.push(NodeState::parse(r)?);
@@ -301,7 +302,7 @@ impl<'a> PushPull<'a> {
         })
     }
 
-    /// The encoded message, without layers.
+    /// Encodes the message, without its envelope.
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         let mut out = vec![tag::PUSH_PULL];
@@ -349,7 +350,7 @@ impl<'a> NodeState<'a> {
             Ok(true)
         })?;
 
-        // Limits the memory for short invalid entries.
+        // Reject empty entries, which cost one byte on the wire but a whole `NodeState` in memory.
         if node.name.is_empty() || node.addr.is_empty() {
             return Err(WireError::Malformed);
         }
@@ -368,7 +369,7 @@ impl<'a> NodeState<'a> {
     }
 }
 
-/// Wraps a message of the application for a stream.
+/// Frames an application message for a stream.
 pub(crate) fn user_message(body: &[u8]) -> Vec<u8> {
     let mut out = vec![tag::USER];
     let mut w = Writer(&mut out);
@@ -426,7 +427,7 @@ fn length(r: &mut Reader<'_>) -> Result<usize, WireError> {
     }
 }
 
-/// The headers of all messages are much shorter.
+/// Far longer than any valid header.
 const MAX_HEADER_LEN: usize = 1024;
-/// As memberlist.
+/// memberlist's limit on the size of a push-pull.
 const MAX_STREAM_LEN: usize = 20 << 20;

@@ -1,4 +1,4 @@
-//! Probes: one member after the other is pinged.
+//! The SWIM failure detector, which probes members one at a time.
 //!
 //! ```text
 //!   ping ──(probe_timeout)──▶ indirect pings and TCP ping ──(probe_interval × health factor)──▶ suspect
@@ -23,7 +23,7 @@ use super::{MIN_PROBE_TIMEOUT, Membership};
 use crate::wire::message::{FailureReport, IndirectPing, IpBytes, Message, Ping, Source};
 use crate::{DialId, Member, MemberState, NodeName};
 
-/// Pings that wait for a reply.
+/// The probe schedule and the pings awaiting a reply.
 #[derive(Debug)]
 pub(super) struct Probes {
     next: Instant,
@@ -43,20 +43,20 @@ struct PendingPing {
     stage: Stage,
 }
 
-/// `scheduled`: the ping is the regular probe of its target, not an additional one to verify a
-/// suspicion.
+/// How far a ping has progressed. `scheduled` distinguishes a regular probe from an extra one, such
+/// as a ping sent to verify a suspicion.
 #[derive(Debug)]
 enum Stage {
-    /// Waits for the reply to the direct ping; the probe ends at `deadline`.
+    /// Waiting for the direct ping's ack. The whole probe fails at `deadline`.
     Direct { scheduled: bool, deadline: Instant },
-    /// Waits for a reply to the direct ping, the indirect ones or the one over TCP.
+    /// Waiting for an ack by any route: direct, indirect or TCP.
     Indirect {
         scheduled: bool,
         expected_nacks: u32,
         nacks: u32,
         tcp_dial: Option<DialId>,
     },
-    /// Sent on behalf of another member, which gets the reply.
+    /// Sent on behalf of another member, to which we forward the ack.
     Relayed {
         to: SocketAddr,
         seq: u32,
@@ -79,7 +79,7 @@ impl Probes {
         self.next
     }
 
-    /// `has_members`: there is a member to probe.
+    /// The next deadline. No probe is scheduled unless `has_members` is set.
     pub(super) fn poll_timeout(&self, has_members: bool) -> Option<Instant> {
         let next_probe = has_members.then_some(self.next);
         let next_timeout = self.timeouts.first().map(|(at, _)| *at);
@@ -88,7 +88,7 @@ impl Probes {
 
     /// Adds a ping and returns its sequence number.
     fn add(&mut self, ping: PendingPing) -> u32 {
-        // 0 is the number of pings that expect no reply.
+        // Skip 0, which is reserved for pings that are not tracked here.
         self.last_seq = self.last_seq.wrapping_add(1).max(1);
         let seq = self.last_seq;
         self.insert(seq, ping);
@@ -119,7 +119,8 @@ impl Membership {
                 continue;
             };
             if self.was_paused(now, at) {
-                // The reply may have arrived and not been read yet.
+                // We were paused, so the ack may be waiting unread. Blame ourselves rather than the
+                // target.
                 self.health.degrade(1);
             } else {
                 self.on_ping_timeout(now, seq, ping);
@@ -140,7 +141,7 @@ impl Membership {
         }
     }
 
-    /// Slows a member of a large cluster down if the probe that is due has waited for a processor.
+    /// Treats a late probe timer as a sign of CPU starvation and, in a large cluster, backs off.
     fn notice_overload(&mut self, now: Instant) {
         let is_large = self.members.up() >= MIN_LARGE_CLUSTER;
         let delay = now.saturating_duration_since(self.probes.next);
@@ -151,8 +152,9 @@ impl Membership {
             self.overload.improve();
         }
 
-        // Replies are late too, and waiting for failed probes to show that is expensive: every false
-        // suspicion is gossiped to all members and verified by several.
+        // If our timers are late, acks will be too. Degrade our health now instead of waiting for
+        // probes to fail, because every false suspicion is gossiped to all members and verified by
+        // several.
         if is_large && delay > self.config.probe_timeout / 4 {
             self.health.degrade(2);
         }
@@ -191,7 +193,7 @@ impl Membership {
         self.probe_out_of_turn(now, name, timeout);
     }
 
-    /// Pings a member unless that is under way; `timeout`: time until TCP is tried, too.
+    /// Probes a member now, unless a probe is already in flight. Falls back to TCP after `timeout`.
     pub(super) fn probe_out_of_turn(&mut self, now: Instant, name: &NodeName, timeout: Duration) {
         let is_pinged = self
             .probes
@@ -203,7 +205,8 @@ impl Membership {
         }
     }
 
-    /// Sends a direct ping. A suspect also gets the suspicion, so that it can refute.
+    /// Sends a direct ping. If the target is a suspect, includes the suspicion so that it can
+    /// refute.
     fn ping(&mut self, now: Instant, target: &NodeName, timeout: Duration, scheduled: bool) {
         let Some(entry) = self.members.get(target.as_str()) else {
             return;
@@ -293,7 +296,8 @@ impl Membership {
                 );
 
                 if scheduled {
-                    // Missing nacks mean that the fault may be on this side.
+                    // Helpers send a nack when their ping fails. If we did not receive those
+                    // either, the problem may be on our side.
                     let missing = if expected_nacks == 0 {
                         1
                     } else {
@@ -325,7 +329,7 @@ impl Membership {
             return;
         }
 
-        // Only regular probes use helpers: out of turn, several members ping a suspect at once.
+        // Extra probes need no helpers, because several members are already pinging the suspect.
         let helper_count = if scheduled {
             self.config.indirect_checks
         } else {
@@ -333,7 +337,7 @@ impl Membership {
         };
         let expected_nacks = self.ask_helpers(&member, seq, helper_count);
 
-        // memberlist answers pings over TCP from protocol 3 on.
+        // memberlist supports TCP pings since protocol version 3.
         let timeout = deadline.saturating_duration_since(now);
         let mut tcp_dial = None;
         if self.config.tcp_ping && member.versions.protocol_max >= 3 {
@@ -350,7 +354,8 @@ impl Membership {
         self.probes.insert(seq, ping);
     }
 
-    /// Asks random members to ping the target. Returns how many of them send a nack if that fails.
+    /// Asks random members to ping the target, and returns how many nacks to expect if they all
+    /// fail.
     fn ask_helpers(&mut self, target: &Member, seq: u32, count: usize) -> u32 {
         let helpers = self.members.random(&mut self.rng, count, |entry| {
             entry.member.state == MemberState::Alive && entry.member.name != target.name
@@ -365,7 +370,7 @@ impl Membership {
                 continue;
             };
 
-            // memberlist sends nacks from protocol 4 on.
+            // memberlist supports nacks since protocol version 4.
             let nack = helper.versions.protocol_max >= 4;
             expected_nacks += u32::from(nack);
 
@@ -390,7 +395,7 @@ impl Membership {
         self.dial(member.addr, &ping, DialPurpose::Ping { seq }, timeout)
     }
 
-    /// Address and name of this node, for those that reply.
+    /// The return address and name to put in our pings.
     fn source<'a>(&self, ip: &'a IpBytes, name: &'a str) -> Source<'a> {
         Source {
             addr: ip.as_slice(),
@@ -400,10 +405,10 @@ impl Membership {
     }
 }
 
-/// A timer that is late by less is no sign of a paused process.
+/// A timer must be at least this late before we assume that the process was paused.
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 
 const MAX_PENDING: usize = 4096;
 const MIN_LARGE_CLUSTER: usize = 16;
-/// Timers are this punctual on a host with an idle processor.
+/// How late a timer may fire on a host that has CPU time to spare.
 const MAX_TIMER_DELAY: Duration = Duration::from_millis(5);

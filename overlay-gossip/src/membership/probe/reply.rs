@@ -1,4 +1,4 @@
-//! Pings of other members, and replies to the pings of this one.
+//! Handles incoming pings, acks and nacks.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -16,7 +16,7 @@ impl Membership {
         from: SocketAddr,
         ping: &Ping<'_>,
     ) {
-        // The ping may be for an earlier node at this address.
+        // The ping may be meant for a node that previously had our address.
         if ping.node != self.config.name.as_str() {
             self.stats.ignored += 1;
             return;
@@ -69,7 +69,7 @@ impl Membership {
         from: SocketAddr,
         ping: &IndirectPing<'_>,
     ) {
-        // Only members are pinged, and only at their known address.
+        // Only relay pings to a member's known address, so that we cannot be used as a reflector.
         let target = ip_from_bytes(ping.target).map(|ip| SocketAddr::new(ip, ping.port));
         let member = self
             .members
@@ -130,7 +130,8 @@ impl Membership {
             Stage::Indirect { scheduled, .. } => self.on_reply(now, &ping.target, scheduled),
         }
 
-        // Only the reply to a ping with a digest omits the payload.
+        // An omitted payload marks the reply to a ping that carried a digest. If such an ack has no
+        // digest of its own, the two matched.
         if ack.omit_payload {
             let digest = ack.digest.unwrap_or(self.members.digest());
             self.on_digest(now, &ping.target, digest);
@@ -181,7 +182,7 @@ impl Membership {
         };
         self.on_reply(now, &ping.target, scheduled);
 
-        // The event is reported once, until UDP works again.
+        // TCP worked where UDP did not. Report that once, until UDP recovers.
         if let Some(entry) = self.members.get_mut(ping.target.as_str())
             && !entry.udp_blocked
         {
@@ -190,7 +191,7 @@ impl Membership {
         }
     }
 
-    /// A refused connection is evidence only if the member's host was reachable not long ago.
+    /// Suspects the target if it refused the connection and we have heard from it recently.
     pub(in crate::membership) fn on_tcp_ping_failed(
         &mut self,
         now: Instant,
@@ -204,7 +205,7 @@ impl Membership {
             return;
         };
 
-        // Two rounds of probes: each live member has replied in that time.
+        // Every live member should have replied at least once in two full probe rounds.
         let probes_per_round = u32::try_from(self.members.up()).unwrap_or(u32::MAX).max(5);
         let max_age = self.config.probe_interval * probes_per_round * 2;
         if !self.members.has_received_within(now, &ping.target, max_age) {
@@ -224,8 +225,8 @@ impl Membership {
         }
     }
 
-    /// Replies go to the address in the ping only if a member has it: nobody can use this node to
-    /// send datagrams to other hosts.
+    /// Chooses where to send a reply. The address inside the ping is only trusted if it belongs to
+    /// a member, so that a ping cannot redirect our replies to an arbitrary host.
     fn reply_addr(&self, from: SocketAddr, source: &Source<'_>) -> SocketAddr {
         source
             .socket_addr()

@@ -1,4 +1,5 @@
-//! The order of probes. After each round, it changes and expired members are removed.
+//! Chooses whom to probe next. After each full round, expired members are removed and the order is
+//! reshuffled.
 
 use std::time::Instant;
 

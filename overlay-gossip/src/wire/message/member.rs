@@ -6,23 +6,22 @@ use super::ip_from_bytes;
 use crate::ProtocolVersions;
 use crate::wire::{Reader, WireError, Writer, tag};
 
-/// Content of the messages "suspect" and "dead".
+/// The body of a suspect or dead message.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct FailureReport<'a> {
     /// Incarnation of the member that the report refers to.
     pub incarnation: u32,
     /// Name of the member.
     pub node: &'a str,
-    /// Name of the member that reports it. In a "dead" message: if it is `node`, it leaves the
-    /// cluster.
+    /// The name of the reporter. A dead message in which this equals `node` is a graceful leave.
     pub from: &'a str,
-    /// The host of `node` refused a connection of `from`. An extension of this crate.
+    /// Extension: a connection from `from` to `node` was refused.
     pub refused: bool,
-    /// `node` did not reply to pings of `from` over UDP and TCP. An extension of this crate.
+    /// Extension: `from` failed to reach `node` over both UDP and TCP.
     pub probed: bool,
 }
 
-/// Content of the message "alive".
+/// The body of an alive message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Alive<'a> {
     /// Incarnation of the member.
@@ -31,7 +30,7 @@ pub struct Alive<'a> {
     pub node: &'a str,
     /// Its IP address, 4 or 16 bytes.
     pub addr: &'a [u8],
-    /// Its port; 0: the default port.
+    /// Its port, or 0 for the default.
     pub port: u16,
     /// Its metadata.
     pub metadata: Option<&'a [u8]>,

@@ -1,4 +1,4 @@
-//! Messages. They borrow from the received bytes.
+//! Protocol messages, which borrow from the receive buffer.
 
 mod ip;
 mod member;
@@ -19,7 +19,7 @@ pub enum Message<'a> {
     IndirectPing(IndirectPing<'a>),
     /// The reply to a [`Ping`].
     Ack(Ack<'a>),
-    /// The reply to an [`IndirectPing`] without success.
+    /// The reply to an [`IndirectPing`] whose target did not respond.
     Nack {
         /// The sequence number of the indirect ping.
         seq: u32,
@@ -28,9 +28,9 @@ pub enum Message<'a> {
     Suspect(FailureReport<'a>),
     /// A member is alive. The message comes from the member itself.
     Alive(Alive<'a>),
-    /// A member is dead or, if the message comes from itself, leaves.
+    /// A member is dead, or is leaving if it sent the report itself.
     Dead(FailureReport<'a>),
-    /// A message of the application above the membership.
+    /// An application-level message.
     User(&'a [u8]),
     /// Why a request over TCP failed.
     Error(&'a [u8]),

@@ -8,29 +8,29 @@ use crate::wire::{Reader, WireError, Writer, tag};
 /// Asks a member for an [`Ack`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Ping<'a> {
-    /// Sequence number; the ack has the same one.
+    /// The sequence number, echoed in the ack.
     pub seq: u32,
-    /// Name of the member that shall reply.
+    /// The name of the intended recipient.
     pub node: &'a str,
     /// The sender.
     pub source: Source<'a>,
-    /// Digest of the sender's member list. An extension of this crate.
+    /// Extension: a digest of the sender's member list.
     pub digest: Option<u64>,
-    /// Digests of parts of the member list, 4 bytes each. An extension of this crate.
+    /// Extension: per-bucket digests of the member list, 4 bytes each.
     pub buckets: Option<&'a [u8]>,
-    /// Over TCP: keep the connection open instead of replying, so that it breaks when the process
-    /// ends. An extension of this crate.
+    /// Extension, TCP only: asks the receiver to hold the connection open, so that the sender
+    /// notices when its process exits.
     pub monitor: bool,
 }
 
 /// Asks a member to ping another one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct IndirectPing<'a> {
-    /// Sequence number; the ack or nack has the same one.
+    /// The sequence number, echoed in the ack or nack.
     pub seq: u32,
     /// IP address of the target, 4 or 16 bytes.
     pub target: &'a [u8],
-    /// Port of the target; 0: the default port.
+    /// The target's port, or 0 for the default.
     pub port: u16,
     /// Name of the target.
     pub node: &'a str,
@@ -45,14 +45,14 @@ pub struct IndirectPing<'a> {
 pub struct Ack<'a> {
     /// Sequence number of the ping.
     pub seq: u32,
-    /// Data of the application; serf sends its network coordinates.
+    /// Application data. serf uses this for its network coordinates.
     pub payload: Option<&'a [u8]>,
-    /// Digest of the sender's member list. An extension of this crate.
+    /// Extension: a digest of the sender's member list.
     pub digest: Option<u64>,
-    /// Digests of parts of the member list, 4 bytes each. An extension of this crate.
+    /// Extension: per-bucket digests of the member list, 4 bytes each.
     pub buckets: Option<&'a [u8]>,
-    /// The field `Payload` is omitted if there is no payload. Only replies to pings with a digest
-    /// do that.
+    /// Omit the `Payload` field instead of encoding nil. This marks a reply to a ping with a
+    /// digest.
     pub(crate) omit_payload: bool,
 }
 
@@ -61,7 +61,7 @@ pub struct Ack<'a> {
 pub struct Source<'a> {
     /// IP address, 4 or 16 bytes.
     pub addr: &'a [u8],
-    /// Port; 0: the address is absent.
+    /// The port, or 0 if no address was given.
     pub port: u16,
     /// Name of the sender.
     pub node: &'a str,
