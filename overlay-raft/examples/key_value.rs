@@ -1,4 +1,4 @@
-//! A replicated key-value store of three processes. Start each one in its own terminal:
+//! A key-value store replicated across three processes. Start each one in its own terminal:
 //!
 //! ```sh
 //! cargo run -p overlay-raft --example key_value -- 1 127.0.0.1:7001 init
@@ -6,9 +6,9 @@
 //! cargo run -p overlay-raft --example key_value -- 3 127.0.0.1:7003 join 1 127.0.0.1:7001
 //! ```
 //!
-//! Then type `set color blue` into any terminal, and `get color` into another one. Stop the first
-//! process with Ctrl+C: another member leads, and `set` still works. Then start the first process
-//! again, without `init`. A member that starts with `join` alone waits for the command `add`.
+//! Type `set color blue` in one terminal and `get color` in another. If you stop the first process
+//! with Ctrl+C, another member becomes the leader and `set` keeps working. To bring it back, start
+//! it without `init`. A member started with just `join` waits until you `add` it from another one.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::collections::BTreeMap;
@@ -61,8 +61,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let id: MemberId = id.parse()?;
 
-    // The operator decides, not the directory: a member that has lost it must not create a second
-    // cluster.
+    // Bootstrap only when asked to. If an empty directory were enough, a member that lost its disk
+    // would start a second cluster.
     let context = addr.clone().into_bytes();
     let how = match rest {
         [] => Start::Resume,
@@ -106,7 +106,7 @@ async fn execute(raft: &Raft<Store>, line: &str) -> Result<(), Box<dyn Error>> {
             println!("stored at index {}", applied.index);
         }
         ["get", key] => {
-            // Without the barrier, a follower could answer with an old value.
+            // Without the barrier, a follower could return a stale value.
             raft.read_barrier().await?;
             let value = raft.with(|store| store.0.get(key).cloned());
             println!("{}", value.ok_or("no such key")?);

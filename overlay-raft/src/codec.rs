@@ -1,4 +1,4 @@
-//! Encoding of entries, memberships and snapshots, for messages and for the log store.
+//! The encoding of entries, memberships and snapshots, shared by the wire format and the log store.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -52,7 +52,7 @@ pub(crate) fn put_payload(out: &mut Vec<u8>, payload: &Payload) {
     }
 }
 
-/// Everything of a snapshot except its data.
+/// Writes a snapshot's metadata, without its data.
 pub(crate) fn put_snapshot_header(out: &mut Vec<u8>, snapshot: &Snapshot) {
     out.put_u64(snapshot.index);
     out.put_u64(snapshot.term);
@@ -74,14 +74,15 @@ pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Members) {
     }
 }
 
-/// Reads from the front of the input what the `put_*` functions have written.
+/// The decoding counterparts of the `put_*` functions. Each consumes bytes from the front of the
+/// input.
 pub(crate) trait Decode {
     fn take_u8(&mut self) -> Result<u8, DecodeError>;
     fn take_u16(&mut self) -> Result<u16, DecodeError>;
     fn take_u32(&mut self) -> Result<usize, DecodeError>;
     fn take_u64(&mut self) -> Result<u64, DecodeError>;
     fn take_bytes(&mut self, max: usize) -> Result<Bytes, DecodeError>;
-    /// An index or a term. Values are limited so that additions cannot overflow.
+    /// Reads an index or term, rejecting values large enough to overflow later arithmetic.
     fn take_index(&mut self) -> Result<u64, DecodeError>;
 
     fn take_flag(&mut self) -> Result<bool, DecodeError> {

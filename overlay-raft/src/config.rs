@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{MemberId, ResumeError};
 
-/// Settings of one member. All members of a cluster should have the same times.
+/// The settings of one member. All members of a cluster should use the same timings.
 ///
 /// ```
 /// use overlay_raft::{Config, MemberId};
@@ -17,43 +17,49 @@ use crate::{MemberId, ResumeError};
 pub struct Config {
     /// The id of this member.
     pub id: MemberId,
-    /// The present context of this member, if the one in the log can be old, for instance after a
-    /// change of its address. The others use it from the first message on. At most
+    /// Overrides the context recorded for this member in the log, for example because its address
+    /// has changed. Other members switch to it when they receive a request from this one. At most
     /// [`MAX_CONTEXT_LEN`](crate::MAX_CONTEXT_LEN) bytes.
     pub context: Option<Vec<u8>>,
-    /// Unit of the times in ticks. 100 ms; SwarmKit has 1 s.
+    /// The length of a tick, the unit of the timings below. Defaults to 100 ms (SwarmKit uses 1 s).
     pub tick: Duration,
-    /// Minimum election timeout: a follower that receives no heartbeat for a random time between
-    /// this and twice this starts an election. 10, as SwarmKit.
+    /// The minimum election timeout. A follower starts an election if it hears no heartbeat for a
+    /// random time between this and twice this. Defaults to 10, as in SwarmKit.
     pub election_ticks: u32,
-    /// A follower that receives nothing from the leader for this time votes for another member. If
-    /// a majority does, the leader is replaced before the election timeout. After delayed messages
-    /// of a leader, followers wait twice the delay instead, for 3,000 ticks. Default 4. Followers
-    /// wait at least two heartbeat intervals. A value of `election_ticks` or more turns this off.
+    /// How long the leader may be silent before a follower is willing to vote for someone else. If
+    /// a majority agrees, the leader is replaced without waiting for the election timeout.
+    ///
+    /// Followers always wait at least two heartbeat intervals, and twice the longest delay they
+    /// have seen in the last 3,000 ticks. Defaults to 4; a value of `election_ticks` or more
+    /// disables this.
     pub suspicion_ticks: u32,
-    /// Interval between the heartbeats of the leader, less than `election_ticks`. 1, as SwarmKit.
+    /// The leader's heartbeat interval, which must be less than `election_ticks`. Defaults to 1, as
+    /// in SwarmKit.
     pub heartbeat_ticks: u32,
-    /// Time after which a snapshot is sent again if its receiver has not acknowledged it. 50, and
-    /// the same again for each MiB of the snapshot.
+    /// How long to wait before resending an unacknowledged snapshot. The same amount is added for
+    /// each MiB of the snapshot. Defaults to 50.
     pub snapshot_resend_ticks: u32,
-    /// Number of log entries after which a new snapshot is taken, if their commands are four times
-    /// as long as the last snapshot. A snapshot is also taken after 16 MiB of commands, or more if
-    /// the last one was longer. 10,000, as SwarmKit.
+    /// The number of log entries between snapshots. Defaults to 10,000, as in SwarmKit.
+    ///
+    /// To keep snapshots of a large state affordable, the entries must also add up to four times
+    /// the size of the last snapshot. Regardless of their number, a snapshot is taken once they
+    /// reach both 16 MiB and the size of the last snapshot.
     pub snapshot_every: u64,
-    /// Number of log entries before the snapshot that are kept for slow followers. 500, as
-    /// SwarmKit.
+    /// How many entries to keep from before a snapshot, so that slow followers can catch up without
+    /// it. Defaults to 500, as in SwarmKit.
     pub keep_entries: u64,
-    /// How long a proposal waits for a leader and for its result. Four writes of a slow disk are
-    /// added. 25 s, as SwarmKit.
+    /// How long a proposal may take, including the wait for a leader. On a slow disk, the time for
+    /// four writes is added. Defaults to 25 s, as in SwarmKit.
     pub proposal_timeout: Duration,
-    /// The leader passes each command of another member through this function before it appends
-    /// it, for instance to insert its own time. `None` refuses the command with
-    /// [`ProposeError::Refused`](crate::ProposeError::Refused). By default it changes nothing.
+    /// A hook that lets the leader inspect or rewrite commands forwarded by other members, for
+    /// example to insert its own timestamp. Returning `None` rejects the command with
+    /// [`ProposeError::Refused`](crate::ProposeError::Refused). The default accepts everything
+    /// unchanged.
     pub admit: fn(Bytes) -> Option<Bytes>,
 }
 
 impl Config {
-    /// The default settings, which are documented at the fields.
+    /// Creates the default configuration for the member `id`.
     #[must_use]
     pub fn new(id: MemberId) -> Self {
         Self {
@@ -105,7 +111,8 @@ impl Config {
     }
 }
 
-/// Converts a number of ticks for the engine, which doubles it: the limit leaves room for that.
+/// Converts a tick count for the engine. The fallback leaves headroom because the engine doubles
+/// it.
 fn engine_ticks(ticks: u32) -> usize {
     usize::try_from(ticks).unwrap_or(usize::MAX / 4)
 }

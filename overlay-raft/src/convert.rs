@@ -1,4 +1,4 @@
-//! Conversion between the types of this crate and those of the engine, the crate `raft`.
+//! Conversions between our types and the engine's (the `raft` crate).
 
 use bytes::{BufMut, Bytes};
 use raft::eraftpb::{self, ConfState, EntryType};
@@ -18,7 +18,7 @@ impl Snapshot {
     ///
     /// # Errors
     ///
-    /// The bytes are damaged, or another version of this crate has encoded them.
+    /// Fails if the data is corrupt or uses an incompatible format.
     pub fn from_bytes(encoded: Bytes) -> Result<Self, DecodeError> {
         decode_snapshot(encoded)
     }
@@ -31,8 +31,9 @@ pub(crate) fn entry_to_engine(entry: &Entry) -> eraftpb::Entry {
     raft
 }
 
-/// Commands have a context of one byte, which distinguishes an empty command from the empty entry
-/// of a new leader. The context of a forwarded command is its origin.
+/// Stores the kind of command in the entry's `context`. A plain command has one marker byte, which
+/// distinguishes an empty command from a new leader's no-op entry. A forwarded command has its
+/// origin.
 pub(crate) fn payload_to_engine(payload: &Payload) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry::default();
     match payload {
@@ -129,7 +130,7 @@ pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Bytes {
     out.into()
 }
 
-/// The engine's form of an encoded snapshot. It contains these bytes as its data.
+/// Wraps an encoded snapshot for the engine, which carries the bytes as opaque data.
 pub(crate) fn snapshot_to_engine(encoded: Bytes) -> Result<eraftpb::Snapshot, DecodeError> {
     let snapshot = decode_snapshot(encoded.clone())?;
 
@@ -150,12 +151,12 @@ pub(crate) fn decode_snapshot(mut encoded: Bytes) -> Result<Snapshot, DecodeErro
     Ok(snapshot)
 }
 
-/// The engine's `ConfChange` in the format of Protocol Buffers. This crate encodes and decodes it
-/// itself, so that the parser of the engine never reads untrusted bytes.
+/// Encodes the engine's `ConfChange` as a Protocol Buffers message. We do this and the decoding by
+/// hand, so that the engine never has to parse untrusted bytes.
 fn encode_change(kind: u8, id: u64) -> Bytes {
     let mut out = vec![TAG_KIND, kind, TAG_ID];
 
-    // The id is a varint: seven bits in each byte, the lowest first.
+    // The id is a varint, with seven bits per byte, least significant first.
     let mut remaining = id;
     while remaining >= 0x80 {
         out.put_u8(low_seven_bits(remaining) | 0x80);

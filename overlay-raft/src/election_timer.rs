@@ -2,11 +2,11 @@ use raft::{RawNode, StateRole};
 
 use crate::engine_storage::EngineStorage;
 
-/// Chooses all election timeouts from the seed of the member.
+/// Derives election timeouts from the member's seed, which makes simulations reproducible.
 ///
-/// The engine chooses a timeout with the random numbers of the operating system whenever it resets
-/// its timer, but it uses the timeout only in a tick. So it is replaced before each tick. Each
-/// term, leader and attempt has a new timeout.
+/// The engine draws its own timeout from OS randomness whenever it resets its timer, but only reads
+/// it during a tick, so we overwrite it just before each one. We draw a new timeout for every term,
+/// leader and election attempt.
 #[derive(Debug)]
 pub(crate) struct ElectionTimer {
     seed: u64,
@@ -37,7 +37,7 @@ impl ElectionTimer {
         timer
     }
 
-    /// Performs a tick of the engine. Returns whether this member has started an election.
+    /// Ticks the engine and returns whether that started an election.
     pub(crate) fn tick(&mut self, node: &mut RawNode<EngineStorage>) -> bool {
         let situation = Situation {
             term: node.raft.term,
@@ -68,7 +68,7 @@ impl ElectionTimer {
     }
 }
 
-/// The output function of the random number generator SplitMix64.
+/// The SplitMix64 output function.
 pub(crate) fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! The storage of the engine: the log since the last compaction, in memory.
+//! The engine's view of the log: an in-memory copy of everything since the last compaction.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::log::{PersistentState, Snapshot};
 
 pub(crate) struct EngineStorage {
     initial: RaftState,
-    /// The last deleted entry.
+    /// The position just before the first entry in `entries`.
     base: Position,
     entries: VecDeque<eraftpb::Entry>,
     /// Total length of the commands in `entries`.
@@ -38,7 +38,7 @@ impl Position {
 }
 
 impl EngineStorage {
-    /// Checks that the parts of the state are consistent, because the engine would panic otherwise.
+    /// Loads the state after checking its consistency, since the engine would panic on a bad one.
     pub(crate) fn new(state: PersistentState) -> Result<Self, ResumeError> {
         let PersistentState {
             hard_state,
@@ -67,8 +67,8 @@ impl EngineStorage {
         };
 
         let mut entries = entries.iter();
-        // If there are entries before the end of the snapshot, the first one becomes the base,
-        // because the term of the entry before it is unknown.
+        // If the log starts inside the snapshot, use its first entry as the base, because we do not
+        // know the term of the one before it.
         if first <= snapshot_end.index
             && let Some(entry) = entries.next()
         {
@@ -119,7 +119,7 @@ impl EngineStorage {
         self.snapshot.as_ref()
     }
 
-    /// Appends entries. They replace existing ones from the index of the first one on.
+    /// Appends entries, first truncating the log at the index of the first new one.
     pub(crate) fn append(&mut self, entries: &[eraftpb::Entry]) {
         let Some(first) = entries.first() else { return };
 
@@ -135,7 +135,7 @@ impl EngineStorage {
         }
     }
 
-    /// Replaces the whole log by a snapshot of the leader.
+    /// Replaces the whole log with a snapshot from the leader.
     pub(crate) fn replace(&mut self, snapshot: Snapshot) {
         self.base = Position::of_snapshot(&snapshot);
         self.entries.clear();
@@ -244,8 +244,8 @@ impl Storage for EngineStorage {
         Ok(self.last_index())
     }
 
-    /// The latest snapshot, if its members include the receiver. The receiver would reject it
-    /// otherwise.
+    /// Returns the latest snapshot, but only if it lists the receiver as a member. The receiver
+    /// would reject it otherwise.
     fn snapshot(&self, _: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let snapshot = self
             .snapshot

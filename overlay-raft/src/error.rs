@@ -1,16 +1,16 @@
 use crate::MemberId;
 
-/// Why bytes from another member or from the disk cannot be decoded.
+/// Why a message or stored record could not be decoded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// The bytes end too early.
+    /// The input is truncated.
     #[error("truncated")]
     Truncated,
     /// A length exceeds its limit.
     #[error("a length exceeds its limit")]
     TooLong,
-    /// More bytes follow after the end.
+    /// There are trailing bytes after the encoded value.
     #[error("bytes follow after the end")]
     TrailingBytes,
     /// The format is newer or unknown.
@@ -34,16 +34,16 @@ pub enum InputError {
     /// The message is for another member.
     #[error("the message is for member {to}")]
     WrongReceiver {
-        /// The receiver that the message names.
+        /// The intended recipient.
         to: MemberId,
     },
-    /// The sender belongs to another cluster, in which the ids or addresses are the same.
+    /// The sender belongs to a different cluster that happens to use the same ids or addresses.
     #[error("the sender, member {from}, belongs to another cluster")]
     OtherCluster {
         /// The sender.
         from: MemberId,
     },
-    /// The sender was removed from the cluster. It gets a reply that says so.
+    /// The sender was removed from the cluster, and is notified of that.
     #[error("the sender, member {from}, was removed from the cluster")]
     RemovedSender {
         /// The sender.
@@ -70,23 +70,23 @@ pub enum InputError {
     LogLost,
 }
 
-/// Why a proposal, a change of the members or a read failed.
+/// Why a proposal, membership change or read failed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// This member is not the leader, or it found none to forward the proposal to. The proposal
-    /// will not be committed.
+    /// This member is not the leader, or found no leader to forward to. The proposal will not be
+    /// committed, so it is safe to retry.
     #[error("this member is not the leader")]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<MemberId>,
     },
-    /// This member lost the leadership before the proposal was committed. It may still be
-    /// committed.
+    /// Leadership changed while the proposal was in flight. It may still be committed.
     #[error("the leadership was lost before the proposal was committed; it may still be committed")]
     LeadershipLost,
-    /// No result within [`Config::proposal_timeout`](crate::Config::proposal_timeout), or no
-    /// majority confirmed a read. A proposal may still be committed.
+    /// The proposal did not complete within
+    /// [`Config::proposal_timeout`](crate::Config::proposal_timeout), although it may still be
+    /// committed. For a read, no majority confirmed it in time.
     #[error("no result in time; a proposal may still be committed")]
     Timeout,
     /// This member has stopped. A pending proposal may still be committed.
@@ -100,16 +100,16 @@ pub enum ProposeError {
         /// The limit in bytes.
         max: usize,
     },
-    /// Too many proposals are not committed yet. Try again later.
+    /// Too many proposals are waiting to be committed. Try again later.
     #[error("too many proposals are pending")]
     Busy,
-    /// The disk or the state machine of this member hangs, so it does not learn the result. A
-    /// proposal may still be committed. Use another member.
+    /// This member's disk or state machine is hung, so it cannot report the outcome. The proposal
+    /// may still be committed. Use another member.
     #[error(
         "the disk or the state machine of this member hangs; a proposal may still be committed"
     )]
     Hanging,
-    /// [`Config::admit`](crate::Config::admit) of the leader has refused the command.
+    /// The leader's [`Config::admit`](crate::Config::admit) hook rejected the command.
     #[error("the leader has refused the command")]
     Refused,
     /// The id belonged to a removed member. Add the member with a new id.
@@ -124,7 +124,7 @@ pub enum ProposeError {
         /// The id.
         id: MemberId,
     },
-    /// The remaining members that are reachable would not be a majority.
+    /// Removing the member would leave the cluster without a quorum.
     #[error("without member {id}, only {reachable} of {remaining} members would be reachable")]
     QuorumLoss {
         /// The member to remove.

@@ -1,5 +1,5 @@
-//! A replicated, durable log with the Raft consensus algorithm: all members apply the same commands
-//! in the same order.
+//! A durable replicated log based on Raft. Every member applies the same commands in the same
+//! order, and a command only succeeds once a majority has it on disk.
 //!
 //! ```text
 //!                                  ┌───────────┐ ── Transmit ──▶ other members
@@ -9,12 +9,21 @@
 //!                                  └───────────┘ ◀──────────────────────────────────────────────┘
 //! ```
 //!
-//! [`Consensus`] is one member as a state machine without I/O. A simulation with one seed is
-//! reproducible. A command is confirmed after a majority of the voters has stored it on disk. The
-//! feature `tokio` adds a driver with `propose().await`.
+//! Implement [`StateMachine`] for your state and run it with `tokio::start`. For simulations or
+//! other runtimes, drive [`Consensus`] yourself: it does no I/O and is deterministic for a given
+//! seed. Each member has a *context*, a few opaque bytes that usually hold its address.
 //!
-//! It is based on the crate [`raft`](https://docs.rs/raft), a port of etcd's implementation by
-//! TiKV. No type of that crate is part of this API.
+//! The core algorithm comes from TiKV's [`raft`](https://docs.rs/raft), whose types are not
+//! exposed.
+//!
+//! # Feature flags
+//!
+//! - `tokio`: the `tokio` module, a driver with `propose().await`.
+//! - `redb`: `RedbLog`, which stores the log in a file, and with it `tokio::start`.
+//! - `tcp`: `tokio::TcpTransport`, which connects the members.
+//! - `tls`: mutual TLS for that transport.
+//! - `serde`: serialisation of members, status and counters.
+//! - `tracing`: logs elections, leader changes and stalled members.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use crate::MemberId;
 
-/// An entry of the log.
+/// A log entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Entry {
-    /// Its position. The first entry of a cluster has index 2, because the first snapshot has index
-    /// 1.
+    /// The position in the log. Entries start at index 2, because the bootstrap snapshot takes
+    /// index 1.
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,
@@ -21,11 +21,11 @@ pub struct Entry {
 /// The content of an entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Payload {
-    /// No content. A new leader appends such an entry first.
+    /// The no-op that a new leader appends at the start of its term.
     Empty,
     /// A command for the state machine.
     Command(Bytes),
-    /// A command for the state machine that its proposer recognises in the log; see
+    /// A command tagged with its origin, so that the proposer can recognise it in the log; see
     /// [`Input::Forward`](crate::Input::Forward).
     Forwarded {
         /// Identifies the proposal.
@@ -33,9 +33,9 @@ pub enum Payload {
         /// The command.
         command: Bytes,
     },
-    /// A change of the members.
+    /// A membership change.
     Change(MemberChange),
-    /// A learner that has caught up becomes a voter. The leader appends this on its own.
+    /// Promotes a learner that has caught up to a voter. The leader appends this automatically.
     Promotion(MemberId),
 }
 
@@ -50,26 +50,28 @@ impl Payload {
     }
 }
 
-/// Identifies a proposal among those of all members.
+/// Uniquely identifies a proposal across the cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Origin {
-    /// A random number that the proposer has chosen at its start.
+    /// A random number chosen by the proposer each time it starts.
     pub run: u64,
-    /// Counts the proposals since then.
+    /// The proposal's sequence number within that run.
     pub number: u64,
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum MemberChange {
-    /// Adds a member, or replaces the context of an existing one. A new member is a learner: it
-    /// gets the log, but has no vote. As soon as it has caught up, the leader makes it a voter. A
-    /// member that never starts remains a learner, and does no harm.
+    /// Adds a member, or updates the context of an existing one.
+    ///
+    /// A new member starts as a learner, which receives the log but does not vote, and is promoted
+    /// once it has caught up. Adding a member that never starts therefore does not affect the
+    /// quorum.
     Add {
-        /// The id of the member. It must not be that of a removed member.
+        /// The member's id. Ids of removed members cannot be reused.
         id: MemberId,
-        /// Any information about the member for the application, for instance its address. At most
+        /// Application-defined data about the member, typically its address. At most
         /// [`MAX_CONTEXT_LEN`] bytes.
         context: Vec<u8>,
     },
@@ -84,19 +86,19 @@ pub enum MemberChange {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Members {
-    /// The random number that the first member has chosen for the cluster. Messages of other
-    /// clusters are rejected. 0 if a new member does not know it yet.
+    /// A random cluster id chosen at bootstrap and used to reject messages from other clusters. It
+    /// is 0 on a new member that has not learned it yet.
     pub cluster: u64,
     /// All members with their contexts.
     pub members: BTreeMap<MemberId, Vec<u8>>,
-    /// The members without a vote.
+    /// The non-voting members.
     pub learners: BTreeSet<MemberId>,
     /// The ids of removed members, which cannot be used again.
     pub removed: BTreeSet<MemberId>,
 }
 
 impl Members {
-    /// The members with a vote.
+    /// The voting members.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> {
         self.members
             .keys()
@@ -105,10 +107,10 @@ impl Members {
     }
 }
 
-/// The state after all entries up to an index. It replaces these entries.
+/// The state after applying all entries up to an index, which allows those entries to be discarded.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Snapshot {
-    /// The index of the last contained entry.
+    /// The index of the last entry that the snapshot covers.
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
@@ -124,26 +126,26 @@ pub struct Snapshot {
 pub struct HardState {
     /// The latest known term.
     pub term: u64,
-    /// The candidate that got this member's vote in that term.
+    /// The candidate that this member voted for in that term.
     pub vote: Option<MemberId>,
     /// An index up to which the log is known to be committed. The real commit index can be higher.
     pub commit: u64,
 }
 
-/// The persistent state of a member, as a [`LogStore`](crate::LogStore) contains it.
+/// Everything that a member keeps in its [`LogStore`](crate::LogStore).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct PersistentState {
     /// Term, vote and commit index.
     pub hard_state: HardState,
     /// The latest snapshot; `None` before the leader has sent the first one to a new member.
     pub snapshot: Option<Snapshot>,
-    /// Entries in their order. The snapshot can contain some of them already.
+    /// The entries, in order. They may overlap with the snapshot.
     pub entries: Vec<Entry>,
 }
 
 impl PersistentState {
-    /// The state of the first member of a new cluster. `data` is the serialised initial state of
-    /// the state machine, `cluster` a random number that distinguishes this cluster from others.
+    /// Creates the state for the first member of a new cluster. `data` is the serialised initial
+    /// state, and `cluster` is a random number that identifies the cluster.
     #[must_use]
     pub fn bootstrap(id: MemberId, context: Vec<u8>, data: Bytes, cluster: u64) -> Self {
         let members = BTreeMap::from([(id, context)]);
@@ -172,12 +174,14 @@ impl PersistentState {
     }
 }
 
-/// Maximum length of a snapshot: 1 GiB. The formats store lengths in 32 bits, and staying this far below
-/// that lets a transport reject a client that starts with text, such as `GET `.
+/// The maximum length of a snapshot: 1 GiB.
+///
+/// Lengths are encoded in 32 bits. Staying well below that lets a transport reject a stray client
+/// whose first bytes, such as `GET `, read as a huge length.
 pub const MAX_SNAPSHOT_LEN: usize = 1 << 30;
-/// Maximum length of a message between members: a snapshot with its members.
+/// The maximum length of a message, which is enough for a snapshot and its metadata.
 pub const MAX_MESSAGE_LEN: usize = MAX_SNAPSHOT_LEN + MAX_SNAPSHOT_LEN / 16 + (64 << 10);
-/// Maximum length of a command: 1.5 MiB, as SwarmKit.
+/// The maximum length of a command: 1.5 MiB, as in SwarmKit.
 pub const MAX_COMMAND_LEN: usize = 3 << 19;
 /// Maximum length of a member's context: 4 KiB.
 pub const MAX_CONTEXT_LEN: usize = 4096;

@@ -5,18 +5,17 @@ use crate::output::Persist;
 
 /// Storage for the persistent state of a member.
 ///
-/// After a crash, everything must exist for which [`save`](Self::save) has returned. Later
-/// `Persist`s may exist too, but each one completely or not at all, and none without all earlier
-/// ones.
+/// Everything for which [`save`](Self::save) has succeeded must survive a crash. An interrupted
+/// `save` may leave a prefix of its batch, but each `Persist` must be atomic.
 pub trait LogStore: Send + 'static {
-    /// Reads the whole state; `None` if nothing was ever saved.
+    /// Reads the whole state, or returns `None` if nothing has been saved yet.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or has an unknown format.
     fn load(&mut self) -> Result<Option<PersistentState>, StoreError>;
 
-    /// Writes all of these in their order, if possible with a single fsync.
+    /// Durably writes `batch` in order, ideally with a single fsync.
     ///
     /// # Errors
     ///
@@ -25,7 +24,7 @@ pub trait LogStore: Send + 'static {
     fn save(&mut self, batch: &[Persist]) -> Result<(), StoreError>;
 }
 
-/// An error of a [`LogStore`].
+/// An error from a [`LogStore`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -34,10 +33,10 @@ pub enum StoreError {
     Open {
         /// The file.
         path: String,
-        /// The error of the system.
+        /// The underlying error.
         reason: String,
     },
-    /// Another version of this crate has written the log.
+    /// The log was written in an incompatible format by a different version of this crate.
     #[error(
         "the log {path} has format {found}, but this version requires format {expected}; run the version that has written it. Only if the other members have a quorum without this one, you can remove the member from the cluster, and add it again with an empty log and a new id"
     )]
@@ -49,31 +48,31 @@ pub enum StoreError {
         /// The format of this version.
         expected: u8,
     },
-    /// The disk is full. The store continues when there is space again.
+    /// The disk is full. The write can be retried once space has been freed.
     #[error("the disk is full")]
     Full,
     /// Reading or writing failed.
     #[error("cannot read or write the log: {reason}")]
     Io {
-        /// The error of the store.
+        /// The underlying error.
         reason: String,
     },
-    /// A record is damaged or encrypted with another key.
+    /// A record is corrupt or was encrypted with a different key.
     #[error("the stored log cannot be decrypted: it is damaged, or its key is wrong")]
     Undecryptable,
-    /// The file is damaged.
+    /// The database file is corrupt.
     #[error("the file of the log is damaged: {reason}")]
     DamagedFile {
-        /// The damage.
+        /// What is wrong with it.
         reason: String,
     },
-    /// The stored bytes are damaged.
+    /// A stored record cannot be decoded.
     #[error("the stored log is damaged: {0}")]
     Damaged(#[from] crate::DecodeError),
 }
 
 impl StoreError {
-    /// Whether the content of the log is lost. Then only the other members have it.
+    /// Whether the log's contents are unusable and must be recovered from the other members.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         match self {
@@ -83,7 +82,7 @@ impl StoreError {
     }
 }
 
-/// A log in memory for simulations. A clone is the state that a crash would leave.
+/// An in-memory log for tests and simulations. Clone it to capture what would survive a crash.
 ///
 /// ```
 /// use overlay_raft::{LogStore, MemberId, MemoryLog, PersistentState};

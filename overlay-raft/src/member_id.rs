@@ -2,7 +2,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
-/// The id of a member. The id of a removed member must not be used again.
+/// A member's non-zero id. The id of a removed member must never be reused.
 ///
 /// ```
 /// use overlay_raft::MemberId;
@@ -16,7 +16,7 @@ use std::str::FromStr;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct MemberId(NonZeroU64);
 
-/// The text or number is not a member id, which is a decimal number from 1 to 2^64-1.
+/// The error returned for an invalid member id. Valid ids are decimal numbers from 1 to 2^64-1.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{given:?} is not a member id (1..=18446744073709551615)")]
 pub struct MemberIdError {
@@ -47,7 +47,7 @@ impl MemberId {
         self.0.get().to_be_bytes()
     }
 
-    /// The opposite of [`to_be_bytes`](Self::to_be_bytes).
+    /// The inverse of [`to_be_bytes`](Self::to_be_bytes).
     ///
     /// # Errors
     ///

@@ -5,47 +5,48 @@ use bytes::Bytes;
 use crate::log::{Entry, HardState, MemberChange, Snapshot};
 use crate::{MemberId, ProposeError};
 
-/// Data for [`Consensus`](crate::Consensus).
+/// An input to [`Consensus`](crate::Consensus).
 #[derive(Debug)]
 pub enum Input {
-    /// A message of another member. Untrusted.
+    /// An untrusted message from another member.
     Message(Bytes),
-    /// A message over a connection whose peer has lost its rights as a member. If its sender was
-    /// removed from the cluster, it is told so; the message has no other effect. Untrusted.
+    /// An untrusted message from a peer that the transport no longer authorises as a member. Its
+    /// only effect is to notify the sender if it has been removed.
     FormerMemberMessage(Bytes),
-    /// As the leader, proposes a command of at most
-    /// [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes.
+    /// Proposes a command of at most [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes. Fails
+    /// unless this member is the leader.
     Proposal {
         /// Identifies the result.
         id: ProposalId,
         /// The command; only the [`StateMachine`](crate::StateMachine) interprets it.
         command: Bytes,
     },
-    /// As the leader, proposes a change of the members. Changes are committed one after another.
+    /// Proposes a membership change, and fails unless this member is the leader. Changes are
+    /// committed one at a time.
     ChangeMembers {
         /// Identifies the result.
         id: ProposalId,
         /// The change.
         change: MemberChange,
     },
-    /// Proposes a command at any member. It waits for a leader and is repeated after the loss of a
-    /// message or of the leader, until [`Config::proposal_timeout`](crate::Config::proposal_timeout).
-    /// It is never applied twice.
+    /// Proposes a command on any member. It is forwarded to the leader and retried across message
+    /// loss and elections until [`Config::proposal_timeout`](crate::Config::proposal_timeout), but
+    /// is never applied twice.
     Forward {
         /// Identifies the result.
         id: ProposalId,
         /// The command.
         command: Bytes,
     },
-    /// Proposes a change of the members at any member, like [`Input::Forward`].
+    /// Proposes a membership change on any member, like [`Input::Forward`].
     ForwardChange {
         /// Identifies the result.
         id: ProposalId,
         /// The change.
         change: MemberChange,
     },
-    /// As a new member, asks any member of a cluster to add this one. The message may be lost:
-    /// repeat this until [`Status::members`] contains this member.
+    /// Asks an existing member to add this one to its cluster. The request may be lost, so repeat
+    /// it until this member appears in [`Status::members`].
     Join {
         /// The context of this member.
         context: Bytes,
@@ -54,30 +55,30 @@ pub enum Input {
         /// Its context.
         peer_context: Bytes,
     },
-    /// Requests the log index up to which all confirmed commands are contained; answered by
-    /// [`Event::ReadConfirmed`].
+    /// Starts a linearizable read. [`Event::ReadConfirmed`] reports the index that must be applied
+    /// before reading.
     Read {
         /// Identifies the result.
         id: ProposalId,
     },
-    /// Transfers the leadership to another member.
+    /// Transfers leadership to another member.
     TransferLeadership {
         /// The next leader.
         to: MemberId,
     },
-    /// A message to this member could not be delivered.
+    /// A message to `member` could not be delivered.
     Unreachable {
         /// The receiver.
         member: MemberId,
     },
-    /// The process of this member has ended, for instance because its port refuses connections. If
-    /// it is the leader, the others replace it at once, without waiting for the election timeout. A
-    /// wrong report does no harm: the leader stays.
+    /// The process of `member` has exited, as shown for example by a refused connection. If it was
+    /// the leader, it is replaced without waiting for the election timeout. A false report is
+    /// harmless while a majority still hears from the leader.
     Ended {
         /// The member.
         member: MemberId,
     },
-    /// Replaces these two settings of this member.
+    /// Changes this member's snapshot settings.
     SetSnapshotInterval {
         /// See [`Config::snapshot_every`](crate::Config::snapshot_every).
         snapshot_every: u64,
@@ -86,18 +87,18 @@ pub enum Input {
     },
     /// This [`Persist`] and all earlier ones are on disk.
     Persisted {
-        /// The last one.
+        /// The most recent write that has completed.
         id: PersistId,
     },
-    /// Whether the state machine has finished none of its actions since the last report. A caller
-    /// that handles them on another thread reports this once per tick. A leader whose state machine
-    /// is stuck for two election timeouts hands over, and such a member starts no election.
+    /// Reports whether the state machine is making progress. Callers that run it on another thread
+    /// send this once per tick. After being stuck for two election timeouts, a member hands over
+    /// leadership and stops campaigning.
     StateMachineChecked {
         /// `false` if it has made progress, or has nothing to do.
         is_stuck: bool,
     },
-    /// Whether too many actions wait for the state machine, if they are queued for another thread.
-    /// A follower then takes no entries and no snapshots, and the leader sends them again later.
+    /// Reports backpressure from a state machine running on another thread. While its queue is
+    /// full, a follower drops incoming entries and snapshots, which the leader resends later.
     StateMachineBacklog {
         /// `false` as soon as there is room again.
         is_full: bool,
@@ -111,15 +112,15 @@ pub enum Input {
     },
 }
 
-/// The caller's number for a proposal or a read.
+/// A caller-chosen id for a proposal or read.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct ProposalId(pub u64);
 
-/// The number of a [`Persist`]; later ones have higher numbers.
+/// The sequence number of a [`Persist`].
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct PersistId(pub u64);
 
-/// A result of [`Consensus`](crate::Consensus). Outputs must be handled in their order.
+/// An output of [`Consensus`](crate::Consensus). Outputs must be handled in order.
 #[derive(Debug)]
 pub enum Output {
     /// A message to send; it may be lost.
@@ -135,12 +136,13 @@ pub enum Output {
 pub struct Transmit {
     /// The receiver.
     pub to: MemberId,
-    /// The context of the receiver, for instance its address. It is known even if the log of this
-    /// member does not contain the receiver yet, because members send their contexts to each other.
+    /// The receiver's context, typically its address. Members include their context in requests, so
+    /// this is available even before the receiver appears in our log.
     pub context: Bytes,
     /// The encoded message.
     pub message: Bytes,
-    /// Whether it contains a snapshot. Such a message can be long and may be overtaken by others.
+    /// Whether the message carries a snapshot. These can be large, and other messages may safely
+    /// overtake them.
     pub is_snapshot: bool,
 }
 
@@ -155,13 +157,13 @@ pub enum Event {
         /// `None` during an election.
         leader: Option<MemberId>,
     },
-    /// This leader transfers the leadership, because its disk or its state machine is much slower
-    /// than those of the others; see [`Health`](crate::Health).
+    /// This member is handing over leadership because its disk or state machine is much slower than
+    /// the other members'; see [`Health`](crate::Health).
     HandingOver {
         /// The successor.
         to: MemberId,
     },
-    /// A proposal, change of the members or read failed.
+    /// A proposal, membership change or read failed.
     ProposalFailed {
         /// The proposal.
         id: ProposalId,
@@ -175,14 +177,15 @@ pub enum Event {
         /// The index to wait for.
         index: u64,
     },
-    /// This member was removed from the cluster. It has no more outputs.
+    /// This member was removed from the cluster and has stopped participating.
     Removed,
-    /// The log lacks entries that this member has confirmed earlier: it was deleted, or replaced by
-    /// an old copy. The member has no more outputs, because its vote could elect a leader without
-    /// committed entries. Remove it from the cluster, and add it again with an empty log and a new
-    /// id.
+    /// Entries that this member once acknowledged are missing, because its log was deleted or
+    /// restored from an old copy.
+    ///
+    /// The member stops participating, since its vote could elect a leader that lacks committed
+    /// entries. Remove it from the cluster and add it back with an empty log and a new id.
     LogLost,
-    /// A member lacks entries, but has acknowledged none for twice
+    /// A member is behind and has made no progress for twice
     /// [`snapshot_resend_ticks`](crate::Config::snapshot_resend_ticks). Only the leader reports
     /// this.
     MemberStalled {
@@ -192,17 +195,17 @@ pub enum Event {
         acknowledged: u64,
         /// The last committed index.
         commit: u64,
-        /// Whether the leader gets messages of the member. If not, the member is not running, its
-        /// disk does not respond, or its context contains a wrong address.
+        /// Whether the member is reachable. If not, it is down, its disk is hung, or its context
+        /// has the wrong address.
         is_reachable: bool,
     },
-    /// This member was stalled and acknowledges entries again.
+    /// A stalled member is making progress again.
     MemberRecovered {
         /// The member.
         id: MemberId,
     },
-    /// The snapshot exceeds [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN). The log grows until a
-    /// later snapshot is smaller.
+    /// The snapshot exceeds [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN), so the log cannot be
+    /// compacted until the state shrinks.
     SnapshotTooLarge {
         /// The size in bytes.
         len: usize,
@@ -220,7 +223,7 @@ pub enum Action {
         index: u64,
         /// The command.
         command: Bytes,
-        /// The proposal, if it was made at this member and its caller waits for the result.
+        /// The local proposal that this entry completes, if any.
         proposal: Option<ProposalId>,
     },
     /// Pass the new members to the state machine.
@@ -229,10 +232,10 @@ pub enum Action {
         index: u64,
         /// All members with their contexts.
         members: BTreeMap<MemberId, Vec<u8>>,
-        /// The proposal, if it was made at this member and its caller waits for the result.
+        /// The local proposal that this entry completes, if any.
         proposal: Option<ProposalId>,
     },
-    /// Replace the state of the state machine by a snapshot.
+    /// Replace the state machine's state with a snapshot.
     Restore(Snapshot),
     /// Serialise the state machine, then reply with [`Input::SnapshotTaken`].
     TakeSnapshot {
@@ -241,18 +244,18 @@ pub enum Action {
     },
 }
 
-/// A change of the stored state. It must be written atomically.
+/// An update to the stored state, which must be written atomically.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Persist {
-    /// The number for [`Input::Persisted`].
+    /// The id to report in [`Input::Persisted`].
     pub id: PersistId,
     /// Replaces the stored hard state.
     pub hard_state: HardState,
     /// Replaces the stored snapshot.
     pub snapshot: Option<Snapshot>,
-    /// Delete all stored entries before this index; `u64::MAX`: all entries.
+    /// Delete all stored entries before this index. `u64::MAX` deletes them all.
     pub first_index: u64,
-    /// Replace all stored entries from the index of the first one on.
+    /// Entries to append, after deleting any stored ones at or beyond the first new index.
     pub entries: Vec<Entry>,
 }
 
@@ -266,15 +269,15 @@ pub enum Role {
     Follower,
     /// A voter that has started an election.
     Candidate,
-    /// Has no vote: it was not added yet, or has not caught up yet.
+    /// Does not vote, because it has not been added or has not caught up yet.
     Learner,
     /// Was removed from the cluster.
     Removed,
-    /// Takes no part, because its log was lost; see [`Event::LogLost`].
+    /// Has stopped participating because its log was lost; see [`Event::LogLost`].
     LogLost,
 }
 
-/// The cluster from the point of view of one member.
+/// One member's view of the cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Status {
@@ -292,18 +295,18 @@ pub struct Status {
     pub commit: u64,
     /// All members with their contexts.
     pub members: BTreeMap<MemberId, Vec<u8>>,
-    /// The members with a vote. A new member gets it when it has caught up.
+    /// The voting members. A new member appears here once it has caught up.
     pub voters: BTreeSet<MemberId>,
-    /// Whether a message of a member arrived within the election timeout, and its disk does not
-    /// hang. Only the leader knows this for all members; the others know it for themselves and the
-    /// leader.
+    /// Whether each member was heard from within the election timeout and has a working disk. Only
+    /// the leader tracks everyone; other members report just themselves and the leader as
+    /// reachable.
     pub reachable: BTreeMap<MemberId, bool>,
-    /// The members that lack entries but acknowledge none; see [`Event::MemberStalled`]. Only the
-    /// leader knows them.
+    /// The members that are behind and making no progress; see [`Event::MemberStalled`]. Empty
+    /// except on the leader.
     pub stalled: BTreeSet<MemberId>,
 }
 
-/// Counters since the start.
+/// A member's cumulative counters.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Stats {
@@ -319,9 +322,9 @@ pub struct Stats {
     pub elections: u64,
     /// Snapshots that were taken of the local state.
     pub snapshots_taken: u64,
-    /// Snapshots that exceeded [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN). While this number
-    /// grows, the log grows, too.
+    /// Snapshots discarded for exceeding [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN). While this
+    /// is rising, the log is not being compacted.
     pub snapshots_too_large: u64,
-    /// Snapshots of a leader that replaced the local state.
+    /// Snapshots installed from a leader.
     pub snapshots_restored: u64,
 }

@@ -1,12 +1,13 @@
 use crate::Config;
 use crate::output::ProposalId;
 
-/// Consistent reads: the leader must confirm with a majority that it still leads. There is one
-/// confirmation at a time. Reads that arrive meanwhile share the next one.
+/// Batches linearizable reads. Before a read, the leader must confirm with a majority that it is
+/// still the leader. We keep one confirmation in flight, and reads that arrive meanwhile share the
+/// next one.
 #[derive(Debug)]
 pub(crate) struct ReadQueue {
     waiting: Vec<Read>,
-    /// The confirmation that was requested.
+    /// The confirmation in flight.
     request: Option<Request>,
     next_request: u64,
     /// The last tick in which the leader was known.
@@ -47,7 +48,7 @@ impl ReadQueue {
         self.waiting.push(Read { id, since: now });
     }
 
-    /// Whether a confirmation has to be requested, or again because there was no answer.
+    /// Whether a confirmation should be requested, or retried for lack of a response.
     pub(crate) fn needs_request(&self, now: u64, config: &Config) -> bool {
         match &self.request {
             Some(request) => now - request.sent >= u64::from(config.heartbeat_ticks) * 3,
@@ -55,8 +56,8 @@ impl ReadQueue {
         }
     }
 
-    /// Combines all waiting reads into one request, or repeats the last one: with the same number,
-    /// so that a late answer counts too. Returns its context for the engine.
+    /// Batches the waiting reads into a request, or retries the current one, and returns its
+    /// context for the engine. A retry keeps its number so that a late response still matches.
     pub(crate) fn request(&mut self, now: u64) -> Vec<u8> {
         let request = self.request.get_or_insert_with(|| {
             let number = self.next_request;
@@ -85,8 +86,8 @@ impl ReadQueue {
         Vec::new()
     }
 
-    /// Removes and returns reads that have waited too long. If there has been no leader for that
-    /// time, reads do not wait.
+    /// Removes and returns the reads that have timed out. Once there has been no leader for a whole
+    /// timeout, new reads fail without waiting.
     pub(crate) fn tick(
         &mut self,
         now: u64,
@@ -110,7 +111,7 @@ impl ReadQueue {
         expired.into_iter().map(|read| read.id).collect()
     }
 
-    /// What identifies a request in the messages of the engine.
+    /// The token that identifies a request in the engine's messages.
     fn context(&self, number: u64) -> Vec<u8> {
         [self.member, self.run_id, number]
             .map(u64::to_be_bytes)

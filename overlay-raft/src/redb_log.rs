@@ -15,8 +15,8 @@ use crate::log_store::{LogStore, StoreError};
 use crate::output::Persist;
 use crate::{DecodeError, MemberId, stored_entry};
 
-/// A log in a file of the embedded database [`redb`](https://docs.rs/redb). Each save is one
-/// transaction with one fsync.
+/// A log stored in a [`redb`](https://docs.rs/redb) database file. Each save is one transaction
+/// with a single fsync.
 ///
 /// The file cannot be opened twice at the same time.
 ///
@@ -33,17 +33,18 @@ use crate::{DecodeError, MemberId, stored_entry};
 /// ```
 pub struct RedbLog {
     path: PathBuf,
-    /// `None` after a failed write: the file must be opened again.
+    /// `None` after a failed write, which requires reopening the file.
     database: Option<Database>,
     cipher: Option<Box<dyn RecordCipher>>,
 }
 
 /// Encrypts the records of a [`RedbLog`]: entries, snapshots and votes.
 pub trait RecordCipher: Send + 'static {
-    /// Encrypts a record. `name` distinguishes the records of a log.
+    /// Encrypts a record. `name` identifies it within the log and should be authenticated.
     fn seal(&mut self, name: &[u8], record: &[u8]) -> Vec<u8>;
 
-    /// Decrypts a record; `None` if it was sealed with another key or name, or is damaged.
+    /// Decrypts a record. Returns `None` if it is corrupt or was sealed with a different key or
+    /// name.
     fn open(&mut self, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>>;
 }
 
@@ -54,12 +55,12 @@ impl fmt::Debug for RedbLog {
 }
 
 impl RedbLog {
-    /// Opens or creates the file `raft.redb` in this directory, which is created if necessary.
+    /// Opens `raft.redb` in `dir`, creating the file and the directory if necessary.
     ///
     /// # Errors
     ///
-    /// The directory cannot be written, another process has opened the file, the file is damaged or
-    /// has another format.
+    /// Fails if the directory is not writable, or if the file is in use, corrupt or in an
+    /// incompatible format.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let path = dir.join("raft.redb");
         std::fs::create_dir_all(dir).map_err(|error| open_error(&path, error))?;
@@ -129,7 +130,7 @@ fn open(
     }
 }
 
-/// `check` reads the whole file and compares its checksums.
+/// Opens the database. With `check`, also reads the whole file to verify its checksums.
 fn open_database(path: &Path, check: bool) -> Result<Database, StoreError> {
     let mut builder = Database::builder();
     builder
@@ -140,7 +141,7 @@ fn open_database(path: &Path, check: bool) -> Result<Database, StoreError> {
         .map_err(|error| open_error(path, error))
 }
 
-/// `None` for an empty file.
+/// Returns the file's format version, or `None` for a new file.
 fn stored_format(database: &Database) -> Result<Option<u8>, StoreError> {
     let read = database.begin_read().map_err(io_error)?;
     let meta = match read.open_table(META) {
@@ -349,7 +350,7 @@ const HARD_STATE: &str = "hard";
 const SNAPSHOT: &str = "snapshot";
 /// The format of the values in both tables.
 const FORMAT: u8 = 3;
-/// Small, because the file is only read at the start.
+/// Kept small because the log is only read at startup.
 const CACHE_BYTES: usize = 4 << 20;
 
 #[cfg(test)]

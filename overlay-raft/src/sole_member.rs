@@ -1,4 +1,4 @@
-//! Recovery after the loss of a majority.
+//! Disaster recovery after a permanent loss of quorum.
 
 use bytes::Bytes;
 
@@ -9,13 +9,13 @@ use crate::log::{
 use crate::output::{Persist, PersistId};
 use crate::{ApplyError, LogStore, MemberId, RestoreError, StateMachine, StoreError};
 
-/// The member that continues a cluster alone.
+/// Turns a surviving member into the only member of its cluster.
 ///
 /// ```no_run
 /// use std::path::Path;
 /// use overlay_raft::{MemberId, RedbLog, SoleMember, SoleMemberError, StateMachine};
 ///
-/// /// Two of three members are lost. This one is stopped, and continues alone when it resumes.
+/// /// Run this on the stopped survivor. When it resumes, it forms the cluster on its own.
 /// fn recover(id: MemberId, dir: &Path, state_machine: impl StateMachine) -> Result<(), SoleMemberError> {
 ///     let member = SoleMember { id, context: b"10.0.0.1:2377".to_vec(), command: "members 2 and 3 are lost".into() };
 ///     member.rewrite_log(&mut RedbLog::open(dir)?, state_machine)
@@ -32,7 +32,7 @@ pub struct SoleMember {
     pub command: Bytes,
 }
 
-/// Why a log cannot be changed to that of a sole member. The log is unchanged.
+/// Why recovery failed. The log is unchanged.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SoleMemberError {
@@ -42,7 +42,7 @@ pub enum SoleMemberError {
     /// The state machine rejected the stored snapshot.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The state machine cannot apply a command of the log.
+    /// The state machine could not apply a logged command.
     #[error(transparent)]
     Apply(#[from] ApplyError),
     /// There is no log, or this member has not received the state of the cluster yet.
@@ -51,7 +51,7 @@ pub enum SoleMemberError {
     /// The context or the new snapshot is larger than its limit.
     #[error("{object} has {len} bytes; the limit is {max} bytes")]
     TooLarge {
-        /// The object.
+        /// What was too large.
         object: &'static str,
         /// Its size in bytes.
         len: usize,
@@ -61,8 +61,8 @@ pub enum SoleMemberError {
 }
 
 impl SoleMember {
-    /// Creates the log of a member from the snapshot of any member. The store must be empty.
-    /// Otherwise like [`rewrite_log`](Self::rewrite_log).
+    /// Like [`rewrite_log`](Self::rewrite_log), but initialises an empty store from a snapshot,
+    /// which may have been taken on any member.
     ///
     /// # Errors
     ///
@@ -88,13 +88,13 @@ impl SoleMember {
         Ok(())
     }
 
-    /// Changes the log of a stopped member so that it is the only one of its cluster when it
-    /// resumes. For clusters that have lost a majority for ever.
+    /// Rewrites a stopped member's log so that it resumes as the only member. Use this only if a
+    /// majority is gone for good.
     ///
-    /// All entries of the log are kept, because any of them may have been confirmed. Entries that
-    /// only the lost members had are lost. The other members count as removed: if one of them
-    /// returns, it learns that and stops. But without a connection to this member, a majority of
-    /// them would continue as a second cluster.
+    /// Every entry in the local log is kept, since any of them may have been committed. Entries
+    /// that only the other members had are lost. Those members are marked as removed, so one that
+    /// comes back and contacts this member will stop. However, if a majority of them comes back
+    /// without reaching it, they will carry on as a second cluster.
     ///
     /// # Errors
     ///
@@ -109,7 +109,7 @@ impl SoleMember {
         Ok(())
     }
 
-    /// Replaces the whole log by a snapshot and one entry.
+    /// Builds the write that replaces the whole log with a snapshot and one entry.
     fn first_write(
         self,
         state: PersistentState,
@@ -121,7 +121,7 @@ impl SoleMember {
         state_machine.restore(&former.data)?;
         let mut index = former.index;
         let mut term = former.term;
-        // Every id that the log has ever contained counts as removed, except this member's.
+        // Mark every other id that has ever appeared in the log as removed.
         let mut removed = former.membership.removed;
         removed.extend(former.membership.members.into_keys());
         for entry in state

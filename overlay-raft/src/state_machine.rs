@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 
 use crate::MemberId;
 
-/// The application: it applies the commands of the log, the same ones in the same order on every
-/// member.
+/// The application state that Raft replicates. Every member applies the same commands to it in the
+/// same order.
 ///
 /// ```
 /// use overlay_raft::{ApplyError, RestoreError, StateMachine};
@@ -29,28 +29,30 @@ use crate::MemberId;
 pub trait StateMachine: Send + 'static {
     /// Applies a committed command and returns the reply to its proposer.
     ///
-    /// The result must depend only on the state and the arguments: no clock, no random numbers, no
-    /// I/O. An invalid command must have the same effect on every member too, usually none.
+    /// This must be deterministic, so it may not depend on clocks, randomness or I/O. That includes
+    /// invalid commands, which must have the same effect (usually none) on every member.
     ///
     /// # Errors
     ///
-    /// This member cannot apply the command although others may, for example because a newer
-    /// version has written it. The member stops before its state differs from theirs.
+    /// Return an error only if this member cannot apply a command that others might, for example
+    /// one written by a newer version. The member then stops rather than let its state diverge.
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError>;
 
-    /// Serialises the whole state; at most [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN) bytes.
+    /// Serialises the whole state into at most [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN) bytes.
     fn snapshot(&self) -> Vec<u8>;
 
-    /// Copies the state, and returns a function that serialises the copy as
-    /// [`snapshot`](Self::snapshot) does. The driver of the feature `tokio` calls it on another
-    /// thread while this one applies further commands. Without an implementation, the state is
-    /// serialised at once.
+    /// Captures the state and returns a closure that serialises it like
+    /// [`snapshot`](Self::snapshot).
+    ///
+    /// The tokio driver runs the closure on another thread, so override this if copying your state
+    /// is much cheaper than serialising it. The default serialises immediately, which blocks
+    /// commands.
     fn start_snapshot(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
         let snapshot = self.snapshot();
         Box::new(move || snapshot)
     }
 
-    /// Replaces the whole state by a [`snapshot`](Self::snapshot) of this or another member.
+    /// Replaces the whole state with a [`snapshot`](Self::snapshot), possibly from another member.
     ///
     /// # Errors
     ///
@@ -58,7 +60,7 @@ pub trait StateMachine: Send + 'static {
     /// state.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
 
-    /// The members changed. `members` contains all of them with their contexts.
+    /// Called after a membership change, with all current members and their contexts.
     fn members_changed(&mut self, index: u64, members: &BTreeMap<MemberId, Vec<u8>>) {
         let _ = (index, members);
     }
@@ -73,7 +75,7 @@ pub struct ApplyError {
 }
 
 impl ApplyError {
-    /// Creates an error with the index of the command and a short description of what is unknown.
+    /// Creates an error from the command's index and a short reason.
     pub fn new(index: u64, reason: impl Into<String>) -> Self {
         Self {
             index,
@@ -90,7 +92,7 @@ pub struct RestoreError {
 }
 
 impl RestoreError {
-    /// Creates an error with a short description of the invalid bytes.
+    /// Creates an error with a short reason.
     pub fn new(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),

@@ -44,7 +44,8 @@ const INVALID: DecodeError = DecodeError::Invalid {
     field: "compressed entry",
 };
 
-/// The first byte of a compressed entry. Others start with their index, which is less than 2⁶¹.
+/// Marks a compressed entry. Uncompressed ones start with an index below 2⁶¹, so never with this
+/// byte.
 const COMPRESSED: u8 = 0xff;
 /// Shorter entries are not compressed.
 const MIN_LEN: usize = 128;

@@ -1,4 +1,5 @@
-//! Log messages (feature `tracing`). `member` is this member, `peer` another one.
+//! Logging for the `tracing` feature. The `member` field is this member and `peer` is the other
+//! one.
 
 use std::fmt;
 
@@ -65,8 +66,8 @@ pub(crate) fn message_rejected(member: MemberId, error: &InputError) {
     debug!(%member, %error, "rejected a message");
 }
 
-/// Forwards the records of the engine with the target `raft`. Their levels are reduced, because
-/// they contain details of each election and message.
+/// Forwards the engine's logs under the `raft` target. Info and debug records are demoted one
+/// level, because they describe every election and message in detail.
 pub(crate) struct EngineRecords {
     pub(crate) member: MemberId,
 }

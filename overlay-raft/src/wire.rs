@@ -7,7 +7,7 @@
 //!  delay of the disk (2)   delay of the state machine (2)
 //! ```
 //!
-//! Messages that are not for the engine have their own fields after `cluster`.
+//! Messages that bypass the engine share the header up to `cluster`, followed by their own fields.
 
 use bytes::{BufMut, Bytes};
 use raft::eraftpb::{self, MessageType};
@@ -36,11 +36,11 @@ pub(crate) enum Content {
         sender_context: Bytes,
         delays: Delays,
     },
-    /// The reply to any message of a removed member: it was removed.
+    /// Tells the receiver that it has been removed from the cluster.
     Removed,
     /// A proposal for the leader.
     Forward(Forward),
-    /// The leader of `term` does not append a proposal.
+    /// The leader of `term` rejected a forwarded proposal.
     Refusal {
         term: u64,
         origin: Origin,
@@ -48,11 +48,11 @@ pub(crate) enum Content {
     },
     /// The sender wants to become a member, with this context.
     Join(Bytes),
-    /// Another encoded message, on its way to a relay or from it.
+    /// A wrapped message on its way to or from a relay.
     Relayed(Bytes),
 }
 
-/// The beginning of each message.
+/// The header common to all messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Header {
     pub(crate) to: MemberId,
@@ -67,27 +67,28 @@ pub(crate) enum Proposal {
     Change(MemberChange),
 }
 
-/// The message with a proposal.
+/// A proposal forwarded to the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Forward {
     /// Only the leader of this term may append it.
     pub(crate) term: u64,
     pub(crate) origin: Origin,
-    /// The proposer does not repeat proposals with lower numbers any more.
+    /// The proposer's oldest outstanding proposal, below which the leader can stop tracking
+    /// duplicates.
     pub(crate) oldest: u64,
     pub(crate) proposal: Proposal,
 }
 
-/// What the way of a message depends on.
+/// The class of a message, which determines how it is routed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Traffic {
-    /// A heartbeat or its answer.
+    /// A heartbeat or heartbeat response.
     Heartbeat,
     Snapshot,
     Other,
 }
 
-/// What a member tells the others about its speed, in ticks.
+/// How long a member's disk and state machine are taking, in ticks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Delays {
     pub(crate) disk: u64,
@@ -190,10 +191,10 @@ pub(crate) fn encode_relayed(header: Header, message: &[u8]) -> Bytes {
     out.into()
 }
 
-/// `None` for types that are never sent to other members.
+/// Encodes an engine message, or returns `None` for types that never leave this member.
 ///
-/// Requests contain the context of the sender, because the receiver's log may not contain the
-/// sender yet.
+/// Requests carry the sender's context, so that the receiver can reply even if the sender is not in
+/// its log yet.
 pub(crate) fn encode(
     message: &eraftpb::Message,
     cluster: u64,
@@ -228,7 +229,7 @@ pub(crate) fn encode(
 
     put_bytes(&mut out, &message.context);
 
-    // In a read, the engine uses the only entry for the context of the request.
+    // For reads, the engine passes the request's token as the data of a single dummy entry.
     match kind {
         KIND_READ | KIND_READ_RESPONSE => put_bytes(&mut out, &message.entries.first()?.data),
         _ => {
@@ -375,7 +376,7 @@ fn take_entries(input: &mut Bytes, kind: u8) -> Result<Vec<eraftpb::Entry>, Deco
     Ok(entries)
 }
 
-/// Checks the conditions that the engine assumes. It could panic otherwise.
+/// Checks invariants that the engine takes for granted and could panic without.
 fn check(message: &eraftpb::Message, kind: u8) -> Result<(), DecodeError> {
     // The engine sends a forwarded read without a term, and everything else with one.
     if (kind == KIND_READ) != (message.term == 0) {
@@ -437,7 +438,7 @@ const KIND_REFUSAL: u8 = 252;
 const KIND_JOIN: u8 = 253;
 const KIND_RELAYED: u8 = 254;
 const KIND_REMOVED: u8 = 255;
-/// The engine's identification of a read or an election.
+/// Limits the token with which the engine identifies a read or an election.
 const MAX_REQUEST_CONTEXT_LEN: usize = 64;
 
 /// Responses to append, vote, heartbeat, pre-vote and read messages.

@@ -1,5 +1,5 @@
-//! Elections without the election timeout, because the leader's process has ended or the leader is
-//! silent.
+//! Fast failover: replaces a leader that has exited or gone silent without waiting for the election
+//! timeout.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, StateRole};
@@ -7,27 +7,27 @@ use raft::{INVALID_ID, StateRole};
 use super::Consensus;
 use crate::MemberId;
 
-/// Elections that this member starts until there is a leader. All times are ticks.
+/// This member's schedule for campaigning until a leader emerges. All times are in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EarlyElection {
     next: u64,
-    /// Time between two attempts: in each tick, another voter tries it.
+    /// The time between our attempts. Voters take turns, one per tick.
     interval: u64,
     /// The term after the last attempt.
     term: u64,
-    /// Later, the election timeout applies again.
+    /// When to give up and fall back to the normal election timeout.
     end: u64,
 }
 
-/// When the messages of leaders have arrived. All times are ticks.
+/// Tracks how regularly we hear from the leader. All times are in ticks.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderContact {
-    /// The last message of the newest leader.
+    /// The last message from the most recent leader.
     last: Option<Heard>,
-    /// The last message of the leader before it. A later message from it shows that it was only
-    /// slow.
+    /// The last message from the previous leader. If we hear from it again, it was merely slow and
+    /// we should be more patient in future.
     replaced: Option<Heard>,
-    /// The longest recent time between two messages of a leader.
+    /// The longest recent gap between two messages from a leader.
     longest_gap: u64,
     longest_gap_at: u64,
 }
@@ -49,7 +49,7 @@ impl LeaderContact {
 }
 
 impl Consensus {
-    /// Records the time of a message if a leader has sent it.
+    /// Records the arrival time of a message if it came from a leader.
     pub(crate) fn record_leader_message(&mut self, message: &Message) {
         let kinds = [
             MessageType::MsgHeartbeat,
@@ -87,8 +87,8 @@ impl Consensus {
         }
     }
 
-    /// Forgets a leader that has been silent for too long, if the other voters can elect another
-    /// one.
+    /// Gives up on a leader that has been silent for too long, provided that the remaining voters
+    /// can form a quorum.
     pub(crate) fn suspect_silent_leader(&mut self) {
         let engine = &self.engine.raft;
         let contact = &self.leader_contact;
@@ -113,8 +113,8 @@ impl Consensus {
         }
     }
 
-    /// If this member follows the leader `ended`, it forgets it, so that it votes for another one
-    /// at once. The first of the other voters starts an election in the tick `start`.
+    /// Stops following the leader `ended`, so that we are free to vote for a replacement
+    /// immediately. The first remaining voter campaigns at tick `start`.
     pub(crate) fn replace_leader(&mut self, ended: MemberId, start: u64) {
         let engine = &mut self.engine.raft;
         if engine.state != StateRole::Follower || engine.leader_id != ended.get() {
@@ -124,7 +124,7 @@ impl Consensus {
         engine.become_follower(engine.term, INVALID_ID);
         let term = engine.term;
 
-        // The voters take turns in the order of their ids, so that they do not split the votes.
+        // Take turns in id order to avoid a split vote.
         let voters: Vec<MemberId> = self
             .membership
             .voters()
@@ -152,8 +152,8 @@ impl Consensus {
         }
 
         if self.engine.raft.term > election.term {
-            // A candidate has won the pre-vote. Its votes need two writes to disk, which can take
-            // longer than the interval.
+            // The term advanced, so someone has won a pre-vote. Their election needs two disk
+            // writes, which may take longer than our interval, so back off rather than disrupt it.
             election.term = self.engine.raft.term;
             election.interval = election.interval.saturating_mul(2);
             election.next = election
@@ -170,5 +170,5 @@ impl Consensus {
     }
 }
 
-/// How long a delay of the leader makes its followers wait longer.
+/// How long followers remember a delay and allow the leader extra time because of it.
 const GAP_MEMORY_TICKS: u64 = 3000;

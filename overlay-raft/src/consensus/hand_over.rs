@@ -1,14 +1,15 @@
-//! Transfers of the leadership: on request, and because the leader cannot work.
+//! Leadership transfers, either on request or because the leader's disk or state machine has
+//! stalled.
 
 use super::Consensus;
 use crate::MemberId;
 use crate::output::Event;
 
-/// The last transfer that this leader has begun.
+/// The most recent transfer started by this leader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     to: MemberId,
-    /// The tick in which it has failed.
+    /// The tick at which the transfer is considered to have failed.
     deadline: u64,
 }
 
@@ -18,7 +19,7 @@ impl Consensus {
             return;
         }
 
-        // The successor must finish its present write, and store the rest of the log and its vote.
+        // Allow the successor three writes: the one in progress, the rest of the log, and its vote.
         let writes = if self.is_reachable(to) {
             3 * self.delays_of(to).disk
         } else {
@@ -29,12 +30,14 @@ impl Consensus {
         self.engine.transfer_leader(to.get());
     }
 
-    /// Whether proposals have to wait, so that the successor can get the whole log.
+    /// Whether a transfer is under way. New proposals wait meanwhile, so that the successor can
+    /// catch up.
     pub(crate) fn is_transferring(&self) -> bool {
         self.is_leader() && self.engine.raft.lead_transferee.is_some()
     }
 
-    /// Called in each tick.
+    /// Continues a transfer, or starts one if another member would make a better leader. Called on
+    /// every tick.
     pub(super) fn hand_over_if_due(&mut self) {
         if !self.is_leader() {
             self.transfer = None;
@@ -42,12 +45,13 @@ impl Consensus {
         }
 
         if let Some(Transfer { to, deadline }) = self.transfer {
-            // The engine gives up after one election timeout, however slow the disks are.
+            // The engine abandons a transfer after one election timeout, however slow the disks
+            // are, so keep renewing it.
             if self.ticks < deadline {
                 self.engine.transfer_leader(to.get());
             }
 
-            // After a failure, the proposals that have waited come first.
+            // Pause after a failed transfer, so that the proposals it held up can go through.
             if self.ticks < deadline + u64::from(self.config.election_ticks) {
                 return;
             }
@@ -60,8 +64,8 @@ impl Consensus {
         }
     }
 
-    /// The voter that should lead instead of this member. Members are compared with each other, not
-    /// with a fixed limit: if all are slow, another leader would not help.
+    /// Picks a voter to take over if this leader has stalled. We compare against the other members
+    /// instead of a fixed limit, because a new leader would not help if they are all slow.
     fn better_leader(&self) -> Option<MemberId> {
         let stuck_for = self.delays().state_machine;
         let is_stuck = stuck_for >= self.stuck_ticks();
@@ -80,12 +84,13 @@ impl Consensus {
             .map(|(_, id)| id)
     }
 
-    /// Whether the present write takes unusually long, and a majority is much faster without it.
+    /// Whether our current write is taking unusually long while a majority has much faster disks.
     fn is_disk_behind(&self) -> bool {
         let wait = self.waits.disk;
         let usual = u64::from(self.config.election_ticks).max(self.waits.last_write * 2);
 
-        // The delays of idle members are old. An entry that they have committed is evidence.
+        // An idle member's reported delay may be out of date, so require proof that the others are
+        // faster: an entry that they committed before we could persist it.
         let log = &self.engine.raft.raft_log;
         if wait < usual || log.committed <= log.persisted {
             return false;
@@ -104,7 +109,7 @@ impl Consensus {
     }
 }
 
-/// The factor keeps the leadership from bouncing between members of similar speed.
+/// Requires a wide margin, so that leadership does not bounce between members of similar speed.
 const fn is_much_less(delay: u64, own_delay: u64) -> bool {
     delay <= own_delay / 4
 }

@@ -1,40 +1,42 @@
-//! How long this member waits for its disk and its state machine.
+//! Measures how long this member waits for its disk and its state machine.
 
 use std::time::Duration;
 
 use super::Consensus;
 use crate::wire::Delays;
 
-/// Why a member is slow or cannot work. All times are multiples of
-/// [`Config::tick`](crate::Config::tick), so they are zero for a healthy member.
+/// Shows whether a member is being held up by its disk or its state machine.
+///
+/// Times are measured in whole [`Config::tick`](crate::Config::tick)s, so they are normally zero on
+/// a healthy member.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Health {
-    /// How long the present write has taken so far.
+    /// How long the current write has taken so far.
     pub disk_wait: Duration,
-    /// How long the last completed write took, at most ten election timeouts.
+    /// How long the last completed write took, capped at ten election timeouts.
     pub write_time: Duration,
-    /// How long the state machine has made no progress although it has work.
+    /// How long the state machine has had pending work without making progress.
     pub apply_wait: Duration,
-    /// Whether the present write has failed with [`StoreError::Full`](crate::StoreError::Full) and
-    /// is repeated. Only the driver of the feature `tokio` knows this.
+    /// Whether the current write failed with [`StoreError::Full`](crate::StoreError::Full) and is
+    /// being retried. Only the tokio driver sets this.
     pub is_disk_full: bool,
 }
 
-/// The measurements of this member, in ticks.
+/// This member's wait times, in ticks.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
-    /// For the present write.
+    /// Time spent on the current write.
     pub(crate) disk: u64,
     pub(crate) last_write: u64,
     pub(crate) apply: u64,
-    /// For the serialisation of a snapshot.
+    /// Time spent serialising the current snapshot.
     snapshot: u64,
 }
 
 impl Consensus {
-    /// How long this member waits for its disk and its state machine.
+    /// Reports how long this member has been waiting for its disk and its state machine.
     #[must_use]
     pub fn health(&self) -> Health {
         Health {
@@ -45,8 +47,8 @@ impl Consensus {
         }
     }
 
-    /// Called in each tick. Ticks are counted instead of reading the clock, so that a pause of the
-    /// whole process does not look like a slow disk.
+    /// Advances the wait times by one tick. We count ticks rather than read the clock, so that
+    /// pausing the whole process does not look like a slow disk.
     pub(super) fn count_waits(&mut self) {
         if !self.pending_writes.is_empty() {
             self.waits.disk += 1;
@@ -64,7 +66,8 @@ impl Consensus {
     }
 
     pub(crate) fn delays(&self) -> Delays {
-        // A large state may need seconds for a snapshot, and commands do not wait for it.
+        // Snapshots of a large state can take seconds without holding up commands, so only count
+        // the time beyond a generous allowance.
         let snapshot = self.waits.snapshot.saturating_sub(self.hanging_ticks());
         Delays {
             disk: self.waits.disk.max(self.waits.last_write),
@@ -72,29 +75,30 @@ impl Consensus {
         }
     }
 
-    /// A disk that needs this long for a write is not slow any more: it hangs.
+    /// The write duration beyond which a disk is considered hung rather than slow.
     pub(crate) fn hanging_ticks(&self) -> u64 {
         u64::from(self.config.election_ticks) * 10
     }
 
-    /// What slow disks add to a request: an election takes two writes, the first entry of the new
-    /// leader one, and the request itself another one.
+    /// Extra time to allow a request on a slow disk: two writes for an election, one for the new
+    /// leader's first entry, and one for the request itself.
     pub(crate) fn slow_disk_ticks(&self) -> u64 {
         self.waits.last_write * 4
     }
 
     /// Whether this member may start an election.
     pub(crate) fn can_campaign(&self) -> bool {
-        // A candidate with pending writes could win with entries that a crash would delete.
+        // With writes pending, we could win on the strength of entries that a crash would then
+        // lose.
         self.pending_writes.is_empty() && self.waits.apply < self.stuck_ticks()
     }
 
-    /// A state machine without progress for this time is stuck.
+    /// How long the state machine may make no progress before it is considered stuck.
     pub(crate) fn stuck_ticks(&self) -> u64 {
         u64::from(self.config.election_ticks) * 2
     }
 
-    /// Whether so much waits for a hanging disk that this member takes no more entries.
+    /// Whether so much is queued behind a hung disk that we should stop taking entries.
     pub(crate) fn is_backlog_full(&self) -> bool {
         if self.waits.disk < self.hanging_ticks() {
             return false;
@@ -104,15 +108,15 @@ impl Consensus {
         backlog > MAX_BACKLOG_LEN
     }
 
-    /// Writes the commit index from time to time. A slow disk gets fewer of these writes, but also
-    /// without a change: they show when it is fast again.
+    /// Periodically persists the commit index. On a slow disk we write less often, but do so even
+    /// if nothing has changed, in order to notice when the disk recovers.
     pub(super) fn persist_commit_if_due(&mut self) {
         let interval = PERSIST_COMMIT_TICKS * (1 + self.waits.last_write / 2);
         if !self.ticks.is_multiple_of(interval) || !self.pending_writes.is_empty() {
             return;
         }
 
-        // An election must not wait for such a test.
+        // Skip the test write while there is no leader, since it would delay the election.
         let has_leader = self.engine.raft.leader_id != raft::INVALID_ID;
         if has_leader && self.waits.last_write >= u64::from(self.config.election_ticks) / 2 {
             self.persist_hard_state();
@@ -127,7 +131,8 @@ impl Consensus {
     }
 }
 
-/// Interval at which a changed commit index is written, if nothing else is.
+/// How often a changed commit index is persisted when there are no other writes.
 const PERSIST_COMMIT_TICKS: u64 = 10;
-/// Less than the largest append message: the leader repeats all unacknowledged entries in one.
+/// Must be below the maximum append size, because the leader resends all unacknowledged entries in
+/// a single message.
 const MAX_BACKLOG_LEN: usize = 512 << 10;

@@ -1,7 +1,7 @@
-//! Elections with slow disks. A vote takes a write, which can take longer than any timeout.
+//! Lets elections succeed on slow disks, where persisting a vote can outlast the election timeout.
 //!
-//! After its timeout, a candidate asks for pre-votes for the next term, but it stays in its own.
-//! The votes of that term are still valid, so it counts them whenever they arrive.
+//! A candidate that times out starts a pre-vote for the next term, but remains in its current one.
+//! Votes cast in that term are therefore still valid, and we count them however late they arrive.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 
-/// An election that this member has started, and that has no result yet.
+/// An undecided election started by this member.
 #[derive(Debug)]
 pub(crate) struct Candidacy {
     term: u64,
@@ -19,7 +19,8 @@ pub(crate) struct Candidacy {
 }
 
 impl Consensus {
-    /// Called before each step that can change the role of a candidate.
+    /// Syncs `candidacy` with the engine. Must be called before any step that can change a
+    /// candidate's role.
     pub(crate) fn track_candidacy(&mut self) {
         let engine = &self.engine.raft;
         self.candidacy.take_if(|known| known.term != engine.term);
@@ -36,7 +37,8 @@ impl Consensus {
         }
     }
 
-    /// If the message is a vote for this member, prepares the engine to count it.
+    /// If `message` is a vote for us, puts the engine back into the candidate state so that it is
+    /// counted.
     pub(crate) fn record_vote(&mut self, message: &Message) {
         self.track_candidacy();
         let Some(candidacy) = &mut self.candidacy else {
@@ -47,8 +49,8 @@ impl Consensus {
             return;
         }
 
-        // This member has followed no leader since it asked for the votes, so its log is the one
-        // that the voters have judged.
+        // This is safe because we have not followed any leader since requesting the votes, so our
+        // log is still the one that the voters approved.
         let engine = &mut self.engine.raft;
         if engine.state == StateRole::PreCandidate {
             engine.state = StateRole::Candidate;
@@ -64,20 +66,21 @@ impl Consensus {
         }
     }
 
-    /// Whether the message asks for a pre-vote that would lead to a second candidate. Its sender
-    /// asks again if there is no leader by then.
+    /// Whether granting this pre-vote request could produce a second candidate. Ignoring it is
+    /// safe, because the sender asks again if no leader emerges.
     pub(crate) fn would_split_votes(&self, message: &Message) -> bool {
         if message.get_msg_type() != MessageType::MsgRequestPreVote {
             return false;
         }
 
-        // The answers to all who ask during a slow write would leave together after it.
+        // Replies are held until our write completes, so everyone who asked in the meantime would
+        // win their pre-vote at the same moment.
         let is_slow = self.is_persisting() && self.delays().disk >= SLOW_WRITE_TICKS;
         if is_slow || self.is_pending(self.vote_write) {
             return true;
         }
 
-        // Of two equal members that ask at the same time, the one with the lower id goes on.
+        // If two members with identical logs campaign in the same tick, the lower id wins the tie.
         let engine = &self.engine.raft;
         let log = &engine.raft_log;
         let asks_too = engine.state == StateRole::PreCandidate && self.last_campaign == self.ticks;
@@ -86,5 +89,5 @@ impl Consensus {
     }
 }
 
-/// Shorter writes can end in the tick after their start.
+/// Even a fast write can straddle a tick boundary, so one tick does not indicate a slow disk.
 const SLOW_WRITE_TICKS: u64 = 2;

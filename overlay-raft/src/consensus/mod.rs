@@ -1,3 +1,6 @@
+//! The Raft state machine. It wraps TiKV's `raft` crate, referred to here as the *engine*, and adds
+//! proposal forwarding, fast failover, relaying and tolerance for slow disks.
+
 mod early_election;
 mod forward;
 mod hand_over;
@@ -37,8 +40,8 @@ use crate::read_index::ReadQueue;
 use crate::wire::{Proposal, encode_join};
 use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 
-/// One member of a Raft cluster as a state machine without I/O. The caller provides network, disk
-/// and clock, and contains the replicated [`StateMachine`](crate::StateMachine).
+/// One member of a Raft cluster, as a state machine without I/O. The caller supplies the network,
+/// disk and clock, and owns the replicated [`StateMachine`](crate::StateMachine).
 ///
 /// ```
 /// use std::time::Instant;
@@ -86,36 +89,36 @@ pub struct Consensus {
     pub(crate) outbox: Outbox,
     pub(crate) inbox: Inbox,
     pub(crate) reads: ReadQueue,
-    /// A requested snapshot without its data.
+    /// The metadata of a snapshot that the caller is still serialising.
     pub(crate) pending_snapshot: Option<Snapshot>,
     /// No snapshot is taken before this index, because the last one was too large.
     pub(crate) min_snapshot_index: u64,
     /// Leader and term of the last [`Event::LeaderChanged`].
     pub(crate) reported_leader: (u64, u64),
     pub(crate) was_leader: bool,
-    /// The leader has transferred the leadership to this member during a write. A candidate with
-    /// pending writes could win the election with entries that a crash would delete.
+    /// A leadership transfer that arrived during a write. We defer the election, because we could
+    /// otherwise win on the strength of entries that a crash would then lose.
     pub(crate) delayed_election: Option<Message>,
     pub(crate) early_election: Option<EarlyElection>,
     leader_contact: LeaderContact,
-    /// The write after which a restart of this member keeps the last change of the members.
+    /// The write that makes the latest membership change durable.
     pub(crate) membership_write: PersistId,
-    /// The last write with a new term or vote.
+    /// The latest write containing a new term or vote.
     pub(crate) vote_write: PersistId,
     pub(crate) waits: Waits,
     /// The last [`Input::StateMachineBacklog`].
     pub(crate) is_apply_backlog_full: bool,
     transfer: Option<Transfer>,
     candidacy: Option<Candidacy>,
-    /// The tick in which this member has last started an election.
+    /// The tick at which we last started an election.
     last_campaign: u64,
     timer: ElectionTimer,
     next_tick: Instant,
     pub(crate) ticks: u64,
     pub(crate) peers: BTreeMap<MemberId, Peer>,
-    /// The tick in which the last snapshot was sent to a member that has not acknowledged it.
+    /// The tick at which each unacknowledged snapshot was sent, by receiver.
     snapshots_sent: BTreeMap<MemberId, u64>,
-    /// [`Role::Removed`] or [`Role::LogLost`]: this member takes no part any more.
+    /// Set to [`Role::Removed`] or [`Role::LogLost`] once this member has stopped participating.
     pub(crate) final_role: Option<Role>,
     pub(crate) stats: Stats,
 }
@@ -126,18 +129,18 @@ pub(crate) struct PendingWrite {
     pub(crate) id: PersistId,
     /// The number of the engine's `Ready`; `None` for writes that the engine did not request.
     pub(crate) ready: Option<u64>,
-    /// The memory that its entries need.
+    /// The memory used by the write's entries, in bytes.
     pub(crate) len: usize,
-    /// Messages that must not be sent before.
+    /// Messages to send once the write is durable.
     pub(crate) messages: Vec<Message>,
-    /// A snapshot of the leader that must not be applied before.
+    /// A snapshot from the leader, to apply once the write is durable.
     pub(crate) restore: Option<Snapshot>,
 }
 
-/// A proposal of this member that is in the log, but not committed.
+/// A local proposal that has been appended but not yet committed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingProposal {
-    /// The term in which it was appended. An entry with another term is not this proposal.
+    /// The term in which it was appended, which reveals whether another leader has overwritten it.
     pub(crate) term: u64,
     pub(crate) id: ProposalId,
 }
@@ -151,12 +154,12 @@ impl fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Starts a member with its persistent state: [`PersistentState::bootstrap`] for the first
-    /// member of a cluster, [`PersistentState::default`] for a member that will be added to a
-    /// cluster, otherwise the content of its [`LogStore`](crate::LogStore).
+    /// Starts a member from its persistent state. Pass [`PersistentState::bootstrap`] to found a
+    /// cluster, [`PersistentState::default`] for a member that will join one, or the contents of
+    /// the [`LogStore`](crate::LogStore) after a restart.
     ///
-    /// The first outputs restore the state machine. The only member of a cluster becomes the leader
-    /// at once. `seed` must be different for each start.
+    /// The first outputs restore the state machine. A cluster's only voter campaigns immediately.
+    /// `seed` must be different on every start, because proposal and read ids are derived from it.
     ///
     /// # Errors
     ///
@@ -227,7 +230,7 @@ impl Consensus {
         }
         consensus.stop_if_removed();
 
-        // First apply the committed entries: they can contain changes of the members.
+        // Apply committed entries before counting voters, since they may change the membership.
         consensus.process_ready();
         let is_only_voter = consensus.membership.voters().eq([consensus.config.id]);
         if is_only_voter && consensus.final_role.is_none() {
@@ -242,7 +245,7 @@ impl Consensus {
     ///
     /// # Errors
     ///
-    /// A message was rejected. It is counted in [`stats`](Self::stats) and changes nothing.
+    /// Fails if a message is rejected. The rejection is counted in [`stats`](Self::stats).
     pub fn handle_input(&mut self, _now: Instant, input: Input) -> Result<(), InputError> {
         if let Some(role) = self.final_role {
             return self.handle_input_after_stop(role, input);
@@ -293,9 +296,10 @@ impl Consensus {
         Ok(())
     }
 
-    /// Handles heartbeats and elections. After a long pause of the process it performs only one
-    /// tick, so that messages that have arrived in the meantime are handled before an election
-    /// starts.
+    /// Advances the heartbeat and election timers.
+    ///
+    /// Missed ticks are not made up. After a long pause, messages that arrived in the meantime can
+    /// therefore be handled before the election timeout expires.
     pub fn handle_timeout(&mut self, now: Instant) {
         if now < self.next_tick || self.final_role.is_some() {
             return;
@@ -321,7 +325,8 @@ impl Consensus {
                 crate::trace::election_started(self.config.id, self.engine.raft.term);
             }
         } else if self.pending_writes.is_empty() {
-            // Without the timer, this member would refuse its vote as if it still had a leader.
+            // We skipped the tick but must still let the leader's lease run out, or we would keep
+            // refusing to vote for anyone else.
             self.engine.raft.election_elapsed += 1;
         }
 
@@ -339,15 +344,16 @@ impl Consensus {
         self.persist_commit_if_due();
     }
 
-    /// Persists the commit index, so that a restarted member can apply committed entries without a
-    /// leader. This also happens regularly; call it before an orderly stop.
+    /// Persists the commit index, so that after a restart the member can apply committed entries
+    /// without waiting for a leader. This happens periodically, but call it before a clean shutdown
+    /// too.
     pub fn persist_commit(&mut self) {
         if self.persisted_commit < self.hard_state.commit {
             self.persist_hard_state();
         }
     }
 
-    /// The next output; call it until it returns `None`.
+    /// Returns the next output. Call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
             self.process_ready();
@@ -355,8 +361,8 @@ impl Consensus {
         self.outputs.pop_front()
     }
 
-    /// The time of the next [`handle_timeout`](Self::handle_timeout); `None` if this member takes
-    /// no part any more.
+    /// Returns when [`handle_timeout`](Self::handle_timeout) should next be called, or `None` if
+    /// this member has stopped participating.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.final_role.is_none().then_some(self.next_tick)
@@ -368,13 +374,13 @@ impl Consensus {
         self.engine.raft.state == StateRole::Leader && self.final_role.is_none()
     }
 
-    /// Whether a [`Persist`](crate::Persist) is not on disk yet.
+    /// Whether any [`Persist`](crate::Persist) is still outstanding.
     #[must_use]
     pub fn is_persisting(&self) -> bool {
         !self.pending_writes.is_empty()
     }
 
-    /// The cluster from the point of view of this member.
+    /// Returns this member's view of the cluster.
     #[must_use]
     pub fn status(&self) -> Status {
         let leader = match self.final_role {
@@ -419,7 +425,7 @@ impl Consensus {
             .map_or(0, |snapshot| snapshot.index)
     }
 
-    /// The snapshot of all applied entries, with the state `data` after them.
+    /// Builds a snapshot at the applied index. `data` must be the serialised state at that index.
     #[must_use]
     pub fn snapshot(&self, data: Bytes) -> Snapshot {
         Snapshot {
@@ -447,13 +453,13 @@ impl Consensus {
         self.config.tick * self.config.election_ticks
     }
 
-    /// Counters since the start.
+    /// Returns the cumulative counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.stats
     }
 
-    /// Whether this write is not on disk yet.
+    /// Whether this write is still outstanding.
     pub(crate) fn is_pending(&self, write: PersistId) -> bool {
         self.pending_writes
             .front()
@@ -570,8 +576,8 @@ impl Consensus {
         self.compact(snapshot);
     }
 
-    /// The engine waits for a report on each snapshot that it has sent. If a receiver does not
-    /// acknowledge it in time, it is reported as failed, and the engine sends it again.
+    /// Reports unacknowledged snapshots as failed so that the engine resends them. It has no
+    /// timeout of its own for this.
     fn resend_snapshots(&mut self) {
         let receivers: BTreeSet<MemberId> = self
             .engine
@@ -583,7 +589,7 @@ impl Consensus {
             .collect();
         self.snapshots_sent.retain(|id, _| receivers.contains(id));
 
-        // A large snapshot can be on its way for long, and a copy would only delay it.
+        // Scale the timeout with the size, since a duplicate would only slow down a large transfer.
         let latest = self.engine.store().snapshot();
         let mebibytes = latest.map_or(0, |snapshot| snapshot.data.len() >> 20);
         let timeout = u64::from(self.config.snapshot_resend_ticks) * (1 + mebibytes as u64);

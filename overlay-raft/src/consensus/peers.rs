@@ -9,22 +9,22 @@ use crate::log::Payload;
 use crate::output::Event;
 use crate::wire::Delays;
 
-/// Another member. All times are ticks.
+/// What we track about another member. All times are in ticks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
-    /// The time of its last message.
+    /// When we last heard from it.
     heard: u64,
-    /// Its context according to its own messages; `None` if the one in the log is newer.
+    /// The context from its latest messages, or `None` if the one in the log is newer.
     context: Option<Bytes>,
-    /// The last index that it has acknowledged, as the leader knows it.
+    /// The last index it acknowledged. Only tracked by the leader.
     acknowledged: u64,
-    /// The time at which it acknowledged an entry or had all entries.
+    /// When it last acknowledged an entry or was fully caught up.
     progressed: u64,
     pub(crate) is_stalled: bool,
-    /// Its speed according to its last message.
+    /// The disk and state machine delays it last reported.
     pub(crate) delays: Delays,
     pub(crate) paths: Paths,
-    /// For a learner: it has caught up if it reaches this index within the election timeout.
+    /// The index that a learner must reach within the election timeout to be promoted.
     target: Option<Target>,
 }
 
@@ -35,9 +35,10 @@ struct Target {
 }
 
 impl Consensus {
-    /// A message of `from` arrived. `context` is empty if the message does not contain it.
+    /// Records that we have heard from `from`. `context` is empty if the message carried none.
     pub(crate) fn record_message(&mut self, from: MemberId, context: Bytes) -> &mut Peer {
-        // A sender can be a member that is not in the log yet.
+        // Drop non-members, except for this sender, which may be a member that our log lacks so
+        // far.
         self.peers
             .retain(|id, _| *id == from || self.membership.members.contains_key(id));
 
@@ -53,7 +54,8 @@ impl Consensus {
         peer
     }
 
-    /// Members count as reachable until the election timeout has passed.
+    /// Resets the tracking when we become leader, presuming everyone reachable for one election
+    /// timeout.
     pub(crate) fn reset_peers(&mut self) {
         for id in self.membership.members.keys() {
             let known = self.peers.remove(id).unwrap_or_default();
@@ -78,8 +80,8 @@ impl Consensus {
             .unwrap_or_default()
     }
 
-    /// Whether a message of a member arrived recently, and its disk does not hang. Followers know
-    /// this only for the leader.
+    /// Whether we have heard from a member recently and its disk is not hung. A follower can only
+    /// tell this for the leader.
     pub(crate) fn is_reachable(&self, id: MemberId) -> bool {
         if id == self.config.id {
             return true;
@@ -94,8 +96,8 @@ impl Consensus {
         })
     }
 
-    /// The context of a member. A sender can be newer than this member's log; its own messages
-    /// contain its context.
+    /// Returns a member's context, preferring the one from its messages because our log may be
+    /// behind.
     pub(crate) fn context_of(&self, id: MemberId) -> Bytes {
         let from_messages = self.peers.get(&id).and_then(|peer| peer.context.clone());
         let in_log = self.membership.members.get(&id);
@@ -104,15 +106,15 @@ impl Consensus {
             .unwrap_or_default()
     }
 
-    /// The log contains a new context of this member.
+    /// Discards the context learned from messages, because the log now has a newer one.
     pub(crate) fn forget_context(&mut self, id: MemberId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.context = None;
         }
     }
 
-    /// As the leader, makes the next learner a voter that has caught up. Otherwise, a member that
-    /// is not running could prevent a majority.
+    /// Promotes a learner that has caught up. New members start as learners so that one that never
+    /// comes up cannot cost the cluster its quorum.
     pub(crate) fn promote_learner(&mut self) {
         if !self.can_change_members() {
             return;
@@ -124,8 +126,8 @@ impl Consensus {
         }
     }
 
-    /// With constant load, a learner never has all entries. It has caught up if it acknowledges,
-    /// within the election timeout, the entry that was the last one when this time began.
+    /// Whether a learner is keeping up. Under constant load it never has every entry, so we note
+    /// the current end of the log and check that it gets there within one election timeout.
     fn has_caught_up(&mut self, id: MemberId) -> bool {
         let acknowledged = self.acknowledged_by(id);
         let end = Target {
@@ -144,12 +146,12 @@ impl Consensus {
 
         peer.target = Some(end);
 
-        // An entry can arrive just after the beginning of a slow write.
+        // Allow for two writes, since the entry may arrive just after a slow write has started.
         let limit = u64::from(self.config.election_ticks) + 2 * peer.delays.disk;
         is_reachable && self.ticks - target.since <= limit
     }
 
-    /// As the leader, reports members that lack entries, but acknowledge none.
+    /// Reports members that are behind and making no progress. Only the leader can tell.
     pub(crate) fn report_stalled_members(&mut self) {
         if !self.is_leader() {
             return;

@@ -1,4 +1,4 @@
-//! Proposals of commands and of changes of the members.
+//! Appends proposed commands and membership changes to the leader's log.
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -10,10 +10,10 @@ use crate::output::ProposalId;
 use crate::wire::Proposal;
 use crate::{MemberId, ProposeError};
 
-/// Who waits for a proposal that is not in the log yet.
+/// Where a queued proposal came from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Proposer {
-    /// A caller of this member, only while it leads.
+    /// A local caller that requires this member to be the leader.
     Local(ProposalId),
     /// A member, possibly this one, that reads the result from its log.
     Forwarded {
@@ -81,9 +81,9 @@ impl Consensus {
         }
     }
 
-    /// Whether this member leads and the previous change of the members is committed. The leader
-    /// must also have committed an entry of its term, because an earlier change could still be
-    /// replaced otherwise.
+    /// Whether we may append a membership change, of which only one can be in flight. A new leader
+    /// must first commit an entry in its own term, because until then an earlier change could still
+    /// be overwritten.
     pub(crate) fn can_change_members(&self) -> bool {
         let engine = &self.engine.raft;
         let is_settled = !engine.has_pending_conf() && engine.commit_to_current_term();
@@ -105,7 +105,7 @@ impl Consensus {
         }
     }
 
-    /// After the loss of the leadership the results of pending proposals are unknown.
+    /// Fails our uncommitted proposals after losing leadership, since their outcome is now unknown.
     pub(crate) fn fail_pending_proposals(&mut self) {
         for proposal in std::mem::take(&mut self.pending_proposals).into_values() {
             self.fail_proposal(proposal.id, ProposeError::LeadershipLost);
@@ -122,7 +122,7 @@ impl Consensus {
         }
     }
 
-    /// The voters that remain must have a quorum.
+    /// Rejects a removal that would leave the remaining voters without a quorum.
     fn check_removal(&self, id: MemberId) -> Result<(), ProposeError> {
         if !self.membership.members.contains_key(&id) {
             return Err(ProposeError::MemberNotFound { id });
@@ -167,7 +167,7 @@ impl Consensus {
         }
     }
 
-    /// Whether the engine has accepted the entries.
+    /// Proposes entries to the engine and returns whether it accepted them.
     pub(crate) fn append_payloads(&mut self, payloads: &[Payload]) -> bool {
         let entries: Vec<_> = payloads.iter().map(payload_to_engine).collect();
         let mut message = Message::default();
@@ -178,7 +178,7 @@ impl Consensus {
         self.engine.raft.step(message).is_ok()
     }
 
-    /// The proposal is not in the log.
+    /// Reports that a proposal was not appended.
     pub(crate) fn refuse(&mut self, proposer: Proposer, error: ProposeError) {
         match proposer {
             Proposer::Local(id) => self.fail_proposal(id, error),
@@ -204,5 +204,5 @@ impl Consensus {
     }
 }
 
-/// Total length of the commands that are appended in one message.
+/// The total command length at which a batch is closed.
 const MAX_BATCH_LEN: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Conversion of the engine's results (`Ready`) to outputs.
+//! Turns the engine's `Ready` batches into writes, messages and applied entries.
 
 use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType, Message, MessageType};
 use raft::{GetEntriesContext, INVALID_ID, Ready};
@@ -35,7 +35,7 @@ impl Consensus {
         self.request_snapshot_if_due();
     }
 
-    /// A write that the engine or this crate has requested is on disk.
+    /// Carries out whatever was waiting for a write to become durable.
     pub(crate) fn finish_write(&mut self, write: PendingWrite) {
         if self.final_role.is_some() {
             return;
@@ -54,10 +54,11 @@ impl Consensus {
         self.persist_outside_engine(None, 0);
     }
 
-    /// Stores a local snapshot and deletes the entries that it contains, except some for slow
+    /// Stores a local snapshot and discards the entries it covers, keeping a tail for slow
     /// followers.
     pub(crate) fn compact(&mut self, snapshot: Snapshot) {
-        // The engine still needs the entries that were applied before they were on disk.
+        // The engine does not know about entries that `apply_before_write` applied, and still needs
+        // them.
         let deletable = snapshot.index.min(self.engine.raft.raft_log.applied);
         let keep_after = deletable.saturating_sub(self.config.keep_entries);
         let mut first_index = self
@@ -65,7 +66,7 @@ impl Consensus {
             .mut_store()
             .compact(snapshot.clone(), keep_after);
 
-        // Slow followers get the snapshot instead, if the kept entries need too much memory.
+        // If that tail uses too much memory, drop it and let slow followers use the snapshot.
         if self.engine.store().bytes() > MAX_LOG_BYTES {
             first_index = self.engine.mut_store().compact(snapshot.clone(), deletable);
         }
@@ -76,7 +77,7 @@ impl Consensus {
         }
     }
 
-    /// Starts a write that the engine did not request, and for which no message waits.
+    /// Starts a write that the engine did not request. No messages depend on it.
     fn persist_outside_engine(&mut self, snapshot: Option<Snapshot>, first_index: u64) {
         let id = self.persist(snapshot, first_index, Vec::new());
         self.pending_writes.push_back(PendingWrite {
@@ -107,8 +108,8 @@ impl Consensus {
     fn handle_ready(&mut self, mut ready: Ready) {
         let number = ready.number();
 
-        // A leader may send while it writes. The messages of others wait for the write if they
-        // promise what is on disk.
+        // A leader may replicate in parallel with its own write. Other members must hold back any
+        // message that vouches for data on disk until the write completes.
         self.transmit(ready.take_messages());
         let (at_once, messages) = ready
             .take_persisted_messages()
@@ -125,7 +126,8 @@ impl Consensus {
             }
         }
 
-        // A new term or vote must be on disk before anybody learns it. The commit index can wait.
+        // A new term or vote must be durable before we tell anyone about it. The commit index can
+        // wait.
         let mut must_persist = false;
         if let Some(hard_state) = ready.hs() {
             let hard_state = hard_state_from_engine(hard_state);
@@ -161,6 +163,8 @@ impl Consensus {
                 .iter()
                 .filter_map(|entry| entry_from_engine(entry).ok())
                 .collect();
+
+            // A snapshot from the leader replaces the entire stored log.
             let first_index = if restore.is_some() { u64::MAX } else { 0 };
             let id = self.persist(restore.clone(), first_index, entries);
             self.pending_writes.push_back(PendingWrite {
@@ -171,7 +175,8 @@ impl Consensus {
                 restore,
             });
         } else if let Some(last) = self.pending_writes.back_mut() {
-            // There is nothing to write, but the messages can depend on the earlier writes.
+            // There is nothing new to write, but the messages may depend on writes still in
+            // progress.
             last.ready = Some(number);
             last.queue_messages(messages);
         } else {
@@ -186,21 +191,22 @@ impl Consensus {
         self.apply_before_write();
     }
 
-    /// Applies committed commands that are not on this member's disk yet, which the engine does not
-    /// do. A majority has them, so a slow or hanging disk need not delay this member.
+    /// Applies committed commands before they reach our own disk, which the engine will not do.
+    /// They are already durable on a majority, so a slow local disk need not delay them.
     fn apply_before_write(&mut self) {
         let log = &self.engine.raft.raft_log;
         if self.applied < log.persisted || self.applied >= log.committed {
             return;
         }
 
-        // This fails while a snapshot waits for its write.
+        // The entries are unavailable while a received snapshot is still being written.
         let context = GetEntriesContext::empty(false);
         let Ok(mut entries) = log.slice(self.applied + 1, log.committed + 1, None, context) else {
             return;
         };
 
-        // A change of the members waits: a restart must not find an older quorum than was used.
+        // Stop at a membership change. If we acted on one before it was durable, a restart could
+        // revert to an older quorum than the one we had used.
         let first_change = entries
             .iter()
             .position(|it| it.get_entry_type() != EntryType::EntryNormal);
@@ -253,7 +259,7 @@ impl Consensus {
                 continue; // it was applied before its write
             }
 
-            // Entries of other members were decoded when they arrived.
+            // This cannot fail, because entries were validated on arrival.
             let Ok(entry) = entry_from_engine(entry) else {
                 continue;
             };
@@ -265,7 +271,7 @@ impl Consensus {
             match entry.payload {
                 Payload::Empty => {
                     if let Some(id) = proposal {
-                        // The engine has replaced a change of the members by an empty entry.
+                        // The engine rejects a membership change by turning it into an empty entry.
                         self.fail_proposal(id, ProposeError::Busy);
                     }
                 }
@@ -294,8 +300,8 @@ impl Consensus {
         }
     }
 
-    /// The proposal of this member that has become this entry. A proposal at the same index that
-    /// another leader has replaced fails.
+    /// Returns the local proposal that this entry completes, or fails the proposal if another
+    /// leader has overwritten its index.
     fn take_proposal(&mut self, entry: &Entry) -> Option<ProposalId> {
         let proposal = self.pending_proposals.remove(&entry.index)?;
         if proposal.term != entry.term {
@@ -305,7 +311,8 @@ impl Consensus {
         Some(proposal.id)
     }
 
-    /// The result depends only on the log, so it is the same on every member.
+    /// Applies a membership change. The outcome must depend only on the log, so that all members
+    /// agree.
     fn apply_change(&mut self, change: MemberChange) {
         match change {
             MemberChange::Add { id, .. } if self.membership.removed.contains(&id) => {}
@@ -346,7 +353,7 @@ impl Consensus {
                 proposal,
             }));
 
-        // Write the commit index, so that a restart knows the voters.
+        // Persist the commit index now, so that we restart with the new set of voters.
         self.membership_write = PersistId(self.next_persist);
         self.persist_hard_state();
 
@@ -411,8 +418,8 @@ impl Consensus {
         let latest = self.engine.store().snapshot();
         let is_outdated = latest.is_some_and(|latest| latest.membership != self.membership);
 
-        // The costs of snapshots stay proportional to those of the commands, however large the
-        // state is.
+        // Scale the thresholds with the snapshot size, so that the cost of snapshots stays
+        // proportional to the write volume however large the state is.
         let snapshot_len = latest.map_or(0, |latest| latest.data.len());
         let has_many_entries = new_entries >= self.config.snapshot_every.max(1)
             && self.applied_bytes / EXPANSION_FACTOR >= snapshot_len;
@@ -445,11 +452,11 @@ impl Consensus {
 }
 
 impl PendingWrite {
-    /// The write can take long, for example until the disk has space. Of equal messages, one is
-    /// enough.
+    /// Holds messages until this write completes. That can take indefinitely long on a full disk,
+    /// so the queue is deduplicated and bounded.
     fn queue_messages(&mut self, messages: Vec<Message>) {
         for message in messages {
-            // Raft repeats what is lost.
+            // Dropping messages is safe, because Raft retransmits.
             if self.messages.len() < MAX_WAITING_MESSAGES && !self.messages.contains(&message) {
                 self.messages.push(message);
             }
@@ -457,8 +464,8 @@ impl PendingWrite {
     }
 }
 
-/// Whether a follower's message is true even if a crash deletes the pending writes. The answer to a
-/// heartbeat only says that the member has not voted in a later term.
+/// Whether a follower's message stays true even if a crash loses the pending writes. A heartbeat
+/// response, for example, only asserts that we have not voted in a later term.
 fn promises_nothing(message: &Message) -> bool {
     let kind = message.get_msg_type();
     let is_rejection = kind == MessageType::MsgAppendResponse && message.reject;
@@ -469,10 +476,10 @@ fn promises_nothing(message: &Message) -> bool {
         )
 }
 
-/// Messages that wait for one write.
+/// The most messages held back for one write.
 const MAX_WAITING_MESSAGES: usize = 256;
 /// Total length of the commands in the log after which it is compacted.
 const MAX_LOG_BYTES: usize = 16 << 20;
-/// A short log may grow to this multiple of the last snapshot, as in section 5.1.2 of Ongaro's
+/// How many times larger than the last snapshot a short log may grow; see section 5.1.2 of Ongaro's
 /// dissertation.
 const EXPANSION_FACTOR: usize = 4;

@@ -1,4 +1,4 @@
-//! Messages of other members.
+//! Validates and dispatches messages from other members.
 
 use bytes::Bytes;
 use raft::StateRole;
@@ -10,7 +10,7 @@ use crate::wire::{Content, Delays, Frame, Traffic, decode, encode_removed, traff
 use crate::{InputError, MemberId};
 
 impl Consensus {
-    /// With `is_former_member`, the sender can only learn that it was removed.
+    /// Handles a message. If `is_former_member` is set, all it can do is elicit a removal notice.
     pub(crate) fn handle_message(
         &mut self,
         bytes: Bytes,
@@ -37,7 +37,7 @@ impl Consensus {
         result
     }
 
-    /// `relay` is the member through which the message has arrived.
+    /// Handles a decoded message. `relay` is the member that relayed it, if any.
     pub(crate) fn handle_frame(
         &mut self,
         frame: Frame,
@@ -53,7 +53,7 @@ impl Consensus {
             return Err(InputError::WrongReceiver { to });
         }
 
-        // A new member learns its cluster from the first snapshot.
+        // A joining member has cluster id 0 until it receives its first snapshot.
         let own_cluster = self.membership.cluster;
         let is_new_member = cluster == 0 || own_cluster == 0;
         if cluster != own_cluster && !is_new_member {
@@ -131,8 +131,9 @@ impl Consensus {
             return Ok(());
         }
 
-        // The log is in memory until a snapshot, so it is not enough to stop applying. For the
-        // leader these messages are lost; its heartbeats are still answered.
+        // Apply backpressure by dropping new entries. Merely not applying them would not help,
+        // because the log stays in memory until the next snapshot. The leader sees ordinary message
+        // loss, and we still answer its heartbeats.
         let extends_log = matches!(
             message.get_msg_type(),
             MessageType::MsgAppend | MessageType::MsgSnapshot
@@ -147,8 +148,9 @@ impl Consensus {
             .map_err(|_| InputError::UnknownSender { from })
     }
 
-    /// A leader that gets no acknowledgements from a slow disk repeats all entries since the last
-    /// one. The engine would ignore the whole message if it begins with committed entries.
+    /// Trims already committed entries from an append. While a slow disk delays our
+    /// acknowledgements, the leader resends everything unacknowledged, and the engine would ignore
+    /// the whole message if it started below the commit index.
     fn skip_committed_entries(&self, message: &mut Message) {
         if message.get_msg_type() != MessageType::MsgAppend {
             return;
@@ -165,8 +167,8 @@ impl Consensus {
         }
     }
 
-    /// Tells a member that it was removed, as soon as the removal is on this member's disk. After a
-    /// crash before that, this member would need the other one's vote again.
+    /// Tells a member that it was removed, but only once the removal is durable here. If we crashed
+    /// before then, we would restart needing the vote of a member that has stopped.
     fn notify_removed(&mut self, to: MemberId, context: Bytes) {
         if self.is_pending(self.membership_write) {
             return;
@@ -180,9 +182,9 @@ impl Consensus {
         }));
     }
 
-    /// As a removed member, answers a request for a vote with the commit index. The candidate may
-    /// have the removal in its log without knowing that it is committed. If it is the only other
-    /// voter, it has no other way to learn this.
+    /// Rejects a pre-vote after our removal, including our commit index in the reply. The candidate
+    /// may have the removal in its log without knowing that it is committed, and if it is the only
+    /// remaining voter it has no other way to find out.
     pub(crate) fn refuse_vote(&mut self, bytes: Bytes) {
         let Ok(Frame {
             to,
@@ -211,8 +213,8 @@ impl Consensus {
         self.transmit(vec![reply]);
     }
 
-    /// Starts the election that the leader has requested during a write, unless there is another
-    /// leader or term by now.
+    /// Starts a deferred leadership transfer, unless the leader or term has changed in the
+    /// meantime.
     pub(crate) fn start_delayed_election(&mut self) {
         if self.can_campaign()
             && let Some(message) = self.delayed_election.take()
@@ -222,19 +224,20 @@ impl Consensus {
         }
     }
 
-    /// Whether the sender knows that this member has confirmed entries which are not in its log.
+    /// Whether the message shows that we once acknowledged entries that are now missing from our
+    /// log.
     fn has_lost_log(&self, message: &Message) -> bool {
         let last_index = self.engine.raft.raft_log.last_index();
         if message.term < self.engine.raft.term {
             return false;
         }
 
-        // The commit index in a heartbeat is at most the last index that this member has
-        // acknowledged.
+        // A leader never sends a commit index beyond what the receiver has acknowledged.
         let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
 
         let has_lost_entries = is_heartbeat && message.commit > last_index;
-        // A new member is a learner until it has acknowledged its first snapshot.
+        // Members only become voters after acknowledging a snapshot, so a voter's log cannot be
+        // empty.
         let voters = message
             .get_snapshot()
             .get_metadata()
@@ -268,8 +271,8 @@ impl Consensus {
                 let id = self.config.id.get();
                 is_old || members.get_voters().contains(&id) || members.get_learners().contains(&id)
             }
-            // A voter without a log has lost it. Its vote could elect a leader without committed
-            // entries.
+            // Being asked to vote with an empty log means that we have lost it. Our vote could then
+            // elect a leader that lacks committed entries.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => last_index > 0,
             MessageType::MsgHeartbeat
             | MessageType::MsgRequestVoteResponse

@@ -1,8 +1,8 @@
-//! The way of a message. If the leader and a follower cannot reach each other, in one direction or
-//! in both, a third member relays their messages.
+//! Routes around partial partitions. If the link between the leader and a follower fails in either
+//! direction, a third member relays their messages.
 //!
-//! The leader decides: it sends its heartbeats both ways while it gets no direct answers. A follower
-//! answers through the relay while messages arrive through it.
+//! The leader drives this: when direct responses stop, it sends its heartbeats both directly and
+//! through a relay. The follower replies through the relay for as long as messages arrive that way.
 
 use bytes::Bytes;
 
@@ -11,10 +11,10 @@ use crate::output::{Output, Transmit};
 use crate::wire::{Content, Frame, Traffic, decode, encode_relayed};
 use crate::{InputError, MemberId};
 
-/// The ways by which messages of a member have arrived. All times are ticks.
+/// When we last heard from a member over each path, in ticks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Paths {
-    /// The last heartbeat or answer without a relay.
+    /// The last heartbeat or heartbeat response received directly.
     pub(crate) direct: u64,
     /// The relay and the time of the last relayed message.
     pub(crate) relayed: Option<(MemberId, u64)>,
@@ -38,14 +38,15 @@ impl Consensus {
             self.send_directly(relay, relayed, traffic);
         }
 
-        // Heartbeats test the direct path. A direct answer must prove both of its directions.
+        // Keep probing the direct path with heartbeats. A follower only replies directly if it is
+        // also receiving directly, so that its reply proves that both directions work.
         let is_probe = is_heartbeat && (self.is_leader() || is_direct);
         if relay.is_none() || is_probe {
             self.send_directly(to, message, traffic);
         }
     }
 
-    /// Handles a message that `sender` has wrapped: as its receiver, or as its relay.
+    /// Unwraps a relayed message, then handles it if it is for us or passes it on otherwise.
     pub(crate) fn handle_relayed(
         &mut self,
         sender: MemberId,
@@ -59,7 +60,7 @@ impl Consensus {
             return self.handle_frame(frame, Some(sender));
         }
 
-        // A message has only one relay, so it cannot travel in a circle.
+        // Only relay a sender's own messages. That allows a single hop, which rules out loops.
         let Frame { to, from, .. } = frame;
         if from != sender || !self.membership.members.contains_key(&to) {
             return Err(InputError::WrongReceiver { to });
@@ -90,7 +91,7 @@ impl Consensus {
         self.is_recent(at).then_some(relay)
     }
 
-    /// With each heartbeat, another one of the members that answer directly.
+    /// Picks a relay to try, rotating through the directly reachable members with each heartbeat.
     fn next_relay(&self) -> Option<MemberId> {
         let mut relays: Vec<MemberId> = self.membership.members.keys().copied().collect();
         relays.retain(|id| *id != self.config.id && self.has_direct_path(*id));
@@ -105,5 +106,5 @@ impl Consensus {
     }
 }
 
-/// A path has failed after this number of heartbeats without a message.
+/// A path is considered down after this many heartbeat intervals of silence.
 const PATH_HEARTBEATS: u64 = 4;

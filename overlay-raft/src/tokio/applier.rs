@@ -12,17 +12,17 @@ use super::request::{Applied, FatalError, Reply, Shared, catch_panic};
 use crate::output::{Input, Status};
 use crate::{MemberId, Snapshot, StateMachine};
 
-/// A thread that changes the state machine, so that neither a slow reader nor a large snapshot
-/// delays the heartbeats.
+/// Runs the state machine on its own thread, so that slow readers and large snapshots cannot delay
+/// heartbeats.
 pub(super) struct Applier {
     queue: Option<mpsc::Sender<Job>>,
-    /// Finished snapshots, and the error that has stopped the thread.
+    /// Completed snapshots, or the error that stopped the thread.
     pub(super) results: async_mpsc::UnboundedReceiver<Result<Input, FatalError>>,
     thread: Option<JoinHandle<()>>,
     status: watch::Sender<Status>,
     /// Counts the jobs that the thread has finished.
     finished: Arc<AtomicU64>,
-    /// The memory of the jobs that it has not finished.
+    /// The memory held by unfinished jobs, in bytes.
     backlog_len: Arc<AtomicUsize>,
     pushed: u64,
     last_check: JobCounts,
@@ -47,25 +47,25 @@ pub(super) enum Job {
         reply: Option<Reply<Applied>>,
     },
     Restore(Snapshot),
-    /// Serialise the state, on yet another thread.
+    /// Serialise the state on a separate thread, for log compaction.
     TakeSnapshot {
         index: u64,
     },
-    /// A snapshot that lacks only the state.
+    /// Fill in the data of a snapshot that a caller has requested.
     CompleteSnapshot {
         snapshot: Snapshot,
         reply: Reply<Snapshot>,
     },
-    /// All entries up to `index` are applied.
+    /// Release a read, now that all entries up to `index` have been applied.
     ConfirmRead {
         index: u64,
         reply: Reply<u64>,
     },
-    /// The status after the jobs before this one.
+    /// Publish the status, now that the jobs it reflects have been applied.
     Publish(Status),
 }
 
-/// The handles' view of the member.
+/// The channels through which handles observe the member.
 pub(super) struct Publisher {
     pub(super) status: watch::Sender<Status>,
     pub(super) applied: watch::Sender<u64>,
@@ -126,7 +126,7 @@ impl Applier {
         self.backlog_len.load(Ordering::Relaxed) > MAX_BACKLOG_LEN
     }
 
-    /// Whether the thread had work at the last call, and has finished none of it.
+    /// Whether the thread had pending work at the previous check and has completed nothing since.
     pub(super) fn check_is_stuck(&mut self) -> bool {
         let now = JobCounts {
             pushed: self.pushed,
@@ -136,7 +136,7 @@ impl Applier {
         before.pushed > before.finished && now.finished == before.finished
     }
 
-    /// Publishes a status without the thread, which does not work. The applied index stays.
+    /// Publishes a status while the thread is stuck or dead, leaving the applied index unchanged.
     pub(super) fn publish_directly(&self, status: Status) {
         self.status.send_modify(|published| {
             *published = Status {
@@ -150,7 +150,8 @@ impl Applier {
     pub(super) async fn close(&mut self) {
         self.queue = None;
         if let Some(thread) = self.thread.take() {
-            // A runtime would wait for a blocking task for ever, if the state machine hangs.
+            // Poll instead of joining in a blocking task, which would keep the runtime from ever
+            // shutting down if the state machine is hung.
             while !thread.is_finished() {
                 ::tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -159,7 +160,7 @@ impl Applier {
 }
 
 impl Job {
-    /// An estimate, in bytes.
+    /// The approximate memory held by this job, in bytes.
     fn memory(&self) -> usize {
         let data_len = match self {
             Self::Apply { command, .. } => command.len(),
@@ -176,8 +177,8 @@ impl Job {
 
 impl<S: StateMachine> Worker<S> {
     fn run(&self, jobs: &mpsc::Receiver<Job>) -> Result<(), FatalError> {
-        // A caller that has its reply must find its entry in the status. An entry changes the
-        // status, so the driver sends a new one after the entries of each turn.
+        // Hold replies until the next status is published, so that callers see their own entry in
+        // it. One always follows, because applying an entry changes the status.
         let mut replies = Vec::new();
 
         while let Ok(first) = jobs.recv() {
@@ -207,7 +208,7 @@ impl<S: StateMachine> Worker<S> {
         Ok(())
     }
 
-    /// Returns what to report when the state machine is free for readers again.
+    /// Runs a job and returns what to report after the state machine has been unlocked.
     fn handle(
         &self,
         state_machine: &mut MutexGuard<'_, S>,
@@ -223,8 +224,8 @@ impl<S: StateMachine> Worker<S> {
                 let output = match result.and_then(|output| Ok(output?)) {
                     Ok(output) => output,
                     Err(error) => {
-                        // The caller wakes up when `reply` is dropped, and must find the error
-                        // then.
+                        // Store the error first, because the caller wakes up and looks for it as
+                        // soon as `reply` is dropped.
                         let _ = self.shared.fatal_error.set(error.clone());
                         return Err(error);
                     }
@@ -270,7 +271,7 @@ impl<S: StateMachine> Worker<S> {
                 let serialise = state_machine.start_snapshot();
                 std::thread::spawn(move || {
                     let data = serialise().into();
-                    // Fails if the caller does not wait any more.
+                    // The caller may have stopped waiting.
                     let _ = reply.send(Ok(Snapshot { data, ..snapshot }));
                 });
                 Ok(None)
@@ -291,7 +292,7 @@ impl<S: StateMachine> Worker<S> {
             Done::Status(status) => {
                 self.publisher.applied.send_replace(status.applied);
 
-                // A status that was published directly can be newer.
+                // Do not overwrite a newer status from `publish_directly`.
                 self.publisher.status.send_modify(|published| {
                     if status.term >= published.term {
                         *published = status;
@@ -309,8 +310,8 @@ enum Done {
     Status(Status),
 }
 
-/// Number of jobs after which readers get access to the state machine.
+/// Release the state machine's lock after this many jobs, so that readers are not starved.
 const MAX_BATCH: usize = 256;
-/// Memory of waiting jobs above which a follower takes no entries. Those that it has by then are
-/// still added.
+/// The backlog size at which a follower stops accepting entries. This is a soft limit, since
+/// entries that it has already accepted are still queued.
 const MAX_BACKLOG_LEN: usize = 16 << 20;

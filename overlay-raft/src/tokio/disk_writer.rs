@@ -8,7 +8,7 @@ use super::request::{FatalError, catch_panic};
 use crate::output::{Persist, PersistId};
 use crate::{LogStore, StoreError};
 
-/// A thread that writes to the [`LogStore`], so that no task waits for an fsync.
+/// Writes to the [`LogStore`] on its own thread, so that fsync never blocks the runtime.
 pub(super) struct DiskWriter {
     queue: Option<mpsc::Sender<Persist>>,
     /// The last `Persist` of each completed write. After [`StoreError::Full`] the thread tries
@@ -18,7 +18,8 @@ pub(super) struct DiskWriter {
 }
 
 impl DiskWriter {
-    /// All requests that arrive during a write are written together by the next one.
+    /// Starts the thread. Requests that arrive during one write are batched into the next (group
+    /// commit).
     pub(super) fn spawn(store: impl LogStore) -> Self {
         let (queue, requests) = mpsc::channel::<Persist>();
         let (result_sender, results) = async_mpsc::unbounded_channel();
@@ -42,7 +43,7 @@ impl DiskWriter {
         self.queue = None;
         while self.results.recv().await.is_some() {}
 
-        // This does not block: the end of `results` means that the thread returns.
+        // This does not block, because `results` only closes when the thread is exiting.
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -80,8 +81,8 @@ fn save(store: &mut impl LogStore, batch: &[Persist]) -> Result<(), FatalError> 
     Ok(catch_panic(|| store.save(batch))??)
 }
 
-/// Waits before the next attempt, which also writes the requests that have arrived meanwhile. False
-/// if the member stops.
+/// Sleeps before a retry, then adds any new requests to the batch. Returns `false` if the member is
+/// stopping.
 fn wait_for_space(requests: &mpsc::Receiver<Persist>, batch: &mut Vec<Persist>) -> bool {
     std::thread::sleep(RETRY_INTERVAL);
 

@@ -19,7 +19,7 @@ pub(super) struct Driver<S> {
     pub(super) shared: Arc<Shared<S>>,
     pub(super) requests: mpsc::UnboundedReceiver<Request>,
     pub(super) outgoing: mpsc::UnboundedSender<Transmit>,
-    /// The last published one.
+    /// The most recently published status.
     pub(super) status: Status,
     pub(super) disk: DiskWriter,
     pub(super) applier: Applier,
@@ -101,7 +101,8 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
-    /// A member that has failed leads no more, and knows no leader.
+    /// Publishes a final status without a leader, so that a failed member never appears to be
+    /// leading.
     fn publish_failure(&self) {
         let mut status = self.consensus.status();
         status.leader = None;
@@ -131,7 +132,7 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
-    /// Handles a request and those that wait behind it. Returns the reply channel of
+    /// Handles a batch of queued requests. Returns the reply channel if it includes
     /// [`Request::Stop`].
     fn handle_requests(&mut self, first: Request) -> Option<oneshot::Sender<()>> {
         let mut request = first;
@@ -141,7 +142,7 @@ impl<S: StateMachine> Driver<S> {
             }
             self.handle_request(request);
 
-            // A request that is taken from the queue must be handled, so stop before.
+            // Stop before dequeuing another request, which we would otherwise lose.
             if handled == MAX_REQUEST_BATCH {
                 break;
             }
@@ -270,13 +271,13 @@ impl<S: StateMachine> Driver<S> {
         self.applier.push(job);
     }
 
-    /// Rejected messages are counted in the statistics.
+    /// Feeds an input to the state machine, ignoring errors because it already counts them.
     fn input(&mut self, input: Input) {
         let _ = self.consensus.handle_input(Instant::now(), input);
     }
 
-    /// Publishes the counters, then the status, then the results of reads. A caller that has waited
-    /// for one of them finds the earlier ones up to date.
+    /// Publishes counters, status and read results in that order, so that a caller woken by one of
+    /// them finds the earlier ones up to date.
     fn publish_status(&mut self) {
         let health = Health {
             is_disk_full: self.is_disk_full,
@@ -288,6 +289,8 @@ impl<S: StateMachine> Driver<S> {
         let status = self.consensus.status();
         if status != self.status {
             self.status = status.clone();
+
+            // A stuck applier would never get to the job below, which would hide leader changes.
             if health.apply_wait >= self.consensus.election_timeout() {
                 self.applier.publish_directly(status.clone());
             }
@@ -310,7 +313,7 @@ impl WaitingCallers {
         proposal.and_then(|id| self.proposals.remove(&id))
     }
 
-    /// The confirmed reads that need no entry after `applied`.
+    /// Removes the confirmed reads whose index has been applied.
     fn take_reads(&mut self, applied: u64) -> impl Iterator<Item = (u64, Reply<u64>)> + use<> {
         let later = self.confirmed_reads.split_off(&(applied + 1));
         let ready = std::mem::replace(&mut self.confirmed_reads, later);
@@ -335,8 +338,7 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-/// Number of requests that are handled before their outputs. They share network messages and disk
-/// writes.
+/// The most requests handled before flushing outputs. A batch shares its messages and disk writes.
 const MAX_REQUEST_BATCH: usize = 1024;
-/// How long each step of a stop waits for a disk or a state machine that hangs.
+/// How long each shutdown step waits for a hung disk or state machine.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

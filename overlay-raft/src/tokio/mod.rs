@@ -1,5 +1,5 @@
-//! A driver for the runtime `tokio`: one task owns the [`Consensus`](crate::Consensus), one thread
-//! writes to the disk, and one changes the state machine.
+//! Runs a member on tokio. A task drives the [`Consensus`](crate::Consensus), while disk writes and
+//! the state machine each have their own thread.
 //!
 //! ```text
 //!   start ──▶ Raft (handle) ── Request ──▶ driver (task) ── Persist ──▶ disk_writer (thread) ── LogStore
@@ -7,10 +7,9 @@
 //!                                              └── Transmit ──▶ network ──▶ Raft::receive of other members
 //! ```
 //!
-//! The feature `tcp` adds `TcpTransport`, which connects the members. With another network, the
-//! caller sends each [`Transmit`](crate::Transmit) to its receiver, whose context contains for
-//! instance its address, and passes the message to [`Raft::receive`] there. Messages can be lost or
-//! reordered, but this makes the cluster slower.
+//! The `tcp` feature provides a ready-made `TcpTransport`. To use your own transport, deliver each
+//! [`Transmit`](crate::Transmit) to the address in its context and pass the message to
+//! [`Raft::receive`] on that member. Lost or reordered messages cost performance but not safety.
 
 mod applier;
 mod disk_writer;

@@ -14,8 +14,7 @@ use crate::{
     StateMachine,
 };
 
-/// A handle to a running member. It can be cloned. The member stops when the last handle is
-/// dropped.
+/// A cloneable handle to a running member. The member stops when the last handle is dropped.
 ///
 /// ```
 /// use overlay_raft::{MemberId, ProposeError, StateMachine, tokio::Raft};
@@ -37,11 +36,11 @@ pub struct Raft<S> {
 }
 
 impl<S: StateMachine> Raft<S> {
-    /// Commits a command and applies it to the state machine of this member. Works on all members.
+    /// Commits a command and waits until the local state machine has applied it.
     ///
-    /// The command waits for a leader and is forwarded to it. It is repeated after the loss of a
-    /// message or of the leader, but never applied twice. Concurrent proposals share network
-    /// messages and disk writes.
+    /// This works on any member. The command is forwarded to the leader and retried across message
+    /// loss and elections, but is never applied twice. Concurrent proposals share messages and disk
+    /// writes.
     ///
     /// # Errors
     ///
@@ -54,12 +53,13 @@ impl<S: StateMachine> Raft<S> {
             .await
     }
 
-    /// Like [`propose`](Self::propose), but only while this member leads. For decisions that
-    /// another leader has to make by itself.
+    /// Like [`propose`](Self::propose), but never forwards. Use this for decisions that are only
+    /// valid while this member is the leader.
     ///
     /// # Errors
     ///
-    /// Also `NotLeader` and `Busy`, at once.
+    /// As for [`propose`](Self::propose), except that `NotLeader` and `Busy` are returned without
+    /// retrying.
     pub async fn propose_as_leader(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
         check_len(command.len(), MAX_COMMAND_LEN)?;
         let command = command.into();
@@ -67,15 +67,18 @@ impl<S: StateMachine> Raft<S> {
             .await
     }
 
-    /// Joins the cluster of any running member, `peer`, after [`Start::Join`](super::Start::Join).
-    /// `context` is that of this member. Returns when this member has the log and a vote, however
-    /// long that takes. Meanwhile, `peer` may be down or without a leader.
+    /// Joins a cluster through any of its members, after starting with
+    /// [`Start::Join`](super::Start::Join). `context` is this member's own.
+    ///
+    /// The request is retried while `peer` is down or has no leader. Once a leader has made
+    /// contact, this waits without a timeout until the member has caught up and become a voter.
     ///
     /// # Errors
     ///
-    /// A context is too large, or this member has stopped. `Timeout`: no leader has contacted this
-    /// member within [`Config::proposal_timeout`](crate::Config::proposal_timeout). Check both
-    /// contexts and the id of `peer`, and that the id of this member was never used before.
+    /// Fails if the context is too large or this member has stopped. `Timeout` means that no leader
+    /// made contact within [`Config::proposal_timeout`](crate::Config::proposal_timeout); check
+    /// both contexts and the id of `peer`, and make sure that this member's id has not been used
+    /// before.
     pub async fn join(
         &self,
         context: Vec<u8>,
@@ -109,26 +112,26 @@ impl<S: StateMachine> Raft<S> {
         }
     }
 
-    /// Handles a message of another member. Invalid messages are counted and ignored. A message is
-    /// dropped if more than 128 MiB are waiting.
+    /// Queues a message from another member. Invalid messages are counted and ignored, and messages
+    /// are dropped while more than 128 MiB are queued.
     pub fn receive(&self, message: Bytes) {
         self.queue_message(message, false);
     }
 
-    /// Handles a message over a connection whose peer has lost its rights as a member: if it was
-    /// removed from the cluster, it is told so. The message has no other effect.
+    /// Queues a message from a peer that the transport no longer authorises as a member. Its only
+    /// effect is to notify the sender if it has been removed.
     pub fn receive_from_former_member(&self, message: Bytes) {
         self.queue_message(message, true);
     }
 
-    /// Reports that a message could not be delivered. The leader then sends less to this member
-    /// until it replies.
+    /// Reports that a message could not be delivered, so that the leader throttles replication to
+    /// `member` until it responds.
     pub fn report_unreachable(&self, member: MemberId) {
         self.send_input(Input::Unreachable { member });
     }
 
-    /// Reports that the process of a member has ended, for instance because its port refuses
-    /// connections. If it was the leader, this member need not wait for the election timeout.
+    /// Reports that a member's process has exited, as shown for example by a refused connection. If
+    /// it was the leader, an election starts without waiting for the timeout.
     pub fn report_ended(&self, member: MemberId) {
         self.send_input(Input::Ended { member });
     }
@@ -142,12 +145,11 @@ impl<S: StateMachine> Raft<S> {
         });
     }
 
-    /// Adds a member, or replaces its context. Returns the log index of the change. Works on all
-    /// members.
+    /// Adds a member or updates its context, and returns the log index of the change. This works on
+    /// any member.
     ///
-    /// The new member is a learner at first: it gets the log, but has no vote. It becomes a voter
-    /// automatically when it has caught up: wait until [`Status::voters`] contains it before you
-    /// stop another member.
+    /// The new member starts as a non-voting learner and is promoted once it has caught up. Wait
+    /// for it to appear in [`Status::voters`] before stopping another member.
     ///
     /// # Errors
     ///
@@ -157,11 +159,10 @@ impl<S: StateMachine> Raft<S> {
         self.change_members(MemberChange::Add { id, context }).await
     }
 
-    /// Removes a member. Returns the log index of the change. Works on all members.
+    /// Removes a member and returns the log index of the change. This works on any member.
     ///
-    /// If the leader removes itself, the others need an election. To avoid it,
-    /// [transfer](Self::transfer_leadership) the leadership first, and let the new leader remove
-    /// this member.
+    /// Removing the leader forces an election. To avoid that,
+    /// [transfer leadership](Self::transfer_leadership) first.
     ///
     /// # Errors
     ///
@@ -171,8 +172,9 @@ impl<S: StateMachine> Raft<S> {
         self.change_members(MemberChange::Remove { id }).await
     }
 
-    /// Transfers the leadership. Returns when the other member leads, or without success after
-    /// twice the election timeout, or longer if the disk is slow.
+    /// Tries to transfer leadership to `to`, and waits until it has taken over. Gives up after two
+    /// election timeouts (longer on a slow disk), so check [`status`](Self::status) for the
+    /// outcome.
     pub async fn transfer_leadership(&self, to: MemberId) {
         let (reply, limit) = oneshot::channel();
         let request = Request::TransferLeadership { to, reply };
@@ -186,8 +188,8 @@ impl<S: StateMachine> Raft<S> {
         let _ = timeout(limit, leads).await;
     }
 
-    /// Waits until this member has applied all commands that were confirmed before the call. Works
-    /// on all members.
+    /// Waits until this member has applied every command committed before the call, which makes a
+    /// subsequent [`with`](Self::with) a linearizable read. This works on any member.
     ///
     /// # Errors
     ///
@@ -196,7 +198,7 @@ impl<S: StateMachine> Raft<S> {
         self.request(|reply| Request::Read { reply }).await
     }
 
-    /// The present state with its position in the log, for a backup; see
+    /// Takes a snapshot of the current state as a backup; see
     /// [`SoleMember::restore`](crate::SoleMember::restore).
     ///
     /// # Errors
@@ -206,16 +208,17 @@ impl<S: StateMachine> Raft<S> {
         self.request(|reply| Request::Snapshot { reply }).await
     }
 
-    /// The cluster from the point of view of this member. The receiver is notified of changes.
+    /// Returns a receiver that tracks this member's view of the cluster.
     ///
-    /// When a proposal, a change of the members or a read barrier has succeeded at this member, the
-    /// status includes its log entry.
+    /// By the time a proposal, membership change or read barrier succeeds on this member, the
+    /// status reflects its log entry.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
-    /// Reads the state machine. No command is applied while `read` runs, so it must be fast.
+    /// Reads the local state, which may be stale without a [`read_barrier`](Self::read_barrier).
+    /// Keep `read` short, because no commands are applied while it runs.
     pub fn with<R>(&self, read: impl FnOnce(&S) -> R) -> R {
         read(&self.shared.state_machine())
     }
@@ -226,8 +229,8 @@ impl<S: StateMachine> Raft<S> {
         let _ = applied.wait_for(|applied| *applied >= index).await;
     }
 
-    /// Stops the member. Pending writes are completed and the log is closed when this returns,
-    /// unless the disk does not answer for 20 s.
+    /// Stops the member, waiting for pending writes to finish and the log to close. Gives up on an
+    /// unresponsive disk after 20 s.
     pub async fn shutdown(&self) {
         let (reply, stopped) = oneshot::channel();
         if self.requests.send(Request::Stop { reply }).is_ok() {
@@ -235,32 +238,31 @@ impl<S: StateMachine> Raft<S> {
         }
     }
 
-    /// The error that has stopped this member.
+    /// The error that stopped this member, if any.
     #[must_use]
     pub fn fatal_error(&self) -> Option<FatalError> {
         self.shared.fatal_error.get().cloned()
     }
 
-    /// Counters since the start.
+    /// Returns the cumulative counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
         *lock(&self.shared.stats)
     }
 
-    /// Whether the disk or the state machine of this member is slow, hangs or is full.
+    /// Reports whether this member is being held up by its disk or its state machine.
     #[must_use]
     pub fn health(&self) -> Health {
         *lock(&self.shared.health)
     }
 
-    /// The number of messages that [`receive`](Self::receive) has dropped because too many were
-    /// waiting.
+    /// The number of messages that [`receive`](Self::receive) dropped because its queue was full.
     #[must_use]
     pub fn dropped_messages(&self) -> usize {
         self.shared.dropped_messages.load(Ordering::Relaxed)
     }
 
-    /// A member that has stopped needs no input.
+    /// Sends an input to the driver, or discards it if the member has stopped.
     fn send_input(&self, input: Input) {
         let _ = self.requests.send(Request::Input(input));
     }
@@ -303,14 +305,16 @@ impl<S: StateMachine> Raft<S> {
             }
             waited += interval;
 
-            // Most requests need no disk at this member, so they get some time even if it hangs.
+            // Most requests can complete without the local disk, so give them a chance even if it
+            // is hung.
             let health = self.health();
             let hangs = health.disk_wait.max(health.apply_wait) >= interval * 10;
             if hangs && waited >= interval * 3 {
                 return Err(ProposeError::Hanging);
             }
 
-            // The consensus gives up first, because it knows whether a proposal was sent.
+            // This is only a backstop. Let `Consensus` time out first, because it can tell whether
+            // the proposal was ever sent.
             if waited.saturating_sub(health.write_time * 4 + interval) > self.proposal_timeout {
                 return Err(ProposeError::Timeout);
             }

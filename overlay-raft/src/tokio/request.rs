@@ -1,4 +1,4 @@
-//! What the handles and the driver share.
+//! Types shared between the handles and the driver.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,7 +14,7 @@ use crate::{
     ApplyError, Health, MemberChange, MemberId, ProposeError, RestoreError, Snapshot, StoreError,
 };
 
-/// The result of a command that is committed and applied at this member.
+/// The result of a command that has been committed and applied locally.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Applied {
     /// Its index in the log.
@@ -23,14 +23,14 @@ pub struct Applied {
     pub reply: Vec<u8>,
 }
 
-/// The error that has stopped a member.
+/// An error that forced a member to stop.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FatalError {
-    /// The disk failed. Unwritten proposals were not confirmed.
+    /// The log store failed. This member has not acknowledged anything that it could not write.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The state machine rejected a snapshot of the leader.
+    /// The state machine rejected a snapshot from the leader.
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// The state machine cannot apply a command.
@@ -39,14 +39,14 @@ pub enum FatalError {
     /// The state machine or the store has panicked, with this message.
     #[error("the state machine or the store has panicked: {0}")]
     Panic(String),
-    /// The log lacks entries that this member has confirmed earlier; see
+    /// Entries that this member once acknowledged are missing from its log; see
     /// [`Event::LogLost`](crate::Event::LogLost).
     #[error("{LOG_LOST}")]
     LogLost,
 }
 
 impl FatalError {
-    /// Whether this member needs the log of the others, as a new member.
+    /// Whether the log is unusable, so that this member has to rejoin as a new one.
     #[must_use]
     pub fn is_log_lost(&self) -> bool {
         match self {
@@ -57,7 +57,8 @@ impl FatalError {
     }
 }
 
-/// Calls code of the application. After a panic the member stops, so nothing uses what it has left.
+/// Calls application code and turns a panic into a fatal error. Asserting unwind safety is fine
+/// because the member then stops.
 pub(super) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, FatalError> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| FatalError::Panic(message_of(&*panic)))
 }
@@ -68,7 +69,7 @@ fn message_of(panic: &(dyn Any + Send)) -> String {
     formatted.or(literal).unwrap_or("no message").to_owned()
 }
 
-/// A request of a handle to the driver.
+/// A request from a handle to the driver.
 pub(super) enum Request {
     ProposeAsLeader {
         command: Bytes,
@@ -85,11 +86,11 @@ pub(super) enum Request {
     Read {
         reply: Reply<u64>,
     },
-    /// The present state, for a backup.
+    /// Take a snapshot for a backup.
     Snapshot {
         reply: Reply<Snapshot>,
     },
-    /// The reply is the time after which the transfer has failed.
+    /// The reply tells the caller how long to wait for the transfer.
     TransferLeadership {
         to: MemberId,
         reply: oneshot::Sender<Duration>,

@@ -19,20 +19,19 @@ use crate::{
 /// How a member starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Start {
-    /// As the first member of a new cluster. It becomes the leader at once. The store must be
-    /// empty.
+    /// Found a new cluster and become its leader. The store must be empty.
     ///
-    /// Use it only when an operator asks for a new cluster, never because the store is empty: a
-    /// member that has lost its disk would create a second cluster and confirm commands that the
-    /// first one does not have.
+    /// Do this only at an operator's request, never just because the store is empty. Otherwise a
+    /// member that has lost its disk would start a second cluster and accept writes that the real
+    /// one never sees.
     Bootstrap {
-        /// The context of this member for the others, for instance its address.
+        /// This member's context, typically the address at which the others reach it.
         context: Vec<u8>,
     },
-    /// As a new member, which [joins](Raft::join) or is [added](Raft::add_member). The store must be
-    /// empty, and the id must never have been used before.
+    /// Start as a new member that will [join](Raft::join) or be [added](Raft::add_member). The
+    /// store must be empty, and the id must not have been used before.
     Join,
-    /// With the stored state, after a restart.
+    /// Resume from the stored state after a restart.
     Resume,
 }
 
@@ -54,27 +53,27 @@ pub enum StartError {
         "the store contains the log of a member already; resume this member, or use another store"
     )]
     NotEmpty,
-    /// The log of this member does not exist any more. Without it, the member could elect a leader
-    /// that lacks committed entries.
+    /// There is no log to resume from. Continuing without it could help elect a leader that lacks
+    /// committed entries.
     #[error("{LOG_LOST}")]
     LogLost,
     /// The context or the first snapshot is larger than its limit.
     #[error("{object} has {len} bytes; the limit is {max} bytes")]
     TooLarge {
-        /// The object.
+        /// What was too large.
         object: &'static str,
         /// Its size in bytes.
         len: usize,
         /// The limit in bytes.
         max: usize,
     },
-    /// The function was called outside of a tokio runtime.
+    /// The function was called outside a tokio runtime.
     #[error("this function must be called in a tokio runtime")]
     NoRuntime,
 }
 
-/// Starts a member that stores its log in this directory, in a [`RedbLog`](crate::RedbLog). Each
-/// member needs its own directory. Otherwise like [`start_with_store`].
+/// Like [`start_with_store`], with a [`RedbLog`](crate::RedbLog) in `dir`. Each member needs its
+/// own directory.
 ///
 /// # Errors
 ///
@@ -91,8 +90,8 @@ pub fn start<S: StateMachine>(
 
 /// Starts a member with any [`LogStore`].
 ///
-/// Must be called in a tokio runtime. Returns after the log was read. The receiver contains the
-/// messages for the other members. It must be read all the time, because its length is unlimited.
+/// This must be called within a tokio runtime, and blocks while it reads the log. The returned
+/// receiver yields the messages for other members; it is unbounded, so keep draining it.
 ///
 /// # Errors
 ///
@@ -117,7 +116,7 @@ pub fn start_with_store<S: StateMachine>(
     let seed = random(&config);
     let mut consensus = Consensus::new(config, state, Instant::now(), seed)?;
     if is_restored {
-        // The first output is to restore the snapshot, which is done already.
+        // Discard the initial `Restore` action, since we have already restored the snapshot.
         let _ = consensus.poll_output();
     }
 
@@ -126,7 +125,8 @@ pub fn start_with_store<S: StateMachine>(
     let (request_sender, requests) = mpsc::unbounded_channel();
     let (outgoing_sender, outgoing) = mpsc::unbounded_channel();
 
-    // The entries that `consensus` has applied are still in its outputs.
+    // Start from 0, because the entries that `consensus` counts as applied have not reached the
+    // state machine yet.
     let first_status = Status {
         applied: 0,
         ..consensus.status()
@@ -162,7 +162,7 @@ pub fn start_with_store<S: StateMachine>(
     Ok((raft, outgoing))
 }
 
-/// The state to start with. It is on disk when this returns.
+/// Loads the stored state, or creates and saves a new one.
 fn initial_state<S: StateMachine>(
     config: &Config,
     store: &mut impl LogStore,
@@ -182,7 +182,7 @@ fn initial_state<S: StateMachine>(
         }
     };
 
-    // Also for a new member: without a log, it could not resume.
+    // Save even a joining member's empty state, or a restart would mistake it for a lost log.
     store.save(&[Persist {
         id: PersistId(0),
         hard_state: state.hard_state,
@@ -193,7 +193,7 @@ fn initial_state<S: StateMachine>(
     Ok(state)
 }
 
-/// Different for each call.
+/// Returns a random number, relying on every `RandomState` being keyed differently.
 fn random(config: &Config) -> u64 {
     RandomState::new().hash_one(config.id)
 }

@@ -1,12 +1,12 @@
-//! Connections between the members over TCP (feature `tcp`).
+//! The TCP transport.
 //!
 //! ```text
 //!  messages of this member ──▶ one task per receiver ── connection ──▶ Raft::receive there
 //!  Raft::receive ◀── one task per connection ◀── connection ── other members
 //! ```
 //!
-//! Each message is preceded by its length, four bytes in network byte order. Snapshots have a
-//! connection of their own, so that heartbeats need not wait for them.
+//! Messages are framed with a four-byte big-endian length. Snapshots use a separate connection, so
+//! that they cannot hold up heartbeats.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,11 +27,11 @@ use super::Raft;
 use super::tls::Tls;
 use crate::{MAX_MESSAGE_LEN, MemberId, StateMachine, Transmit};
 
-/// Connects a member with the others over TCP. The context of each member must be its address, such
-/// as `10.0.0.1:7000` or `db1.example:7000`.
+/// Carries messages between members over TCP. Each member's context must be its address, such as
+/// `10.0.0.1:7000` or `db1.example:7000`.
 ///
-/// Without [`with_tls`](Self::with_tls), everyone who can connect to the port can change the
-/// cluster: use it only in a trusted network.
+/// Without [`with_tls`](Self::with_tls), anyone who can reach the port can take over the cluster,
+/// so only omit it on a trusted network.
 ///
 /// ```
 /// # use overlay_raft::{ApplyError, Config, MemberId, RestoreError, StateMachine};
@@ -86,7 +86,7 @@ struct Connection {
 }
 
 impl TcpTransport {
-    /// A transport without encryption. Other members connect to `listener`.
+    /// Creates an unencrypted transport that accepts connections on `listener`.
     #[must_use]
     pub fn new(listener: TcpListener) -> Self {
         Self {
@@ -95,8 +95,7 @@ impl TcpTransport {
         }
     }
 
-    /// Encrypts all connections, and accepts only members with a certificate. All members must do
-    /// this.
+    /// Requires mutual TLS on all connections. Every member must enable this.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(mut self, tls: Tls) -> Self {
@@ -104,8 +103,8 @@ impl TcpTransport {
         self
     }
 
-    /// Transports messages until the member [stops](Raft::shutdown). `outgoing` is the receiver
-    /// that [`start`](super::start) has returned. Dropping the future closes all connections.
+    /// Runs the transport until the member [stops](Raft::shutdown). `outgoing` is the receiver
+    /// returned by [`start`](super::start). Dropping the future closes all connections.
     pub async fn run<S: StateMachine>(
         self,
         raft: Raft<S>,
@@ -159,7 +158,7 @@ fn queue_message(
         && connection.addr == *context
     {
         match connection.queue.try_send(message.clone()) {
-            // Raft repeats what does not fit into the queue.
+            // Dropping a message is safe, because Raft retransmits.
             Ok(()) | Err(TrySendError::Full(_)) => return None,
             Err(TrySendError::Closed(_)) => {}
         }
@@ -186,7 +185,7 @@ struct Connector {
 }
 
 impl Connector {
-    /// Sends the messages of the queue until it is closed, or nothing was sent for
+    /// Sends queued messages, reconnecting as needed, until the queue closes or stays empty for
     /// [`IDLE_TIMEOUT`].
     async fn send_messages<S: StateMachine>(self, raft: Raft<S>, mut queue: mpsc::Receiver<Bytes>) {
         while let Ok(Some(first)) = timeout(IDLE_TIMEOUT, queue.recv()).await {
@@ -203,7 +202,7 @@ impl Connector {
             }
             raft.report_unreachable(self.to);
 
-            // The queued messages will be outdated after the pause.
+            // Discard the backlog, which will be stale by the time we reconnect.
             while queue.try_recv().is_ok() {}
             sleep(RETRY_INTERVAL).await;
         }
@@ -226,7 +225,7 @@ impl Connector {
     }
 }
 
-/// Returns without an error if the queue is closed, or nothing was sent for [`IDLE_TIMEOUT`].
+/// Writes messages until the queue closes or stays empty for [`IDLE_TIMEOUT`].
 async fn write_messages(
     stream: Box<dyn ByteStream>,
     first: Bytes,
@@ -241,7 +240,7 @@ async fn write_messages(
         writer.write_u32(len).await?;
         writer.write_all(&message).await?;
 
-        // Messages that are queued together share packets.
+        // Only flush once the queue is empty, so that consecutive messages share packets.
         if let Ok(next) = queue.try_recv() {
             message = next;
             continue;
@@ -278,7 +277,7 @@ async fn receive_messages<S: StateMachine>(
             return Err(io::ErrorKind::InvalidData.into());
         }
 
-        // Memory is allocated as the bytes arrive, because the length is untrusted.
+        // The length is untrusted, so grow the buffer as data arrives instead of preallocating.
         let mut message = Vec::new();
         (&mut reader)
             .take(len.into())
@@ -288,9 +287,9 @@ async fn receive_messages<S: StateMachine>(
     }
 }
 
-/// Small messages are sent at once. The connection fails when the other member is silent for
-/// [`PEER_TIMEOUT`]; otherwise TCP would repeat lost packets after minutes only, also when the
-/// network works again.
+/// Disables Nagle's algorithm and fails the connection after [`PEER_TIMEOUT`] of silence. Without
+/// the timeout, TCP's retransmission backoff could stall it for minutes after a partition has
+/// healed.
 fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -300,11 +299,11 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Connections of each direction.
+/// The connection limit in each direction.
 const MAX_CONNECTIONS: usize = 256;
-/// Messages for one member that are not sent yet.
+/// The length of each connection's send queue.
 const MAX_QUEUED_MESSAGES: usize = 1024;
-/// For the connection and its TLS handshake.
+/// Covers both the TCP and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a failed connection.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);

@@ -12,8 +12,8 @@ use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebP
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// Mutual TLS for [`TcpTransport`](super::TcpTransport): both ends of a connection must have a
-/// certificate that is issued by the same authority for the same name.
+/// Mutual TLS for [`TcpTransport`](super::TcpTransport). Both ends must present a certificate from
+/// the same CA that is valid for the cluster's name.
 #[derive(Clone)]
 pub struct Tls {
     connector: TlsConnector,
@@ -21,14 +21,14 @@ pub struct Tls {
     name: ServerName<'static>,
 }
 
-/// Why certificates, key or name cannot be used.
+/// Why the TLS configuration is invalid.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// A certificate is invalid, or the key does not belong to it.
     #[error("invalid certificate or key: {0}")]
     Certificate(#[from] rustls::Error),
-    /// The certificate of the authority is invalid.
+    /// The CA certificate is invalid.
     #[error("invalid certificate of the authority: {0}")]
     Authority(#[from] VerifierBuilderError),
     /// The name is not a DNS name.
@@ -37,9 +37,11 @@ pub enum TlsError {
 }
 
 impl Tls {
-    /// `name` identifies the cluster, for instance `raft.example`: the certificates of all members
-    /// contain it as a DNS name, in addition to any others. It need not be in the DNS. `chain`
-    /// begins with the certificate of this member, which must be valid for servers and clients.
+    /// Creates the configuration from a CA certificate and this member's certificate chain and key.
+    ///
+    /// `name` identifies the cluster, for example `raft.example`. Every member's certificate must
+    /// list it as a DNS name, but it does not have to resolve. `chain` starts with this member's
+    /// certificate, which must allow both server and client authentication.
     ///
     /// # Errors
     ///
@@ -90,7 +92,8 @@ impl Tls {
     ) -> io::Result<server::TlsStream<TcpStream>> {
         let stream = self.acceptor.accept(stream).await?;
 
-        // The handshake has checked only the issuer of the client's certificate, not its name.
+        // The handshake only verified who issued the client's certificate. Check the name too, or
+        // any certificate from the same CA would be accepted.
         let (_, connection) = stream.get_ref();
         let chain = connection.peer_certificates().unwrap_or_default();
         let leaf = chain.first().ok_or(io::ErrorKind::PermissionDenied)?;

@@ -1,4 +1,4 @@
-//! The leader, which appends each forwarded proposal once.
+//! The leader's side of forwarding, which deduplicates retransmitted proposals.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +17,14 @@ pub(crate) struct Inbox {
 
 #[derive(Debug, Default)]
 struct Accepted {
-    /// Lower numbers are late copies.
+    /// The proposer's oldest outstanding proposal. Anything below it is a late duplicate.
     oldest: u64,
     numbers: BTreeSet<u64>,
 }
 
 impl Inbox {
-    /// Whether the proposal is new. If there is no room, the proposer repeats it later.
+    /// Records a proposal and returns whether it should be appended. Dropping one for lack of room
+    /// is safe, because the proposer retransmits it.
     fn accept(&mut self, forward: &Forward) -> bool {
         if self.term != forward.term {
             self.term = forward.term;
@@ -75,8 +76,8 @@ impl Consensus {
         }
     }
 
-    /// Tells the proposer that its proposal is not in the log, unless the reason is temporary. Then
-    /// a later copy is accepted.
+    /// Tells the proposer that its proposal was rejected. For temporary errors we stay silent
+    /// instead, and accept a later retransmission.
     pub(crate) fn refuse_forward(
         &mut self,
         to: MemberId,
@@ -100,7 +101,7 @@ impl Consensus {
     }
 }
 
-/// Starts of members in one term that have forwarded proposals.
+/// The most proposers tracked per term. A member counts again after each restart.
 const MAX_RUNS: usize = 65_536;
-/// How far a proposal may be ahead of the oldest one of its member.
+/// How far a proposal's number may be ahead of its proposer's oldest outstanding one.
 const WINDOW: u64 = 1 << 20;

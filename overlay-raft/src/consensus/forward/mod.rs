@@ -1,9 +1,11 @@
-//! Proposals at any member. They wait for a leader, are sent to it, and are applied exactly once.
+//! Lets any member propose, by forwarding to the leader without ever applying a proposal twice.
 //!
-//! A proposal is sent for one term, and its entry contains its [`Origin`]. The leader of that term
-//! appends each origin once, so the proposer can repeat it at will. The proposer reads the result
-//! from its own log: either it applies the entry, or it applies an entry of a later term first.
-//! Then the proposal can never be committed, and it is sent to the next leader.
+//! A forwarded proposal is valid for one term and carries a unique [`Origin`]. That term's leader
+//! appends each origin at most once, so the proposer can retransmit freely.
+//!
+//! The proposer learns the outcome from its own log. Either its entry appears, or an entry from a
+//! later term appears first. In that case the proposal can never be committed, so it is safe to
+//! send it to the new leader.
 
 mod leader;
 mod proposer;

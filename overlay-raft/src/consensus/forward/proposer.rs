@@ -1,4 +1,4 @@
-//! The member at which a proposal was made.
+//! The proposer's side of forwarding: queueing, retransmission and matching results.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +8,20 @@ use crate::output::{Action, Output, ProposalId};
 use crate::wire::{Forward, Proposal, Traffic, encode_forward};
 use crate::{MemberId, ProposeError};
 
-/// The proposals of this member that have no result yet, by their numbers.
+/// This member's outstanding proposals, keyed by number.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     /// [`Origin::run`] of these proposals.
     run: u64,
     next_number: u64,
-    /// Those that no leader can commit at present.
+    /// Proposals waiting for a leader. No copy of them can currently be committed.
     unsent: BTreeMap<u64, Pending>,
-    /// Those that were sent to the leader of `term`.
+    /// Proposals sent to the leader of `term`.
     sent: BTreeMap<u64, Pending>,
     term: u64,
 }
 
-/// All times are ticks.
+/// An outstanding proposal. All times are in ticks.
 #[derive(Debug)]
 struct Pending {
     /// `None` if no caller waits for the result.
@@ -42,7 +42,8 @@ impl Outbox {
         }
     }
 
-    /// The number of a sent change. Changes need no origin: two equal ones have the effect of one.
+    /// Finds a sent membership change by its content. Changes are idempotent, so their entries
+    /// carry no origin.
     fn number_of(&self, change: &MemberChange) -> Option<u64> {
         let wanted = Proposal::Change(change.clone());
         let (number, _) = self.sent.iter().find(|(_, it)| it.proposal == wanted)?;
@@ -67,7 +68,8 @@ impl Consensus {
         self.outbox.next_number += 1;
     }
 
-    /// A new member asks this one to add it. It repeats that until it is a member.
+    /// Proposes adding a member that has asked to join. The request is repeated until it succeeds,
+    /// so duplicates are ignored.
     pub(crate) fn handle_join(&mut self, id: MemberId, context: Vec<u8>) {
         let is_known = self.membership.members.contains_key(&id);
         let proposal = Proposal::Change(MemberChange::Add { id, context });
@@ -80,7 +82,7 @@ impl Consensus {
         }
     }
 
-    /// Sends the proposals that wait for a leader.
+    /// Sends the waiting proposals if there is a leader.
     pub(crate) fn send_forwards(&mut self) {
         if self.outbox.unsent.is_empty() {
             return;
@@ -98,7 +100,7 @@ impl Consensus {
         }
     }
 
-    /// Called in each tick: gives up old proposals, and repeats those that may have been lost.
+    /// Expires old proposals and retransmits those that may have been lost. Called on every tick.
     pub(crate) fn repeat_forwards(&mut self) {
         let timeout = self.config.proposal_ticks() + self.slow_disk_ticks();
         let now = self.ticks;
@@ -124,11 +126,12 @@ impl Consensus {
         }
     }
 
-    /// Called for each applied entry. Returns the proposal of this member that has become it.
+    /// Matches an applied entry against our outstanding proposals and returns the one it completes.
     pub(crate) fn take_forward(&mut self, entry: &Entry) -> Option<ProposalId> {
         let outbox = &mut self.outbox;
         if entry.term > outbox.term {
-            // Terms never decrease in the log, so no entry of the former leader can follow.
+            // Terms never decrease along the log, so whatever we sent to the old leader can no
+            // longer be committed and is safe to resend.
             outbox.unsent.append(&mut outbox.sent);
         }
         if entry.term != outbox.term {
@@ -146,7 +149,7 @@ impl Consensus {
         outbox.sent.remove(&number)?.id
     }
 
-    /// The leader of `term` does not append a proposal.
+    /// Fails a proposal that the leader of `term` has rejected.
     pub(crate) fn handle_refusal(&mut self, term: u64, origin: Origin, error: ProposeError) {
         if origin.run == self.outbox.run
             && term == self.outbox.term
@@ -156,15 +159,17 @@ impl Consensus {
         }
     }
 
-    /// A snapshot has replaced entries, so the results of the sent proposals are unknown.
+    /// Fails all sent proposals when their outcome can no longer be read from the log, for example
+    /// because a snapshot has skipped over their entries.
     pub(crate) fn fail_sent_forwards(&mut self) {
         for pending in std::mem::take(&mut self.outbox.sent).into_values() {
             self.fail_forward(&pending, ProposeError::LeadershipLost);
         }
     }
 
-    /// This member was removed and gets no more entries.
+    /// Settles all proposals after this member's removal, since it will receive no more entries.
     pub(crate) fn end_forwards(&mut self) {
+        // If we asked to be removed, that proposal has evidently succeeded.
         let id = self.config.id;
         if let Some(number) = self.outbox.number_of(&MemberChange::Remove { id })
             && let Some(removal) = self.outbox.sent.remove(&number)
@@ -185,8 +190,8 @@ impl Consensus {
         }
     }
 
-    /// The leader, once this member has applied an entry of its term. Then the proposals for
-    /// earlier leaders have their results, and this member needs no snapshot.
+    /// Returns the leader once we have applied an entry from its term. By then, all proposals sent
+    /// to earlier leaders are settled and we have caught up without needing a snapshot.
     fn leader_for_forwards(&self) -> Option<MemberId> {
         let engine = &self.engine.raft;
         if self.term_of(self.applied) != Some(engine.term) {
@@ -202,7 +207,7 @@ impl Consensus {
             return;
         };
 
-        // The pauses grow, because a busy leader needs no further copies.
+        // Back off as the proposal ages, since more copies would only burden a busy leader.
         let pause = u64::from(self.config.heartbeat_ticks) * 3 + (self.ticks - pending.since) / 4;
         pending.repeat_at = self.ticks + pause;
 
@@ -230,11 +235,11 @@ impl Consensus {
     }
 }
 
-/// The proposal with the lowest number is the oldest.
+/// Removes the oldest proposal, which has the lowest number, if it has timed out.
 fn pop_expired(pending: &mut BTreeMap<u64, Pending>, now: u64, timeout: u64) -> Option<Pending> {
     let oldest = pending.first_entry()?;
     (now - oldest.get().since >= timeout).then(|| oldest.remove())
 }
 
-/// New members that one member adds at the same time.
+/// The most join requests that a member forwards concurrently.
 const MAX_JOINS: usize = 16;
