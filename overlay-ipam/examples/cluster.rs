@@ -1,4 +1,4 @@
-//! Networks and addresses of a small cluster, with some typical errors.
+//! Allocates networks and addresses for a small cluster, and runs into some typical errors.
 #![expect(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
@@ -8,16 +8,16 @@ use overlay_ipam::{AddressRequest, Command, Ipam, Owner, Reply, SubnetRequest};
 fn main() -> Result<(), Box<dyn Error>> {
     let mut ipam = Ipam::default();
 
-    // Without a request, a network gets the next free /24 of 10.0.0.0/8.
+    // By default, a network is assigned the next free /24 in 10.0.0.0/8.
     apply(&mut ipam, 0, &create("ingress", vec![]));
     apply(&mut ipam, 0, &create("web", vec![]));
 
-    // The host bits of the subnet are cleared. The second network overlaps the first one.
+    // Host bits in a requested subnet are cleared. The second request fails because it overlaps.
     let small = subnet("172.19.0.1/29")?;
     apply(&mut ipam, 0, &create("small", vec![small.clone()]));
     apply(&mut ipam, 0, &create("other", vec![small]));
 
-    // A service and its first task get their addresses together, or none.
+    // The addresses of a service and its first task are allocated atomically.
     let task = Owner::Task("web.1".into());
     let vip = Owner::Vip("web".into());
     let requests = vec![request("web", vip), request("web", task.clone())];
@@ -27,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // A repeated command returns the same leases, so it is safe to retry.
     apply(&mut ipam, 1_000, &acquire);
 
-    // The address of a stopped task is in quarantine for 30 seconds.
+    // A stopped task's address is quarantined for 30 seconds, so only the second attempt succeeds.
     apply(&mut ipam, 2_000, &Command::ReleaseOwner { owner: task });
     let mut same_addr = request("web", Owner::Task("web.2".into()));
     same_addr.addrs = vec!["10.0.1.3".parse()?];
@@ -44,7 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         apply(&mut ipam, 40_000, &Command::Acquire { requests });
     }
 
-    // The full network grows in place. No address changes.
+    // Grow the full network in place, keeping all existing addresses.
     let grow = Command::GrowNetwork {
         network: "small".into(),
         subnet: subnet("172.19.0.0/28")?,

@@ -13,7 +13,7 @@ pub(crate) fn from_addr(addr: IpAddr) -> u128 {
     }
 }
 
-/// The address with this number; too large numbers become the last IPv4 address.
+/// Converts a number to an address, saturating if it is too large for IPv4.
 pub(crate) fn to_addr(ip_version: IpVersion, bits: u128) -> IpAddr {
     match ip_version {
         IpVersion::V4 => Ipv4Addr::from_bits(u32::try_from(bits).unwrap_or(u32::MAX)).into(),
@@ -21,7 +21,7 @@ pub(crate) fn to_addr(ip_version: IpVersion, bits: u128) -> IpAddr {
     }
 }
 
-/// The prefix of this length that contains the address; a `len` that is too large means a single
+/// The prefix of length `len` that contains the address. An oversized `len` yields a single
 /// address.
 pub(crate) fn to_net(ip_version: IpVersion, bits: u128, len: u8) -> IpNet {
     let addr = to_addr(ip_version, bits);

@@ -6,69 +6,72 @@ use ipnet::IpNet;
 
 use crate::{NetworkKey, Owner, OwnerKey, PoolSpec};
 
-/// One entry of the replicated log. It is carried out completely or not at all.
+/// A change to the IPAM state, typically one entry of a replicated log. Each is applied atomically.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Command {
-    /// Creates a network with its subnets; answered by [`Reply::Subnets`](crate::Reply::Subnets).
-    /// Without requests the network gets one subnet from the pools.
+    /// Creates a network and returns [`Reply::Subnets`](crate::Reply::Subnets). If `subnets` is
+    /// empty, one subnet is allocated from the pools.
     CreateNetwork {
         network: NetworkKey,
         subnets: Vec<SubnetRequest>,
     },
-    /// Adds addresses to a network; answered by [`Reply::Subnets`](crate::Reply::Subnets) with all
-    /// its subnets.
+    /// Adds address space to a network and returns all its subnets as
+    /// [`Reply::Subnets`](crate::Reply::Subnets).
     ///
-    /// If the requested prefix contains one of the network's subnets, that subnet grows in place:
-    /// all leases stay, and so does the range unless the request names another one. Otherwise the
-    /// network gets one more subnet, which is used when the earlier ones are full. Requesting a
-    /// subnet that the network already has is not an error.
+    /// If the requested prefix contains an existing subnet, that subnet grows in place, keeping its
+    /// leases and (unless the request overrides it) its range. Otherwise the prefix becomes an
+    /// additional subnet, used once the earlier ones are full. Requesting an existing subnet has no
+    /// effect.
     GrowNetwork {
         network: NetworkKey,
         subnet: SubnetRequest,
     },
     /// Releases all subnets and all leases of a network.
     DeleteNetwork { network: NetworkKey },
-    /// Allocates addresses, all or none; answered by [`Reply::Leases`](crate::Reply::Leases). An
-    /// owner that already has a lease in the network gets the same lease again, even if it requests
-    /// another address.
+    /// Allocates addresses for all requests or none, and returns
+    /// [`Reply::Leases`](crate::Reply::Leases).
+    ///
+    /// This is idempotent: an owner that already has a lease in the network receives it again, even
+    /// if it asks for a different address.
     Acquire { requests: Vec<AddressRequest> },
-    /// Releases the addresses of an owner in one network if the generation is that of its lease;
-    /// otherwise it does nothing and is not an error.
+    /// Releases an owner's addresses in one network. The command is ignored unless `generation`
+    /// matches the lease, so that a delayed release cannot cancel a newer one.
     Release {
         network: NetworkKey,
         owner: Owner,
         generation: u64,
     },
-    /// Releases the addresses of an owner in all networks; never an error.
+    /// Releases an owner's addresses in all networks. This never fails.
     ReleaseOwner { owner: Owner },
-    /// Ends the quarantine of an address that was released with this
-    /// [release sequence](crate::Ipam::release_seq); otherwise it does nothing and is not an error.
-    /// Use it only to give the address back to its last holder, for which stale entries are correct.
+    /// Lifts an address's quarantine early, provided that its
+    /// [release sequence](crate::Ipam::release_seq) matches. Use this only to return the address to
+    /// its previous holder, for which any leftover state on the nodes is still correct.
     EndQuarantine {
         network: NetworkKey,
         addr: IpAddr,
         release_seq: u64,
     },
-    /// Replaces the prefixes of a node that new subnets must not overlap, for instance its on-link
-    /// routes and name servers. Default routes are ignored; existing networks stay.
+    /// Sets the prefixes that a node already uses and that new subnets must avoid, such as its
+    /// on-link routes and DNS servers. Default routes are ignored, and existing networks are
+    /// unaffected.
     SetExclusions {
         node: OwnerKey,
         prefixes: Vec<IpNet>,
     },
-    /// Adds a pool. Adding a pool that exists is not an error.
+    /// Adds a pool, unless it already exists.
     AddPool { pool: PoolSpec },
-    /// Takes no new subnets from a pool any more. Existing networks stay. A pool that does not
-    /// exist is not an error.
+    /// Stops allocating from a pool, if it exists. Existing networks are unaffected.
     DisablePool { base: IpNet },
-    /// Replaces the set of nodes whose acknowledgements can end a quarantine early. A new node has
-    /// acknowledged nothing. Without nodes quarantines end only by time.
+    /// Sets the nodes that must all acknowledge a release for its quarantine to end early. New
+    /// nodes start with nothing acknowledged. If the set is empty, quarantines always run their
+    /// full time.
     SetNodes { nodes: Vec<OwnerKey> },
-    /// A node has removed all state about addresses that were released up to and including this
-    /// [release sequence](crate::Ipam::release_seq). Nodes that are not in the set are ignored.
+    /// Confirms that a node has dropped all state about the addresses released up to and including
+    /// this [release sequence](crate::Ipam::release_seq). Unknown nodes are ignored.
     Ack { node: OwnerKey, release_seq: u64 },
-    /// Only advances the time.
+    /// Advances the clock without changing anything else.
     Tick,
 }
 
@@ -82,35 +85,36 @@ pub enum Command {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SubnetRequest {
-    /// `None` allocates the lowest free subnet of the first pool that has one, IPv4 first.
-    /// `0.0.0.0/N` and `::/N` allocate a subnet of length N from the pools of that IP version (N =
-    /// 0: of the pool's own length). Host bits are cleared and reported in
+    /// The subnet to use, or `None` for the lowest free one in the pools, preferring IPv4.
+    ///
+    /// `0.0.0.0/N` and `::/N` request any free subnet with that IP version and prefix length, where
+    /// a length of 0 means the pool's default. Host bits are cleared, which is reported in
     /// [`Subnet::normalised_from`](crate::Subnet::normalised_from).
     pub subnet: Option<IpNet>,
-    /// Limits dynamic allocation to a part of the subnet. Requests for a certain address may lie
-    /// outside of it.
+    /// Restricts dynamic allocation to part of the subnet. Addresses outside it can still be
+    /// requested explicitly.
     pub range: Option<IpNet>,
-    /// `None` takes the first free address.
+    /// The gateway, or `None` to use the first free address.
     pub gateway: Option<IpAddr>,
-    /// Addresses that are never allocated, by name.
+    /// Named addresses to reserve, as with Docker's `--aux-address`.
     pub aux: BTreeMap<String, IpAddr>,
 }
 
-/// A request for the addresses of an owner in a network.
+/// A request to lease addresses in a network.
 ///
-/// If the network has IPv4 and IPv6 subnets, the owner gets one address of each version, or none.
+/// In a dual-stack network, the owner receives both an IPv4 and an IPv6 address, or neither.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct AddressRequest {
     /// The network.
     pub network: NetworkKey,
-    /// The future owner of the addresses.
+    /// Who will hold the lease.
     pub owner: Owner,
-    /// Exactly these addresses, at most one of each IP version, or the request fails. The others
-    /// are chosen dynamically.
+    /// Specific addresses to lease, at most one per IP version. The request fails if one is
+    /// unavailable. IP versions not listed here are allocated dynamically.
     pub addrs: Vec<IpAddr>,
-    /// Addresses that are not chosen dynamically, because they are meant for other owners. The time
-    /// for a request grows with the number of those that are free.
+    /// Ranges that dynamic allocation must skip because they are meant for other owners. Keep them
+    /// small: the cost grows with the number of free addresses they contain.
     #[cfg_attr(feature = "serde", serde(default))]
     pub avoid: Vec<RangeInclusive<IpAddr>>,
 }

@@ -46,24 +46,25 @@ impl fmt::Display for IpVersion {
 pub struct PoolSpec {
     /// The whole range.
     pub base: IpNet,
-    /// Prefix length of the allocated subnets. If it is shorter than the length of `base`, the pool
-    /// is one subnet.
+    /// The prefix length of allocated subnets. If it is shorter than `base`'s, the whole pool is a
+    /// single subnet.
     pub subnet_len: u8,
 }
 
-/// How long released addresses and subnets stay in quarantine, in milliseconds; 0 = no quarantine.
+/// How long released addresses and subnets are withheld from reuse, in milliseconds. Zero disables
+/// the quarantine.
 ///
-/// A quarantined address is never allocated, even if the network is full; the error says when the
-/// next address is free.
+/// A quarantined address is not allocated even if the network is otherwise full. The error then
+/// says when the next one becomes available.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct QuarantineTimes {
-    /// Addresses of tasks, nodes and static owners. 30 s, as AWS's VPC CNI.
+    /// For task, node and static addresses. Defaults to 30 s, as in the AWS VPC CNI plugin.
     pub address_ms: u64,
-    /// Virtual addresses of services. 60 s, because clients cache them.
+    /// For service VIPs. Defaults to a longer 60 s, because clients cache them.
     pub vip_ms: u64,
-    /// Subnets that came from a pool. 60 s, because hosts may still be removing the old network. A
-    /// request that names a quarantined subnet is granted.
+    /// For subnets. Defaults to 60 s, because hosts may still be tearing down the old network.
+    /// Explicitly requesting a subnet overrides its quarantine.
     pub subnet_ms: u64,
 }
 
@@ -87,8 +88,8 @@ impl Default for QuarantineTimes {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Config {
-    /// Searched in the order of their addresses; a pool inside of another one is ignored.
-    /// 10.0.0.0/8 with subnets of length 24, as Docker Swarm.
+    /// The pools to allocate subnets from, searched in address order. A pool nested in another is
+    /// ignored. Defaults to 10.0.0.0/8 in /24 subnets, as in Docker Swarm.
     pub pools: Vec<PoolSpec>,
     /// Quarantine of released addresses and subnets.
     pub quarantine: QuarantineTimes,

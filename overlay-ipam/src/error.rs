@@ -1,4 +1,4 @@
-//! Errors of commands and snapshots.
+//! Command and snapshot errors.
 
 use std::net::IpAddr;
 
@@ -6,13 +6,13 @@ use ipnet::IpNet;
 
 use crate::{IpVersion, NetworkKey, Owner, OwnerKey, SpecialPurpose};
 
-/// Why a command was refused. Only the time has changed.
+/// Why a command was rejected. Apart from its clock, the state is unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum IpamError {
-    /// The subnet overlaps one of another network, or another subnet of the same request.
+    /// The subnet overlaps an existing subnet, or another one in the same request.
     #[error(
         "{requested} overlaps {subnet} of network {network}{}",
         hint(next_free)
@@ -31,13 +31,13 @@ pub enum IpamError {
         route: IpNet,
         next_free: Option<IpNet>,
     },
-    /// A subnet or pool contains addresses that hosts cannot have.
+    /// A subnet or pool contains addresses that cannot be assigned to hosts.
     #[error("{prefix} cannot be used for networks: it contains {purpose} addresses")]
     SpecialPurpose {
         prefix: IpNet,
         purpose: SpecialPurpose,
     },
-    /// No pool has a free subnet of that length. The first quarantined one is free at `free_at_ms`.
+    /// No pool has a free subnet of that length. The next quarantine expires at `free_at_ms`.
     #[error(
         "no {ip_version} pool has a free subnet{} ({in_use} in use, {quarantined} in quarantine)",
         of_length(prefix_len)
@@ -49,8 +49,8 @@ pub enum IpamError {
         quarantined: usize,
         free_at_ms: Option<u64>,
     },
-    /// The network has no free address. The first quarantined one is free at `free_at_ms`.
-    /// `outside_range` addresses are free, but outside of the range of dynamic allocation.
+    /// The network is full. The next quarantine expires at `free_at_ms`, and `outside_range` counts
+    /// the free addresses that lie outside the dynamic range.
     #[error(
         "network {network} has no free {ip_version} address ({in_use} in use, {quarantined} in quarantine, {reserved} reserved{})",
         free_outside_range(*outside_range)
@@ -67,7 +67,7 @@ pub enum IpamError {
     /// An owner has at most one address of each IP version in a network.
     #[error("two {ip_version} addresses were requested; the limit is one")]
     TwoAddresses { ip_version: IpVersion },
-    /// Another owner has the address.
+    /// The address is leased to another owner.
     #[error("{addr} in network {network} is in use by {holder}{}", hint(next_free))]
     InUse {
         network: NetworkKey,
@@ -86,7 +86,7 @@ pub enum IpamError {
         free_at_ms: u64,
         next_free: Option<IpAddr>,
     },
-    /// It is the network, broadcast or anycast address.
+    /// The address is the subnet's network, broadcast or anycast address.
     #[error("{addr} cannot be assigned: it is the first or last address of {subnet}")]
     Unassignable { addr: IpAddr, subnet: IpNet },
     #[error("{addr} is not in network {network} ({})", list(subnets))]
@@ -122,7 +122,7 @@ pub enum IpamError {
     FixedOwner { network: NetworkKey, owner: Owner },
 }
 
-/// Why bytes are not a valid snapshot.
+/// Why a snapshot could not be restored.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(missing_docs, reason = "the messages describe the variants")]

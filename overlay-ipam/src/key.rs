@@ -1,4 +1,4 @@
-//! Keys of networks and owners.
+//! Identifiers for networks and owners.
 
 use std::{fmt, sync::Arc};
 
@@ -13,12 +13,12 @@ use std::{fmt, sync::Arc};
 pub struct NetworkKey(Arc<str>);
 
 impl NetworkKey {
-    /// Accepts any text. Two keys are equal if their texts are equal.
+    /// Creates a key from any string.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into().into())
     }
 
-    /// The text.
+    /// Returns the key as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -32,8 +32,8 @@ impl fmt::Display for NetworkKey {
 
 /// The name or id of an address owner: a task, a service or a node. Cheap to clone.
 ///
-/// An id of Docker Swarm's form (25 digits of base 36, at most 128 bits) is stored as a number,
-/// which needs no heap memory; any other text is stored as it is.
+/// To save memory, ids in Docker Swarm's format (25 base-36 digits that fit in 128 bits) are stored
+/// inline as numbers. Any other string is stored as is.
 ///
 /// ```
 /// use overlay_ipam::OwnerKey;
@@ -55,7 +55,7 @@ pub(crate) enum KeyRepr {
 }
 
 impl OwnerKey {
-    /// Accepts any text. Two keys are equal if their texts are equal.
+    /// Creates a key from any string.
     pub fn new(text: impl Into<String>) -> Self {
         let text = text.into();
         Self(parse_id(&text).map_or_else(|| KeyRepr::Text(text.into()), KeyRepr::Id))
@@ -88,7 +88,7 @@ impl fmt::Display for OwnerKey {
     }
 }
 
-/// 25 digits of base 36 as a number, if it fits into 128 bits.
+/// Parses a 25-digit base-36 id, provided that it fits in 128 bits.
 fn parse_id(text: &str) -> Option<[u64; 2]> {
     let bytes: &[u8; ID_DIGITS] = text.as_bytes().try_into().ok()?;
 

@@ -1,5 +1,4 @@
-//! IP address management (IPAM) as a deterministic state machine: subnets, addresses and
-//! identifiers for a cluster.
+//! IP address management (IPAM) for a cluster, as a deterministic state machine.
 //!
 //! ```text
 //!   replicated log ── apply(at_ms, Command) ──▶ ┌──────┐ ── Ok(Reply): Subnet, Lease
@@ -7,12 +6,19 @@
 //!   bytes ◀───────────── snapshot, restore ───▶ └──────┘
 //! ```
 //!
-//! Replicas that apply the same commands in the same order have the same state. A released address
-//! goes into [quarantine](QuarantineTimes): it is not allocated again for some time, or until all
-//! nodes have acknowledged that they have removed their state about it. So the next owner does not
-//! get packets for the previous one.
+//! Replicas that apply the same commands in the same order reach the same state, so [`Ipam`] can
+//! sit behind a Raft log. To keep a new owner from receiving its predecessor's traffic, a released
+//! address is [quarantined](QuarantineTimes) until a timeout expires or every node confirms that it
+//! has forgotten the address.
 //!
-//! [`AddrPool`], [`SubnetPool`], [`IdPool`] and [`NumberSet`] can be used alone.
+//! The underlying [`AddrPool`], [`SubnetPool`], [`IdPool`] and [`NumberSet`] also work on their
+//! own.
+//!
+//! # Feature flags
+//!
+//! - `serde`: serialisation of commands, replies, errors and the state itself.
+//!
+//! # Example
 //!
 //! ```
 //! use overlay_ipam::{AddressRequest, Command, Ipam, NetworkKey, Owner, OwnerKey, Reply};

@@ -4,27 +4,27 @@ use std::fmt;
 
 use crate::OwnerKey;
 
-/// The owner of an address. It has at most one address of each IP version in a network.
+/// The holder of a lease. An owner has at most one address per IP version in each network.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Owner {
-    /// The gateway of a subnet, from the creation of the network until its deletion.
+    /// A subnet's gateway, reserved for the lifetime of the network.
     Gateway,
-    /// A service, for its virtual address.
+    /// A service's virtual IP.
     Vip(OwnerKey),
-    /// A node, for its load balancer endpoint.
+    /// A node's load balancer endpoint.
     Node(OwnerKey),
     /// A task or container.
     Task(OwnerKey),
-    /// An object that keeps its address, for instance one replica of a service over several tasks.
+    /// Something whose address outlives individual tasks, such as a replica with a fixed address.
     Static(OwnerKey),
-    /// An address that is in use outside of this allocator. It is named when the network is created
-    /// and stays until the network's deletion.
+    /// A named address that is managed elsewhere, reserved for the lifetime of the network.
     Aux(OwnerKey),
 }
 
 impl Owner {
-    /// Whether the address belongs to the network's definition: it cannot be acquired or released.
+    /// Whether the address is part of the network's definition, and so cannot be acquired or
+    /// released.
     pub fn is_fixed(&self) -> bool {
         matches!(self, Self::Gateway | Self::Aux(_))
     }
@@ -52,7 +52,7 @@ impl Owner {
         }
     }
 
-    /// The opposite of [`kind`](Self::kind) and [`key`](Self::key).
+    /// The inverse of [`kind`](Self::kind) and [`key`](Self::key).
     pub(crate) fn from_kind(kind: u8, key: Option<OwnerKey>) -> Option<Self> {
         match (kind, key) {
             (0, None) => Some(Self::Gateway),

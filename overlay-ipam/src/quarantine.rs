@@ -1,4 +1,4 @@
-//! Quarantine: the time in which a released address, subnet or identifier is not allocated again.
+//! Quarantine, which keeps a released address, subnet or identifier from being reused too soon.
 
 use std::collections::VecDeque;
 
@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 pub struct QuarantineClock {
     /// Time of the last command, in milliseconds.
     pub now_ms: u64,
-    /// All nodes have acknowledged all releases up to and including this sequence number; 0 = none.
+    /// The highest release sequence that every node has acknowledged, or 0 if none.
     pub acked_seq: u64,
 }
 
-/// The end of a quarantine: a time, or earlier the acknowledgements of all nodes.
+/// When a quarantine ends: at a deadline, or earlier if every node acknowledges the release.
 ///
 /// ```
 /// use overlay_ipam::{Quarantine, QuarantineClock};
@@ -25,9 +25,9 @@ pub struct QuarantineClock {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Quarantine {
-    /// Latest end.
+    /// The deadline, in milliseconds.
     pub free_at_ms: u64,
-    /// Number of the release. The quarantine ends earlier if all nodes acknowledge this release.
+    /// The sequence number that nodes must acknowledge to end the quarantine early.
     pub release_seq: u64,
 }
 
@@ -39,8 +39,8 @@ impl Quarantine {
     }
 }
 
-/// Items with quarantines of the same length. Times and sequence numbers only grow, so the first
-/// item is free first.
+/// Items whose quarantines all have the same duration. Because time and sequence numbers only
+/// increase, they expire in FIFO order.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct QuarantineQueue<T> {
     queue: VecDeque<(T, Quarantine)>,
@@ -91,7 +91,7 @@ impl<T: Copy> QuarantineQueue<T> {
         self.queue.retain(|(item, _)| keep(item));
     }
 
-    /// Whether no quarantine ends before the one in front of it.
+    /// Whether the queue is in order of expiry.
     pub(crate) fn is_sorted(&self) -> bool {
         self.queue.iter().is_sorted_by(|(_, a), (_, b)| {
             a.free_at_ms <= b.free_at_ms && a.release_seq <= b.release_seq

@@ -6,14 +6,14 @@ use ipnet::IpNet;
 
 use crate::{NetworkKey, Owner};
 
-/// The reply to a command that was carried out.
+/// The result of a successful command.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Reply {
     /// The subnets of the network, in the order of the requests.
     Subnets(Vec<Subnet>),
-    /// The leases, in the order of the requests; two in a row for a request in a network with IPv4
-    /// and IPv6.
+    /// The leases, in request order. A request in a dual-stack network yields two consecutive
+    /// leases.
     Leases(Vec<Lease>),
     /// The command has no result.
     Done,
@@ -29,7 +29,7 @@ pub struct Subnet {
     pub gateway: IpAddr,
     /// The requested prefix, if host bits had to be cleared.
     pub normalised_from: Option<IpNet>,
-    /// The range of dynamic allocation, if it is limited.
+    /// The part of the subnet used for dynamic allocation, if restricted.
     pub range: Option<IpNet>,
 }
 
@@ -45,8 +45,8 @@ pub struct Lease {
     pub addr: IpAddr,
     /// Prefix length of the subnet that contains the address.
     pub prefix_len: u8,
-    /// Distinguishes this lease from earlier and later ones of the same owner;
-    /// [`Release`](crate::Command::Release) needs it. The IPv4 and the IPv6 address of one request
-    /// have the same generation.
+    /// Distinguishes this lease from the owner's earlier and later ones, and must be passed to
+    /// [`Release`](crate::Command::Release). Both addresses of a dual-stack lease share a
+    /// generation.
     pub generation: u64,
 }

@@ -9,8 +9,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::addr_bits;
 
-/// The purpose of addresses that hosts in a network cannot have ([RFC 6890], [RFC 5771], [RFC
-/// 4291]).
+/// A class of reserved addresses that cannot be assigned to hosts ([RFC 6890], [RFC 5771],
+/// [RFC 4291]).
 ///
 /// ```
 /// use overlay_ipam::SpecialPurpose;
@@ -37,12 +37,13 @@ pub enum SpecialPurpose {
     Multicast,
     /// 255.255.255.255.
     Broadcast,
-    /// ::ffff:0:0/96: IPv4 addresses in the interfaces of programs, never in packets.
+    /// ::ffff:0:0/96, which represents IPv4 addresses in socket APIs and is not used on the wire.
     Ipv4Mapped,
 }
 
 impl SpecialPurpose {
-    /// The purpose of a part of the prefix; `None` if the prefix contains only normal addresses.
+    /// Returns the first reserved class that `net` overlaps, or `None` if it has only ordinary
+    /// addresses.
     pub fn of(net: IpNet) -> Option<Self> {
         PREFIXES
             .iter()

@@ -1,4 +1,4 @@
-//! How full subnets are.
+//! Subnet utilisation.
 
 use ipnet::IpNet;
 
@@ -18,9 +18,9 @@ pub struct Usage {
     pub quarantined: u128,
     /// Gateway, auxiliary, network, broadcast and anycast addresses.
     pub reserved: u128,
-    /// Free for requests that name the address.
+    /// Free, including addresses that can only be requested explicitly.
     pub free: u128,
-    /// Free addresses in the range of dynamic allocation.
+    /// Free and available for dynamic allocation.
     pub available: u128,
 }
 

@@ -9,16 +9,16 @@ use crate::{
     quarantine::QuarantineQueue,
 };
 
-/// Allocates the addresses of a prefix. It searches from the last allocated address on, so a
-/// released address is allocated again after all others.
+/// Allocates addresses from one prefix. Each search resumes after the previous allocation (next
+/// fit), which delays the reuse of released addresses.
 ///
 /// ```text
 ///   used = unassignable ∪ in use ∪ quarantined      free = everything else
 ///          .0 .255                 └── two queues, one for each length of quarantine
 /// ```
 ///
-/// Allocation and release change a few words of two bitmaps, independent of the number of used
-/// addresses. The pool does not know the owners.
+/// Allocating or releasing touches only a few bitmap words, however full the pool is. The pool does
+/// not track owners.
 ///
 /// ```
 /// use overlay_ipam::{AddrPool, AddressKind, Quarantine, QuarantineClock};
@@ -37,10 +37,10 @@ use crate::{
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AddrPool {
     net: IpNet,
-    /// Offsets from the first address of the prefix, as everywhere below.
+    /// Addresses are represented throughout as offsets from the start of the prefix.
     used: NumberSet,
     quarantined: NumberSet,
-    /// Endpoint addresses, then virtual ones.
+    /// One queue per [`AddressKind`], so that each stays ordered by expiry.
     queues: [QuarantineQueue<u128>; 2],
     /// Bounds of dynamic allocation.
     low: u128,
@@ -50,19 +50,19 @@ pub struct AddrPool {
     unassignable: u8,
 }
 
-/// The kind of a released address. All addresses of a kind have the same length of quarantine.
+/// The kind of a released address, which determines the length of its quarantine.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum AddressKind {
     /// Addresses of tasks, nodes and static owners.
     Endpoint,
-    /// Virtual addresses of services.
+    /// Service VIPs.
     Virtual,
 }
 
 impl AddrPool {
-    /// All assignable addresses are free. [`allocate`](Self::allocate) uses only addresses of
-    /// `range`; a range that is not in the prefix is ignored.
+    /// Creates a pool with every assignable address free. [`allocate`](Self::allocate) only picks
+    /// from `range`, which is ignored unless it lies within `net`.
     pub fn new(net: IpNet, range: Option<IpNet>) -> Self {
         let net = net.trunc();
         let last = addr_bits::last_offset(net);
@@ -110,14 +110,14 @@ impl AddrPool {
         self.allocate_offset().map(|offset| self.addr(offset))
     }
 
-    /// Allocates this address; returns whether it was free.
+    /// Allocates a specific address and returns whether it was free.
     pub fn claim(&mut self, addr: IpAddr) -> bool {
         self.offset(addr)
             .is_some_and(|offset| self.used.insert(offset))
     }
 
-    /// Releases an address, at once or with a quarantine; returns whether it was in use. For each
-    /// kind, a quarantine must not end before the previous one.
+    /// Releases an address, optionally into quarantine, and returns whether it was in use.
+    /// Quarantines of the same kind must be added in order of expiry.
     #[inline]
     pub fn release(
         &mut self,
@@ -155,7 +155,7 @@ impl AddrPool {
 
     /// Counts the addresses by state.
     pub fn usage(&self, clock: &QuarantineClock) -> Usage {
-        // Addresses whose quarantine is over count as free, although they are still in the queues.
+        // Expired quarantines are removed lazily, so count any that are still queued as free.
         let mut over = 0;
         let mut over_in_range = 0;
         for offset in self.queues.iter().flat_map(|queue| queue.over(*clock)) {
@@ -245,7 +245,7 @@ impl AddrPool {
         free
     }
 
-    /// Frees an offset that is in the quarantine of this release.
+    /// Lifts an offset's quarantine, provided that it stems from this release.
     pub(crate) fn end_quarantine(&mut self, offset: u128, release_seq: u64) {
         let quarantine = self.quarantine(offset);
         if quarantine.is_none_or(|it| it.release_seq != release_seq) {
@@ -309,7 +309,7 @@ impl AddrPool {
         endpoints.chain(vips)
     }
 
-    /// Quarantines that are not over: of each kind the oldest ones, at most `limit`.
+    /// The oldest unexpired quarantines, up to `limit` of each kind.
     pub(crate) fn pending_quarantines(
         &self,
         clock: &QuarantineClock,
@@ -320,7 +320,7 @@ impl AddrPool {
             .flat_map(move |queue| queue.pending(clock).take(limit))
     }
 
-    /// The time at which the first quarantined address is free.
+    /// When the next quarantine expires.
     pub(crate) fn next_free_at_ms(&self) -> Option<u64> {
         let first = self.queues.iter().filter_map(|queue| queue.iter().next());
         first.map(|(_, quarantine)| quarantine.free_at_ms).min()
@@ -373,8 +373,9 @@ impl AddrPool {
     }
 }
 
-/// Offsets that no host may have: network and broadcast address of IPv4, subnet-router anycast
-/// address of IPv6. None in the two longest prefixes ([RFC 3021], [RFC 6164]).
+/// The offsets that cannot be assigned to a host: the network and broadcast addresses in IPv4, and
+/// the subnet-router anycast address in IPv6. Point-to-point and single-address prefixes reserve
+/// none ([RFC 3021], [RFC 6164]).
 ///
 /// [RFC 3021]: https://www.rfc-editor.org/rfc/rfc3021
 /// [RFC 6164]: https://www.rfc-editor.org/rfc/rfc6164

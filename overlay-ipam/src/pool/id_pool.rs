@@ -1,4 +1,4 @@
-//! Allocation of identifiers: VNIs, ports.
+//! Allocates numeric identifiers such as VNIs and ports.
 
 #[cfg(feature = "serde")]
 mod stored;
@@ -7,8 +7,8 @@ use std::ops::{Bound, RangeBounds};
 
 use crate::{NumberSet, Quarantine, QuarantineClock, quarantine::QuarantineQueue};
 
-/// Allocates the identifiers of a range. It searches from the last allocated identifier on, so a
-/// released one is allocated again after all others.
+/// Allocates identifiers from a range. Each search resumes after the previous allocation (next
+/// fit), which delays the reuse of released identifiers.
 ///
 /// ```
 /// let mut ports = overlay_ipam::IdPool::new(30_000..=32_767);
@@ -28,7 +28,7 @@ pub struct IdPool {
     last: u32,
     /// Start of the next search.
     cursor: u32,
-    /// Offsets from `first`. Quarantined identifiers are in use.
+    /// The allocated and quarantined identifiers, as offsets from `first`.
     used: NumberSet,
     quarantined: QuarantineQueue<u32>,
 }
@@ -46,7 +46,7 @@ pub enum ClaimError {
 }
 
 impl IdPool {
-    /// All identifiers of the range are free. An empty range is treated as its first identifier.
+    /// Creates a pool with every identifier free. An empty range is widened to include its start.
     pub fn new(range: impl RangeBounds<u32>) -> Self {
         let first = match range.start_bound() {
             Bound::Included(first) => *first,
@@ -72,11 +72,11 @@ impl IdPool {
         Some(id)
     }
 
-    /// Allocates this identifier.
+    /// Allocates a specific identifier.
     ///
     /// # Errors
     ///
-    /// If it is in use or outside of the range.
+    /// Fails if it is already in use or out of range.
     pub fn claim(&mut self, id: u32) -> Result<(), ClaimError> {
         let Self { first, last, .. } = *self;
         if !(first..=last).contains(&id) {
@@ -90,14 +90,14 @@ impl IdPool {
         }
     }
 
-    /// Frees the identifier at once, even if it is in quarantine; returns whether it was in use.
+    /// Frees an identifier immediately, lifting any quarantine, and returns whether it was in use.
     pub fn release(&mut self, id: u32) -> bool {
         self.quarantined.retain(|quarantined| *quarantined != id);
         self.free(id)
     }
 
-    /// Releases the identifier with a quarantine; returns whether it was in use. A quarantine must
-    /// not end before the previous one.
+    /// Releases an identifier into quarantine and returns whether it was in use. Quarantines must
+    /// be added in order of expiry.
     ///
     /// ```
     /// use overlay_ipam::{IdPool, Quarantine, QuarantineClock};

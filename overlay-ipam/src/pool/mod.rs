@@ -1,4 +1,4 @@
-//! Pools of addresses, subnets and identifiers. They know what is free, but not the owners.
+//! Pools of addresses, subnets and identifiers, which track what is free but not who owns what.
 
 pub(crate) mod addr_pool;
 pub(crate) mod id_pool;

@@ -6,16 +6,16 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 /// Disjoint IPv4 and IPv6 prefixes, each with a value.
 ///
-/// The keys are in sorted chunks of at most 128 keys, and a sorted array contains the first key of
-/// each chunk. A search is two binary searches in a few hundred bytes each, where a tree would have
-/// a cache miss at every level.
+/// Keys are stored in sorted chunks of up to 128, indexed by an array of each chunk's first key. A
+/// lookup is two binary searches over contiguous memory, whereas a tree would take a cache miss at
+/// every level.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PrefixMap {
     v4: SortedMap<u64>,
     v6: SortedMap<V6Key>,
 }
 
-/// An IPv6 prefix. It is sorted before the prefixes that it contains.
+/// An IPv6 prefix, ordered before any prefixes that it contains.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct V6Key {
     /// The first address.
@@ -28,7 +28,7 @@ impl PrefixMap {
         self.v4.len + self.v6.len
     }
 
-    /// Inserts a prefix that overlaps no other one.
+    /// Inserts a prefix, which must not overlap any existing one.
     pub(crate) fn insert(&mut self, net: IpNet, value: u32) {
         match net {
             IpNet::V4(net) => self.v4.insert(v4_key(net), value),
@@ -62,8 +62,8 @@ impl PrefixMap {
 
     /// The entries that overlap `net`, in order.
     pub(crate) fn overlapping(&self, net: IpNet) -> Overlapping<'_> {
-        // The prefixes are disjoint, so only the one right before `net` can contain it. All other
-        // overlapping ones begin inside of `net`.
+        // Stored prefixes are disjoint, so only the immediate predecessor of `net` can contain it.
+        // Any other overlapping prefix must start inside `net`.
         match net {
             IpNet::V4(net) => {
                 let first = net.network().to_bits();
@@ -138,7 +138,7 @@ struct Position {
     entry: usize,
 }
 
-/// `first`, then the entries from a position on whose keys are at most `end`.
+/// Yields `first`, then the entries from `next` up to and including the key `end`.
 #[derive(Debug)]
 pub(crate) struct Entries<'m, K> {
     map: &'m SortedMap<K>,
@@ -254,7 +254,7 @@ impl<K: Copy + Ord> SortedMap<K> {
         }
     }
 
-    /// The position of the first key that is at least `key`. It can be the end of a chunk.
+    /// The position of the first key not below `key`, which may be one past the end of a chunk.
     fn lower_bound(&self, key: K) -> Position {
         let chunk = self
             .firsts

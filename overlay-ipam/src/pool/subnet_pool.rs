@@ -6,10 +6,10 @@ use crate::{
     IpVersion, NumberSet, PoolSpec, addr_bits, pool::prefix_map::PrefixMap, set::ranges::Ranges,
 };
 
-/// Disjoint subnets in use, and the pools from which new ones are allocated.
+/// Tracks which subnets are in use and finds free ones in a set of pools.
 ///
-/// Subnets outside of all pools can be claimed too. Finding a free subnet of the pool's own length
-/// is a bitmap search; other lengths iterate over the subnets in use.
+/// Subnets outside the pools can be claimed too. Finding a subnet of a pool's default length is a
+/// fast bitmap search, while other lengths require scanning the subnets in use.
 ///
 /// ```
 /// use overlay_ipam::{PoolSpec, SubnetPool};
@@ -24,15 +24,15 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct SubnetPool {
     pools: Vec<Pool>,
-    /// All subnets in use, with the number of their network.
+    /// The subnets in use, each with its network's id.
     used: PrefixMap,
     /// Address ranges of IPv4 and of IPv6 that new subnets must not overlap.
     exclusions: [Ranges; 2],
 }
 
 impl SubnetPool {
-    /// No subnet is in use. Pools are searched in the order of their addresses, IPv4 first; a pool
-    /// inside of another one is ignored, and so is one of length 0.
+    /// Creates an allocator with no subnets in use. Pools are searched in address order, IPv4
+    /// first. Nested pools and /0 pools are ignored.
     pub fn new(pools: &[PoolSpec]) -> Self {
         let mut pool = Self {
             pools: Vec::new(),
@@ -43,7 +43,7 @@ impl SubnetPool {
         pool
     }
 
-    /// Replaces the pools; subnets in use stay.
+    /// Replaces the pools without affecting the subnets in use.
     pub fn set_pools(&mut self, pools: &[PoolSpec]) {
         let mut sorted: Vec<_> = pools
             .iter()
@@ -52,7 +52,8 @@ impl SubnetPool {
             .collect();
         sorted.sort_by_key(|pool| pool.base);
 
-        // A pool is sorted right after the pools that contain it.
+        // Sorting places a nested pool after its parent, so checking the last pool we kept is
+        // enough.
         self.pools.clear();
         for pool in sorted {
             let is_nested = self
@@ -71,8 +72,8 @@ impl SubnetPool {
         }
     }
 
-    /// Replaces the prefixes that [`find_free`](Self::find_free) excludes; they can still be
-    /// claimed.
+    /// Sets the prefixes that [`find_free`](Self::find_free) must avoid. They can still be claimed
+    /// explicitly.
     pub fn set_exclusions(&mut self, nets: impl IntoIterator<Item = IpNet>) {
         self.exclusions = Default::default();
         let [v4, v6] = &mut self.exclusions;
@@ -86,8 +87,8 @@ impl SubnetPool {
         }
     }
 
-    /// Takes the subnet (host bits are ignored) unless it overlaps one in use; returns whether it
-    /// was free.
+    /// Marks a subnet as used, ignoring its host bits. Returns `false` if it overlaps one already
+    /// in use.
     pub fn claim(&mut self, net: IpNet) -> bool {
         self.claim_for(net, 0)
     }
@@ -102,7 +103,8 @@ impl SubnetPool {
         for pool in &mut self.pools {
             pool.unblock(net);
 
-            // A pool's subnet stays blocked as long as another part of it is in use.
+            // Several small subnets can share one slot of the pool, so block it again if any
+            // remain.
             if let Some(parent) = pool.parent(net)
                 && let Some((sibling, _)) = self.used.overlapping(parent).next()
             {
@@ -127,9 +129,9 @@ impl SubnetPool {
         self.used.overlapping(net).map(|(net, _)| net)
     }
 
-    /// The lowest free subnet that overlaps neither `avoid` nor an exclusion. Without an IP version
-    /// IPv4 comes first; without a length it is that of the pool. The subnet stays free until it is
-    /// [claimed](Self::claim).
+    /// Finds the lowest free subnet that overlaps neither `avoid` nor an exclusion, without
+    /// [claiming](Self::claim) it. By default, IPv4 is preferred and the pool's prefix length is
+    /// used.
     pub fn find_free(
         &self,
         ip_version: Option<IpVersion>,
@@ -174,7 +176,7 @@ impl SubnetPool {
         }
     }
 
-    /// The subnets in use that overlap `net`, with the number of their network.
+    /// The subnets in use that overlap `net`, each with its network's id.
     pub(crate) fn overlapping_networks(&self, net: IpNet) -> impl Iterator<Item = (IpNet, u32)> {
         self.used.overlapping(net)
     }
@@ -198,7 +200,7 @@ impl SubnetPool {
                 return Some(candidate);
             };
 
-            // Continue behind the exclusion, which can cover many subnets.
+            // Skip past the whole exclusion, which may cover many subnets.
             let end = end.max(addr_bits::last(candidate)) - addr_bits::first(pool.base);
             index = pool.blocked.next_absent((end >> pool.subnet_bits()) + 1)?;
         }
@@ -217,8 +219,8 @@ impl SubnetPool {
                 return Some(candidate);
             };
 
-            // Both are prefixes, so the address behind the larger one is aligned for the next
-            // candidate.
+            // Overlapping prefixes are nested, so the address after the larger one is aligned for
+            // the next candidate.
             start = end.max(addr_bits::last(candidate)).checked_add(1)?;
         }
         None
@@ -303,7 +305,7 @@ impl Pool {
         }
     }
 
-    /// The subnet of the pool that contains `net` and more.
+    /// The pool-sized subnet that strictly contains `net`, if any.
     fn parent(&self, net: IpNet) -> Option<IpNet> {
         if net.prefix_len() <= self.subnet_len {
             return None;
@@ -332,7 +334,7 @@ impl Pool {
         addr_bits::to_net(IpVersion::of(self.base), start, self.subnet_len)
     }
 
-    /// Number of host bits of a subnet; less than 128, because no pool has length 0.
+    /// The number of host bits per subnet. This is below 128, because /0 pools are ignored.
     fn subnet_bits(&self) -> u32 {
         u32::from(self.base.max_prefix_len() - self.subnet_len)
     }

@@ -63,7 +63,7 @@ impl Bitmap {
     /// Returns whether the number was a member.
     #[inline]
     pub(crate) fn remove(&mut self, n: u32) -> bool {
-        // Not `word_mut`, which would allocate the leaf.
+        // Avoid `word_mut`, which would allocate a leaf just to find it empty.
         let word = self
             .leaves
             .get_mut(index(n >> 12))
@@ -119,11 +119,11 @@ impl Bitmap {
             .sum()
     }
 
-    /// The lowest absent number that is at least `n`. It can be higher than the `last` of
-    /// [`new`](Self::new).
+    /// The lowest absent number that is at least `n`. It may exceed the `last` given to
+    /// [`new`](Self::new), so callers must check.
     #[inline]
     pub(crate) fn next_absent(&self, n: u32) -> Option<u32> {
-        // Go up the summaries until one has room behind `n`, then down to its first clear bit.
+        // Climb the summaries until one shows a gap after `n`, then descend to its first clear bit.
         let word = n >> 6;
         if let Some(found) = first_clear(self.word(word), n & 63) {
             return Some(word << 6 | found);

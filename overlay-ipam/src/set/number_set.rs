@@ -4,10 +4,9 @@ use crate::{set::bitmap::Bitmap, set::ranges::Ranges};
 
 /// A subset of `0..=last` with a fast search for the next absent number.
 ///
-/// Up to 2²⁴ numbers (an IPv4 /8, all VNIs, all ports) it is a bitmap with three levels of
-/// summaries: at most 2.2 MB, no memory for parts that were never used, and every operation reads a
-/// few words. Above that it is a map of ranges: an IPv6 prefix needs no memory when it is empty,
-/// and little when it is filled in order.
+/// For up to 2²⁴ numbers (enough for an IPv4 /8, or all VNIs), the set is a lazily allocated
+/// hierarchical bitmap of at most 2.2 MB, in which a lookup reads only a few words. Larger sets are
+/// stored as ranges, so even a huge IPv6 prefix takes little memory when it is filled sequentially.
 ///
 /// ```
 /// let mut set = overlay_ipam::NumberSet::new(255);
@@ -23,7 +22,7 @@ pub struct NumberSet {
 }
 
 impl NumberSet {
-    /// An empty set for `0..=last`. `u128::MAX` itself cannot be a member.
+    /// Creates an empty set for `0..=last`. `u128::MAX` itself can never be a member.
     pub fn new(last: u128) -> Self {
         match u32::try_from(last) {
             Ok(last) if last <= Bitmap::LAST => Self {
@@ -34,7 +33,7 @@ impl NumberSet {
         }
     }
 
-    /// Like [`new`](Self::new), but always a map of ranges.
+    /// Like [`new`](Self::new), but always uses the range representation.
     ///
     /// ```
     /// let mut set = overlay_ipam::NumberSet::sparse(u128::MAX);
@@ -150,7 +149,7 @@ impl NumberSet {
         found.filter(|found| *found <= self.last)
     }
 
-    /// The lowest absent number in `cursor..=last`, or else in `first..=last`.
+    /// The next absent number in `first..=last`, searching from `cursor` and wrapping around.
     #[inline]
     pub fn next_fit(&self, first: u128, last: u128, cursor: u128) -> Option<u128> {
         if let Some(found) = self.next_absent(cursor.max(first))
@@ -188,7 +187,7 @@ enum Members {
     Sparse(Ranges),
 }
 
-/// Numbers of a bitmap are less than 2²⁴.
+/// Narrows a bitmap member, which is always below 2²⁴.
 #[inline]
 fn to_u32(n: u128) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Ranges {
-    /// Last number of each range by its first one. Ranges never touch each other.
+    /// Maps the start of each range to its inclusive end. Adjacent ranges are always merged.
     ranges: BTreeMap<u128, u128>,
     count: u128,
 }
@@ -56,7 +56,7 @@ impl Ranges {
             self.ranges.remove(&start);
             self.count -= end - start + 1;
 
-            // The parts of the range outside of `first..=last` stay.
+            // Put back any parts that extend beyond `first..=last`.
             if end > last {
                 self.ranges.insert(last + 1, end);
                 self.count += end - last;

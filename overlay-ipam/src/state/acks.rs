@@ -1,14 +1,14 @@
-//! Acknowledgements of releases by nodes.
+//! Tracks which releases each node has acknowledged.
 
 use std::collections::BTreeMap;
 
 use crate::OwnerKey;
 
-/// The nodes whose acknowledgements count, each with the last release that it has acknowledged.
+/// The last release acknowledged by each participating node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Acks {
     nodes: BTreeMap<OwnerKey, u64>,
-    /// The number of nodes at each release sequence, for a fast search for the lowest one.
+    /// How many nodes are at each sequence number, so that the minimum can be found quickly.
     counts: BTreeMap<u64, usize>,
 }
 
@@ -30,7 +30,7 @@ impl Acks {
         self.counts.first_key_value().map(|(acked, _)| *acked)
     }
 
-    /// Replaces the nodes. A new node has acknowledged nothing.
+    /// Replaces the set of nodes. Existing nodes keep their progress, and new ones start at 0.
     pub(crate) fn set_nodes(&mut self, nodes: &[OwnerKey]) {
         let before = std::mem::take(self);
         for node in nodes {

@@ -1,4 +1,4 @@
-//! Allocation of addresses for a batch of requests: all or none.
+//! Allocates addresses for a batch of requests atomically.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,12 +19,13 @@ struct Position {
     offset: u128,
 }
 
-/// What the allocation works on: the state itself, or copies of the pools that it changes.
+/// Lets `apply` and `check` share the allocation logic. The former works on the real state and the
+/// latter on copies of the pools.
 trait Allocator {
     fn ipam(&self) -> &Ipam;
     fn pool(&mut self, network: u32, subnet: usize) -> Option<&mut AddrPool>;
     fn holder(&self, network: u32, position: Position) -> Option<Owner>;
-    /// Called after an allocation; `cursor` is that of the pool before it.
+    /// Records an allocation. `cursor` is the pool's position from before it.
     fn allocated(&mut self, network: u32, position: Position, cursor: u128);
 }
 
@@ -48,7 +49,7 @@ impl Ipam {
         Ok(Reply::Leases(leases))
     }
 
-    /// Does the same as [`acquire`](Self::acquire) without changing the state.
+    /// A dry run of [`acquire`](Self::acquire).
     pub(crate) fn check_acquire(
         &self,
         clock: QuarantineClock,
@@ -64,7 +65,7 @@ impl Ipam {
         let mut checked = BTreeSet::new();
         for request in requests {
             let (id, _) = self.require(&request.network)?;
-            // A repeated request gets the existing leases, also within one batch.
+            // A repeated request reuses the existing leases, even within one batch.
             if self.has_lease(id, &request.owner) || !checked.insert((id, &request.owner)) {
                 continue;
             }
@@ -93,7 +94,7 @@ impl Ipam {
     }
 }
 
-/// Changes the state, and can restore it.
+/// Changes the real state, keeping a journal for rollback.
 struct Transaction<'i> {
     ipam: &'i mut Ipam,
     journal: Vec<Change>,
@@ -116,7 +117,7 @@ impl Transaction<'_> {
     ) -> Result<(), IpamError> {
         let (id, _) = self.ipam.require(&request.network)?;
 
-        // A repeated request gets the existing leases, so a command can be retried.
+        // Return the existing leases for a repeated request, so that commands are safe to retry.
         if self.ipam.has_lease(id, &request.owner) {
             leases.extend(self.ipam.leases(&request.network, &request.owner));
             return Ok(());
@@ -148,7 +149,8 @@ impl Transaction<'_> {
             }
         }
 
-        // Requested addresses were allocated first, whatever their IP versions are.
+        // Explicitly requested addresses were allocated first, so restore the usual IP version
+        // order.
         if let Some(network) = self.ipam.network(id) {
             network.sort_leases(
                 &request.owner,
@@ -159,7 +161,7 @@ impl Transaction<'_> {
     }
 
     fn roll_back(&mut self) {
-        // Backwards, so that each pool ends with the cursor from before its first change.
+        // Undo in reverse, so that each pool ends up with its original cursor.
         for change in self.journal.drain(..).rev() {
             let Position { subnet, offset } = change.position;
             let subnet = u16::try_from(subnet).unwrap_or(u16::MAX);
@@ -210,7 +212,7 @@ impl Allocator for Transaction<'_> {
     }
 }
 
-/// Changes copies of the pools.
+/// Allocates from copies of the pools, leaving the real state untouched.
 struct DryRun<'i> {
     ipam: &'i Ipam,
     clock: QuarantineClock,
@@ -251,7 +253,8 @@ impl Allocator for DryRun<'_> {
     fn allocated(&mut self, _network: u32, _position: Position, _cursor: u128) {}
 }
 
-/// Allocates one address of each IP version of the network. After an error some may be allocated.
+/// Allocates one address for each of the network's IP versions. On error, the caller must roll
+/// back.
 fn allocate(
     allocator: &mut impl Allocator,
     id: u32,
@@ -337,7 +340,7 @@ fn allocate_addr(
     Err(unavailable(allocator, id, network, addr, position))
 }
 
-/// Why an address of the network cannot be allocated.
+/// Builds the error that explains why an address is unavailable.
 fn unavailable(
     allocator: &mut impl Allocator,
     id: u32,
@@ -404,7 +407,8 @@ fn allocate_next(
 fn allocate_outside(pool: &mut AddrPool, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
     let cursor = pool.cursor();
 
-    // Skipped addresses stay allocated during the search, so that it ends.
+    // Hold on to skipped addresses until we are done. Otherwise the search could wrap around and
+    // find them again forever.
     let mut skipped = Vec::new();
     let found = loop {
         match pool.allocate_offset() {

@@ -1,4 +1,4 @@
-//! Checks of all invariants.
+//! Verifies the state's invariants.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -9,7 +9,7 @@ use crate::{
     state::{ipam::NO_NETWORK, leases::LeaseEntry, network::Network, subnet_state::SubnetState},
 };
 
-/// A violated invariant. It means a bug, or a manipulated snapshot.
+/// A violated invariant, which indicates a bug or a tampered snapshot.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(missing_docs, reason = "the messages name the fields")]
@@ -92,7 +92,7 @@ impl Ipam {
         self.audit_nodes()
     }
 
-    /// Returns the number of leases in the subnet.
+    /// Audits one subnet and returns how many leases it has.
     fn audit_subnet(&self, id: u32, network: &Network, index: usize) -> Result<usize, AuditError> {
         let (Some(subnet), Some(state)) =
             (network.subnets.get(index), network.subnet_states.get(index))
@@ -240,8 +240,8 @@ impl Ipam {
         }
     }
 
-    /// Whether no acknowledgement is later than the last release, and the clock contains those of
-    /// all nodes.
+    /// Whether no node has acknowledged a future release, and the clock reflects all
+    /// acknowledgements.
     pub(crate) fn has_valid_acks(&self) -> bool {
         let all_are_released = self.acks.iter().all(|(_, acked)| acked <= self.release_seq);
         let acked_by_all = self.acks.acked_by_all().unwrap_or(0);

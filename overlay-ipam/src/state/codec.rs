@@ -1,5 +1,4 @@
-//! The encoding of snapshots: numbers of variable length, most of them differences to a previous
-//! one.
+//! Snapshot encoding primitives: varints, deltas, strings and addresses.
 
 use std::net::IpAddr;
 
@@ -22,7 +21,7 @@ impl Writer {
         self.wide(number.into());
     }
 
-    /// Seven bits per byte, the lowest first.
+    /// Writes a LEB128 varint.
     pub(crate) fn wide(&mut self, mut number: u128) {
         loop {
             let low = u8::try_from(number & 0x7f).unwrap_or(0);
@@ -38,7 +37,8 @@ impl Writer {
         self.number(u64::try_from(count).unwrap_or(u64::MAX));
     }
 
-    /// The difference to the previous number. Small differences of both signs need few bytes.
+    /// Writes `number` as a delta from `previous`, which is short for small changes in either
+    /// direction.
     pub(crate) fn difference(&mut self, number: u64, previous: u64) {
         // Zigzag encoding: the sign becomes the lowest bit.
         let difference = number.wrapping_sub(previous).cast_signed();
@@ -76,8 +76,7 @@ impl Writer {
     }
 }
 
-/// Reads the values that a [`Writer`] has written. The input can be manipulated, so memory is never
-/// reserved for a count.
+/// Reads what a [`Writer`] wrote. The input is untrusted, so counts are never used to preallocate.
 #[derive(Debug)]
 pub(crate) struct Reader<'b> {
     bytes: &'b [u8],
@@ -114,7 +113,7 @@ impl<'b> Reader<'b> {
         for shift in (0..128).step_by(7) {
             let byte = self.byte()?;
             let low = u128::from(byte & 0x7f);
-            // The last byte can have bits that do not fit into 128.
+            // Reject a final byte whose bits would overflow a `u128`.
             if low << shift >> shift != low {
                 return Err(RestoreError::Number);
             }
@@ -126,7 +125,7 @@ impl<'b> Reader<'b> {
         Err(RestoreError::Number)
     }
 
-    /// The number of following items, each of which needs at least one byte.
+    /// Reads an item count. Every item takes at least one byte, which bounds the plausible values.
     pub(crate) fn count(&mut self) -> Result<usize, RestoreError> {
         let count = usize::try_from(self.number()?).unwrap_or(usize::MAX);
         if count <= self.remaining() {

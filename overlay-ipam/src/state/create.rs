@@ -1,4 +1,5 @@
-//! New subnets: planned without changes, then committed.
+//! Creates subnets in two phases: a fallible plan that changes nothing, then a commit that cannot
+//! fail.
 
 use std::net::IpAddr;
 
@@ -104,7 +105,7 @@ impl Ipam {
         for fixed in plan.fixed {
             let lease = NewLease {
                 network: id,
-                // `plan_subnets` has checked the number.
+                // `plan_subnets` has checked that this fits.
                 subnet: u16::try_from(before + fixed.subnet).unwrap_or(u16::MAX),
                 offset: fixed.offset,
                 generation: self.generation,
@@ -115,7 +116,7 @@ impl Ipam {
         subnets
     }
 
-    /// Assigns a subnet to a network. A subnet that was requested by name can be in quarantine.
+    /// Assigns a subnet to a network, overriding any quarantine if it was requested explicitly.
     pub(crate) fn claim_subnet(&mut self, id: u32, net: IpNet) {
         // The plan has ruled out an overlap with other networks, so only quarantined subnets
         // remain.
@@ -154,8 +155,8 @@ impl Ipam {
             };
         }
 
-        // A prefix like 0.0.0.0/26 asks for any subnet of its IP version and length. With the
-        // length 0, the pool decides.
+        // A prefix like 0.0.0.0/26 asks for any subnet with that IP version and length, and /0
+        // leaves the length to the pool.
         let (ip_version, len) = match request.subnet {
             None => (request.ip_version(), None),
             Some(any) if any.prefix_len() == 0 => (Some(IpVersion::of(any)), None),
@@ -165,8 +166,8 @@ impl Ipam {
             .ok_or_else(|| self.pools_exhausted(clock, ip_version, len))
     }
 
-    /// As [`check_subnet`](Self::check_subnet), and also against the subnets that the same command
-    /// has planned.
+    /// Like [`check_subnet`](Self::check_subnet), but also checks against the other subnets in the
+    /// same command.
     fn check_named_subnet(
         &self,
         pool: &SubnetPool,
@@ -187,8 +188,8 @@ impl Ipam {
         self.check_subnet(pool, requested, None)
     }
 
-    /// Checks a subnet that was requested by name. It may contain `grown_from`, the subnet that it
-    /// replaces.
+    /// Checks that an explicitly requested subnet is available. It may overlap `grown_from`, which
+    /// it replaces.
     pub(crate) fn check_subnet(
         &self,
         pool: &SubnetPool,
@@ -198,7 +199,7 @@ impl Ipam {
         check_purpose(requested)?;
 
         for (subnet, id) in pool.overlapping_networks(requested) {
-            // A quarantined subnet can be requested by name.
+            // An explicit request overrides a quarantine.
             if id == NO_NETWORK || Some(subnet) == grown_from {
                 continue;
             }
@@ -370,7 +371,7 @@ impl SubnetPlan {
     }
 }
 
-/// The range without host bits.
+/// Clears the range's host bits and checks that it lies within `net`.
 pub(crate) fn range_in(net: IpNet, range: Option<IpNet>) -> Result<Option<IpNet>, IpamError> {
     match range.map(|range| range.trunc()) {
         Some(range) if !net.contains(&range) => Err(IpamError::RangeOutside { range, subnet: net }),
@@ -384,7 +385,7 @@ impl SubnetRequest {
         self.subnet.filter(|net| !net.network().is_unspecified())
     }
 
-    /// The IP version of the range, the gateway or an auxiliary address.
+    /// Infers the IP version from the range, the gateway or an auxiliary address.
     fn ip_version(&self) -> Option<IpVersion> {
         let addr = self.gateway.or_else(|| self.aux.values().next().copied());
         self.range

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use crate::{Ipam, NetworkKey, Owner, OwnerKey, state::ipam::NO_NETWORK};
 
-/// All that is known about an address. Its `Display` text is one sentence.
+/// Everything known about an address. `Display` formats it as one sentence.
 ///
 /// ```
 /// use overlay_ipam::{AddressState, Command, Ipam};
@@ -40,20 +40,19 @@ pub struct Explanation {
 #[expect(missing_docs, reason = "the variants describe their fields")]
 #[non_exhaustive]
 pub enum AddressState {
-    /// In no subnet.
+    /// Not in any subnet.
     Outside,
-    /// In a subnet of a deleted network. The subnet can be allocated again at that time.
+    /// In the subnet of a deleted network, which is quarantined until `free_at_ms`.
     SubnetQuarantined { subnet: IpNet, free_at_ms: u64 },
     /// The network, broadcast or anycast address.
     Unassignable { network: NetworkKey, subnet: IpNet },
-    /// Free. `dynamic`: the address is in the range of dynamic allocation.
+    /// Free. `dynamic` is whether it lies in the range used for dynamic allocation.
     Free {
         network: NetworkKey,
         subnet: IpNet,
         dynamic: bool,
     },
-    /// Released and in quarantine until that time, or until all nodes have acknowledged the
-    /// release.
+    /// Quarantined until `free_at_ms`, or until all nodes have acknowledged `release_seq`.
     Quarantined {
         network: NetworkKey,
         subnet: IpNet,
@@ -121,7 +120,7 @@ impl Ipam {
             };
         }
 
-        // The pool removes ended quarantines only at the next allocation in the network.
+        // Expired quarantines are only removed at the next allocation, so check the expiry here.
         if let Some(quarantine) = state.pool.quarantine(offset)
             && !quarantine.is_over(&self.clock)
         {

@@ -1,4 +1,4 @@
-//! More addresses for an existing network.
+//! Adds address space to an existing network.
 
 use std::net::IpAddr;
 
@@ -14,22 +14,22 @@ use crate::{
     },
 };
 
-/// A planned growth.
+/// How a network will grow.
 pub(crate) enum Growth {
     /// The network already has the requested subnet.
     Unchanged,
     /// A subnet becomes larger.
     InPlace(Box<GrownSubnet>),
-    /// The network gets one more subnet.
+    /// An additional subnet is added.
     NewSubnet(SubnetPlan),
 }
 
-/// A subnet in its new size.
+/// The enlarged replacement for a subnet.
 pub(crate) struct GrownSubnet {
     index: usize,
     subnet: Subnet,
     pool: AddrPool,
-    /// Increase of the offsets of all addresses, because the subnet can have a lower first address.
+    /// The amount to add to every offset, since the larger subnet may start at a lower address.
     shift: u128,
     /// New auxiliary addresses with their offsets.
     aux: Vec<(Owner, u128)>,
@@ -157,7 +157,8 @@ impl Ipam {
         for entry in state.leases().filter_map(|lease| self.leases.get(lease)) {
             let offset = entry.offset() + shift;
             if !new.claim_offset(offset) {
-                // A /31 or /32 has no network and broadcast address, but a larger subnet has.
+                // Every address of a /31 or /32 can be leased, but this one would become the larger
+                // subnet's network or broadcast address.
                 return Err(IpamError::Unassignable {
                     addr: new.addr(offset),
                     subnet: new.net(),
@@ -166,8 +167,8 @@ impl Ipam {
         }
 
         for (kind, offset, quarantine) in old.quarantines() {
-            // Fails if the address is unassignable in the larger subnet. Then it needs no
-            // quarantine.
+            // This only fails if the address has become unassignable, which makes its quarantine
+            // moot.
             new.restore_quarantine(offset + shift, kind, quarantine);
         }
         new.set_cursor(old.cursor() + shift);

@@ -1,8 +1,8 @@
-//! Owner keys that are not ids, each stored once.
+//! Interns the owner keys that cannot be stored as numeric ids.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Numbers texts, and counts how often each is used.
+/// Maps strings to reference-counted numbers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Interner {
     numbers: BTreeMap<Arc<str>, u64>,
@@ -21,7 +21,7 @@ impl Interner {
             .map_or_else(|| "".into(), |(text, _)| text.clone())
     }
 
-    /// Counts one more use of the text.
+    /// Takes a reference to `text` and returns its number.
     pub(crate) fn add(&mut self, text: &Arc<str>) -> u64 {
         let number = match self.numbers.get(text) {
             Some(number) => *number,
@@ -40,7 +40,7 @@ impl Interner {
         number
     }
 
-    /// Counts one use less, and removes the text after its last use.
+    /// Drops a reference, forgetting the string when none are left.
     pub(crate) fn remove(&mut self, number: u64) {
         let Some((text, uses)) = self.texts.get_mut(&number) else {
             return;
@@ -53,7 +53,7 @@ impl Interner {
         }
     }
 
-    /// Whether the texts are used exactly as often as this map says.
+    /// Whether the reference counts match `counts` exactly.
     pub(crate) fn has_counts(&self, counts: &BTreeMap<u64, u32>) -> bool {
         let uses = self.texts.iter().map(|(number, (_, uses))| (number, uses));
         uses.eq(counts.iter()) && self.numbers.len() == self.texts.len()

@@ -18,11 +18,10 @@ use crate::{
 
 /// The networks of a cluster with their subnets and leases.
 ///
-/// The state is a function of the applied commands: [`apply`](Self::apply) uses no clock, no random
-/// numbers and no hash order. Replicas that apply the same commands are equal, and so is a replica
-/// that was restored from a [snapshot](Self::snapshot) in between. Search positions, quarantines
-/// and generations are part of the state, so a new leader does not allocate the same addresses
-/// again.
+/// The state depends only on the commands applied to it, never on a clock, randomness or hash
+/// order. Replicas that apply the same commands are therefore equal, even if one was restored from
+/// a [snapshot](Self::snapshot) along the way. Search positions, quarantines and generations are
+/// all replicated, so a new leader carries on exactly where the old one stopped.
 ///
 /// ```
 /// use overlay_ipam::{Command, Config, Ipam, NetworkKey};
@@ -41,7 +40,7 @@ pub struct Ipam {
     pub(crate) clock: QuarantineClock,
     /// Generation of the last lease.
     pub(crate) generation: u64,
-    /// Number of the last release.
+    /// The sequence number of the last release.
     pub(crate) release_seq: u64,
     /// Indices into `networks`.
     pub(crate) network_ids: BTreeMap<NetworkKey, u32>,
@@ -50,7 +49,7 @@ pub struct Ipam {
     pub(crate) free_ids: Vec<u32>,
     pub(crate) leases: Leases,
     pub(crate) subnet_pool: SubnetPool,
-    /// These are still in use in `subnet_pool`, by [`NO_NETWORK`].
+    /// Quarantined subnets, which remain claimed in `subnet_pool` under [`NO_NETWORK`].
     pub(crate) quarantined_subnets: QuarantineQueue<IpNet>,
     pub(crate) exclusions: BTreeMap<OwnerKey, Vec<IpNet>>,
     /// The number of nodes that exclude each prefix.
@@ -59,7 +58,7 @@ pub struct Ipam {
 }
 
 impl Ipam {
-    /// A state without networks.
+    /// Creates a state with no networks.
     ///
     /// # Errors
     ///
@@ -89,15 +88,15 @@ impl Ipam {
         }
     }
 
-    /// Applies a command, completely or not at all. `at_ms` is the time by the clock of the
-    /// proposer. If it is earlier than that of a previous command, the previous time stays.
+    /// Applies a command atomically. `at_ms` is the proposer's timestamp; the internal clock never
+    /// moves backwards, even if it is older than a previous one.
     ///
     /// # Errors
     ///
-    /// The reason for the refusal, with the next free address or subnet where there is one.
+    /// Returns why the command was rejected, suggesting a free address or subnet where possible.
     pub fn apply(&mut self, at_ms: u64, command: &Command) -> Result<Reply, IpamError> {
-        // The clock of a new leader can be behind. The quarantine queues stay sorted only if time
-        // never goes back.
+        // A new leader's clock may be behind, but the quarantine queues only stay sorted if time
+        // never moves backwards.
         self.clock.now_ms = self.clock.now_ms.max(at_ms);
         while let Some(net) = self.quarantined_subnets.pop(&self.clock) {
             self.subnet_pool.release(net);
@@ -131,7 +130,7 @@ impl Ipam {
                 self.update_acked_seq();
             }
             Command::Ack { node, release_seq } => {
-                // A node must not acknowledge future releases: their quarantines would end at once.
+                // Cap the value, or acknowledging a future release would skip its quarantine.
                 self.acks.ack(node, (*release_seq).min(self.release_seq));
                 self.update_acked_seq();
             }
@@ -145,7 +144,7 @@ impl Ipam {
     ///
     /// # Errors
     ///
-    /// The error of [`apply`](Self::apply).
+    /// Returns the error that [`apply`](Self::apply) would return.
     pub fn check(&self, at_ms: u64, command: &Command) -> Result<(), IpamError> {
         let clock = QuarantineClock {
             now_ms: self.clock.now_ms.max(at_ms),
@@ -174,7 +173,7 @@ impl Ipam {
         }
     }
 
-    /// The index of a network, and the network.
+    /// Looks up a network and its index.
     pub(crate) fn find(&self, network: &NetworkKey) -> Option<(u32, &Network)> {
         let id = *self.network_ids.get(network)?;
         Some((id, self.network(id)?))
@@ -235,7 +234,7 @@ impl Ipam {
         id
     }
 
-    /// The subnet pool without the subnets whose quarantine is over.
+    /// The subnet pool as of `clock`, with expired quarantines lifted.
     pub(crate) fn subnet_pool_at(&self, clock: QuarantineClock) -> Cow<'_, SubnetPool> {
         let mut pool = Cow::Borrowed(&self.subnet_pool);
         for net in self.quarantined_subnets.over(clock) {
@@ -254,12 +253,12 @@ impl Ipam {
         }
     }
 
-    /// The quarantine of a subnet that the present command releases.
+    /// The quarantine for a subnet released by the current command.
     pub(crate) fn subnet_quarantine(&self) -> Option<Quarantine> {
         self.quarantine_for(self.config.quarantine.subnet_ms)
     }
 
-    /// The quarantine of an address that the present command releases.
+    /// The quarantine for an address released by the current command.
     pub(crate) fn address_quarantine(&self, kind: AddressKind) -> Option<Quarantine> {
         self.quarantine_for(match kind {
             AddressKind::Endpoint => self.config.quarantine.address_ms,
@@ -267,7 +266,7 @@ impl Ipam {
         })
     }
 
-    /// Numbers the release; called once by each command that has released something.
+    /// Advances the release sequence. Called once by each command that released something.
     pub(crate) fn count_release(&mut self) {
         self.release_seq = self.release_seq.saturating_add(1);
     }
@@ -277,7 +276,7 @@ impl Ipam {
             return None;
         }
 
-        // The command calls `count_release` at its end, so its number is the next one.
+        // `count_release` only runs at the end of the command, so use the next sequence number.
         Some(Quarantine {
             free_at_ms: self.clock.now_ms.saturating_add(duration_ms),
             release_seq: self.release_seq.saturating_add(1),
@@ -285,7 +284,7 @@ impl Ipam {
     }
 
     fn update_acked_seq(&mut self) {
-        // A new node has acknowledged nothing, but must not make ended quarantines begin again.
+        // Adding a node lowers the minimum to 0, which must not revive quarantines that have ended.
         let acked_by_all = self.acks.acked_by_all().unwrap_or(0);
         self.clock.acked_seq = self.clock.acked_seq.max(acked_by_all);
     }
@@ -314,5 +313,5 @@ pub(crate) fn check_purpose(prefix: IpNet) -> Result<(), IpamError> {
     }
 }
 
-/// The network of quarantined subnets.
+/// The placeholder network id that holds quarantined subnets.
 pub(crate) const NO_NETWORK: u32 = u32::MAX;

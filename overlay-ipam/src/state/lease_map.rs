@@ -1,9 +1,9 @@
-//! The lease of each address of a subnet.
+//! Maps a subnet's addresses to their leases.
 
 use std::collections::BTreeMap;
 
-/// Lease ids by offset from the first address of the subnet: pages of 64 for up to 2²⁴ addresses, a
-/// tree for more.
+/// Lease ids by address offset. Subnets of up to 2²⁴ addresses use lazily allocated pages, and
+/// larger ones a B-tree.
 #[derive(Clone, Debug)]
 pub(crate) enum LeaseMap {
     Dense(Vec<Option<Box<Page>>>),

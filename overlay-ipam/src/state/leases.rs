@@ -1,4 +1,4 @@
-//! All leases of all networks, found by owner.
+//! Storage for all leases, indexed by owner.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ use crate::{AddressKind, Owner, OwnerKey, key::KeyRepr, state::interner::Interne
 ///   by_owner          owner ─▶ its leases in all networks, those of one network next to each other
 /// ```
 ///
-/// Leases have ids and are linked by them. A lease costs its own 56 bytes, two index slots of five
-/// bytes each, and its entry in the [`LeaseMap`](super::lease_map::LeaseMap) of the subnet. Ids are
-/// not visible outside of the state machine.
+/// An owner's leases form a doubly linked list, using slab ids that never leave the state machine.
+/// Each lease costs 56 bytes, plus two five-byte index slots and an entry in its subnet's
+/// [`LeaseMap`](super::lease_map::LeaseMap).
 ///
-/// The order in an index depends on earlier operations and on the CPU. The indices must never be
-/// iterated, or replicas would differ.
+/// Never iterate over the indices. Their order depends on past operations and on the CPU, so
+/// replicas would diverge.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     /// Chunks of at most [`CHUNK_LEN`] leases, so that growth never copies all of them.
     chunks: Vec<Vec<LeaseEntry>>,
-    /// The first unused entry. Unused entries are linked by `next`.
+    /// The head of the free list, which is linked through `next`.
     unused: Option<u32>,
     len: usize,
     by_network_owner: HashTable<u32>,
@@ -53,7 +53,7 @@ pub(crate) struct NewLease {
     pub(crate) generation: u64,
 }
 
-/// An owner as it is stored in a [`LeaseEntry`]: text keys are replaced by numbers.
+/// An owner as stored in a [`LeaseEntry`], with string keys interned.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct PackedOwner {
     kind: u8,
@@ -81,7 +81,8 @@ impl Leases {
         Owner::from_kind(kind, (kind > 0).then_some(OwnerKey(key))).unwrap_or(Owner::Gateway)
     }
 
-    /// The stored form of an owner; `None` if no owner with this key has a lease.
+    /// Converts an owner to its stored form. Returns `None` if its key has not been interned, in
+    /// which case it has no leases.
     #[inline]
     pub(crate) fn pack(&self, owner: &Owner) -> Option<PackedOwner> {
         let kind = owner.kind();
@@ -107,7 +108,8 @@ impl Leases {
             .take_while(move |(_, entry)| entry.network == network)
     }
 
-    /// The leases of an owner in all networks; not for gateways and auxiliary addresses.
+    /// An owner's leases in all networks. Gateways and auxiliary addresses are not indexed this
+    /// way.
     pub(crate) fn of_owner(&self, owner: PackedOwner) -> impl Iterator<Item = (u32, &LeaseEntry)> {
         let first = self.by_owner.find(hash_owner(owner), |id| {
             self.get(*id)
@@ -116,7 +118,7 @@ impl Leases {
         self.linked(first.copied())
     }
 
-    /// Each owner once, without gateways and auxiliary addresses.
+    /// The distinct owners, excluding gateways and auxiliary addresses.
     pub(crate) fn owners(&self) -> impl Iterator<Item = Owner> {
         let entries = self.chunks.iter().flatten();
         entries
@@ -124,8 +126,8 @@ impl Leases {
             .map(|entry| self.owner(entry))
     }
 
-    /// Adds a lease. If the owner has one in the network already, the new one gets the same
-    /// generation.
+    /// Adds a lease, which inherits the generation of any lease that the owner already has in the
+    /// network.
     pub(crate) fn insert(&mut self, owner: &Owner, lease: NewLease) -> u32 {
         let owner = self.intern(owner);
         let last = self
@@ -144,21 +146,21 @@ impl Leases {
         id
     }
 
-    /// Stores a lease of a snapshot. The indices do not contain it before
-    /// [`build_indices`](Self::build_indices).
+    /// Stores a lease while restoring a snapshot. It is not indexed until
+    /// [`build_indices`](Self::build_indices) runs.
     pub(crate) fn append(&mut self, owner: &Owner, lease: NewLease) -> u32 {
         let owner = self.intern(owner);
         self.len += 1;
         self.store(LeaseEntry::new(owner, lease))
     }
 
-    /// Builds the indices of leases that were all [appended](Self::append). Returns the first lease
-    /// that is in conflict with another one of the same owner and network.
+    /// Indexes the [appended](Self::append) leases. Fails with the first one that conflicts with
+    /// another lease of the same owner in the same network.
     pub(crate) fn build_indices(
         &mut self,
         conflict: impl Fn(&LeaseEntry, &LeaseEntry) -> bool,
     ) -> Result<(), LeaseEntry> {
-        // An index that grows reads all its leases again, in random order.
+        // Size the tables up front, because each rehash would revisit every lease in random order.
         self.by_network_owner = HashTable::with_capacity(self.len);
         self.by_owner = HashTable::with_capacity(self.len);
 
@@ -167,8 +169,8 @@ impl Leases {
                 continue;
             };
 
-            // Two are enough: there are two IP versions, and only gateways and auxiliary addresses
-            // have more leases, which all have the same generation.
+            // Checking two is enough, as there are only two IP versions. Gateways and auxiliary
+            // addresses can have more leases, but those all share one generation.
             let first = self.first_of_owner_in(entry.network, packed_owner(&entry));
             for (_, other) in self.linked(first).take(2) {
                 if other.network == entry.network && conflict(other, &entry) {
@@ -473,8 +475,8 @@ fn hash_owner_of(chunks: &[Vec<LeaseEntry>], id: u32) -> u64 {
     entry(chunks, id).map_or(0, |entry| hash_owner(packed_owner(entry)))
 }
 
-/// A hash function without a random seed. Keys that an attacker could choose are replaced by
-/// numbers before.
+/// An unkeyed hash function. Free-form names cannot be crafted to collide, because they are
+/// interned before they are hashed.
 #[inline]
 fn mix(a: u64, b: u64, c: u64) -> u64 {
     let mut hash = a.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ b.rotate_left(32);
@@ -500,7 +502,7 @@ fn halves(offset: u128) -> [u64; 2] {
 
 const CHUNK_LEN: usize = 1024;
 const NO_LEASE: u32 = u32::MAX;
-/// Flag of `kind`: the key is the number of a text.
+/// A flag in `kind` indicating that the key is an interned string.
 const TEXT_KEY: u8 = 0x80;
 /// The `kind` of unused entries.
 const UNUSED: u8 = 0x7f;

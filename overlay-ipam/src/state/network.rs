@@ -43,8 +43,8 @@ impl Network {
         [first, versions.find(|version| Some(*version) != first)]
     }
 
-    /// Sorts the leases of one owner: by subnet for gateways and auxiliary addresses, else by IP
-    /// version, that of the first subnet first.
+    /// Sorts an owner's leases. Gateways and auxiliary addresses go by subnet; for other owners,
+    /// the IP version of the first subnet comes first.
     pub(crate) fn sort_leases(&self, owner: &Owner, leases: &mut [Lease]) {
         if leases.len() > 1 {
             leases.sort_by_key(|lease| (self.sort_key(owner, lease.addr), lease.addr));
@@ -67,7 +67,7 @@ impl Network {
         usize::from(first_is_ipv4 != Some(addr.is_ipv4()))
     }
 
-    /// The pool of a subnet without the addresses whose quarantine is over.
+    /// A subnet's pool as of `clock`, with expired quarantines lifted.
     pub(crate) fn pool_at(
         &self,
         subnet: usize,

@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl Ipam {
-    /// The lowest subnet of the pools that is free at this time and overlaps with none of `avoid`.
-    /// Without a prefix length it has that of its pool. It stays free until a command names it.
+    /// Finds the lowest subnet that is free at `at_ms` and does not overlap `avoid`, without
+    /// reserving it. `prefix_len` defaults to the pool's.
     pub fn free_subnet(
         &self,
         at_ms: u64,
@@ -70,8 +70,8 @@ impl Ipam {
         }
     }
 
-    /// Replaces the exclusions of a node without updating the subnet pool. Returns whether the pool
-    /// must be updated: a prefix is excluded by the first node, or by no node any more.
+    /// Replaces a node's exclusions without touching the subnet pool. Returns whether the union
+    /// over all nodes changed, in which case the caller must update the pool.
     pub(crate) fn count_exclusions(&mut self, node: &OwnerKey, prefixes: &[IpNet]) -> bool {
         // A default route would exclude every subnet.
         let prefixes: BTreeSet<IpNet> = prefixes
@@ -80,7 +80,8 @@ impl Ipam {
             .filter(|prefix| prefix.prefix_len() > 0)
             .collect();
 
-        // The new prefixes are counted first, so that one that stays never has the count 0.
+        // Add before removing, so that an unchanged prefix never drops to 0 and looks like a
+        // change.
         let mut changed = false;
         for prefix in &prefixes {
             let count = self.exclusion_counts.entry(*prefix).or_default();

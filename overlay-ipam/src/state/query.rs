@@ -31,14 +31,14 @@ impl Ipam {
             .map_or(&[], |(_, network)| &network.subnets)
     }
 
-    /// The lease of an owner in a network. If the owner has an IPv4 and an IPv6 address, it is the
-    /// one of the first subnet's IP version.
+    /// Returns an owner's lease in a network. For a dual-stack owner, this is the lease with the
+    /// same IP version as the network's first subnet.
     pub fn lease(&self, network: &NetworkKey, owner: &Owner) -> Option<Lease> {
         self.leases(network, owner).into_iter().next()
     }
 
-    /// The leases of an owner in a network: one for each IP version; for gateways and auxiliary
-    /// addresses one for each subnet.
+    /// Returns an owner's leases in a network. There is one per IP version, or one per subnet for
+    /// gateways and auxiliary addresses.
     pub fn leases(&self, network: &NetworkKey, owner: &Owner) -> Vec<Lease> {
         let Some((id, network)) = self.find(network) else {
             return Vec::new();
@@ -83,8 +83,8 @@ impl Ipam {
         self.leases.get(id).map(|entry| self.leases.owner(entry))
     }
 
-    /// All owners with leases, in order, without gateways and auxiliary addresses. The caller can
-    /// compare them with the existing objects to find leaked leases.
+    /// Returns all lease holders in order, excluding gateways and auxiliary addresses. Compare them
+    /// with the objects that still exist to find leaked leases.
     pub fn owners(&self) -> impl Iterator<Item = Owner> + use<> {
         self.leases.owners().collect::<BTreeSet<_>>().into_iter()
     }
@@ -120,15 +120,15 @@ impl Ipam {
         &self.config
     }
 
-    /// The release sequence: the number of commands that have released something. A node that has
-    /// removed all state about the addresses released so far acknowledges this number with
-    /// [`Ack`](crate::Command::Ack).
+    /// Returns the release sequence, which counts the commands that have released something. A node
+    /// passes it to [`Ack`](crate::Command::Ack) once it has dropped all state about the addresses
+    /// released so far.
     pub fn release_seq(&self) -> u64 {
         self.release_seq
     }
 
-    /// The current time and acknowledgements, for quarantines outside of this state machine, as in
-    /// an [`IdPool`](crate::IdPool).
+    /// Returns the current time and acknowledgements, so that other allocators such as an
+    /// [`IdPool`](crate::IdPool) can follow the same quarantine clock.
     pub fn quarantine_clock(&self) -> QuarantineClock {
         self.clock
     }
@@ -138,7 +138,7 @@ impl Ipam {
         self.acks.get(node)
     }
 
-    /// The nodes whose acknowledgements count, each with the last release that it has acknowledged.
+    /// Returns each participating node and the last release it has acknowledged.
     pub fn nodes(&self) -> impl Iterator<Item = (&OwnerKey, u64)> {
         self.acks.iter()
     }
@@ -150,9 +150,8 @@ impl Ipam {
             .map(|(node, prefixes)| (node, prefixes.as_slice()))
     }
 
-    /// Quarantined addresses of a network that were released after `acked_seq`, in the order of
-    /// their release. A node that has acknowledged up to `acked_seq` must still remove its state
-    /// about them. Contains the oldest addresses, at most `limit` for each subnet and
+    /// Lists the quarantined addresses that a node at `acked_seq` still has to forget, in release
+    /// order. Returns at most the `limit` oldest for each subnet and
     /// [`AddressKind`](crate::AddressKind).
     ///
     /// ```
@@ -210,7 +209,7 @@ impl Ipam {
         of_addresses.chain(of_subnets).min()
     }
 
-    /// The time at which the first quarantined address of a network is free.
+    /// Returns when the network's next address quarantine expires.
     pub fn next_free_at_ms(&self, network: &NetworkKey) -> Option<u64> {
         self.subnet_states(network)
             .iter()

@@ -1,4 +1,4 @@
-//! Release of networks and leases. Their subnets and addresses go into quarantine.
+//! Releases networks and leases, putting their subnets and addresses into quarantine.
 
 use std::net::IpAddr;
 
@@ -19,7 +19,7 @@ impl Ipam {
             .collect();
         let nets: Vec<IpNet> = network.subnets.iter().map(|subnet| subnet.net).collect();
 
-        // The addresses need no quarantine of their own: the whole subnet gets one.
+        // There is no need to quarantine the addresses, because the whole subnet will be.
         for lease in leases {
             self.leases.remove(lease);
         }
@@ -69,7 +69,7 @@ impl Ipam {
                 .map(|(lease, entry)| (lease, *entry));
             let Some((lease, entry)) = next else { break };
 
-            // A late release must not end a newer lease of the same owner.
+            // A delayed release must not cancel a newer lease of the same owner.
             if entry.generation != generation {
                 break;
             }

@@ -1,4 +1,4 @@
-//! `serde` writes the state as a snapshot: as bytes, or in base 64 if the format is human-readable.
+//! Serialises the state as a snapshot, which is base64-encoded in human-readable formats.
 
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};

@@ -1,5 +1,4 @@
-//! Snapshots of the state. They contain only what cannot be derived, and the leases in the order of
-//! their addresses.
+//! Compact snapshots, which omit everything that can be derived and store leases in address order.
 
 use ipnet::IpNet;
 
@@ -17,7 +16,8 @@ use crate::{
 };
 
 impl Ipam {
-    /// The whole state as bytes, about 20 for each lease. Equal states have equal snapshots.
+    /// Serialises the whole state, using about 20 bytes per lease. Equal states produce identical
+    /// bytes.
     ///
     /// ```
     /// use overlay_ipam::Ipam;
@@ -59,7 +59,7 @@ impl Ipam {
             writer.number(quarantine.release_seq);
         }
 
-        // By key, not by id: ids differ between a restored state and the original.
+        // Order by key rather than id, because ids are reassigned on restore.
         writer.count(self.network_ids.len());
         for network in self.network_ids.values().filter_map(|id| self.network(*id)) {
             writer.text(network.key.as_str());
@@ -72,11 +72,11 @@ impl Ipam {
         writer.bytes
     }
 
-    /// Restores the state of a snapshot.
+    /// Restores the state from a snapshot.
     ///
     /// # Errors
     ///
-    /// If the bytes are not a snapshot, or contain a state that violates an invariant.
+    /// Fails if the snapshot is malformed or describes an inconsistent state.
     pub fn restore(bytes: &[u8]) -> Result<Self, RestoreError> {
         let mut reader = Reader::new(bytes);
         if reader.array() != Ok(*VERSION) {
@@ -148,7 +148,7 @@ impl Ipam {
         writer.wide(state.pool.cursor());
         write_quarantines(writer, &state.pool);
 
-        // Offsets and generations are written as differences, which mostly need one byte.
+        // Delta-encode offsets and generations, so that most take a single byte.
         writer.count(state.leases().count());
         let mut next_offset = 0;
         let mut generation = 0;
@@ -198,7 +198,7 @@ impl Ipam {
             return Err(RestoreError::Subnet { net });
         }
 
-        // `set_cursor` clamps, so a different result means a cursor outside of the range.
+        // `set_cursor` clamps its argument, so a mismatch means that the cursor was out of range.
         let mut pool = AddrPool::new(net, range);
         pool.set_cursor(cursor);
         if pool.cursor() != cursor {
@@ -396,11 +396,11 @@ fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, RestoreError> {
 }
 
 const VERSION: &[u8; 6] = b"ipam/2";
-/// Flag of an owner's kind: the key is a text.
+/// A flag in the owner's kind byte indicating that the key is a string.
 const TEXT_KEY: u8 = 0x08;
 const ENDPOINT: u8 = 0;
 const VIRTUAL: u8 = 1;
-/// What the differences of the first quarantine refer to.
+/// The baseline for the first quarantine's deltas.
 const NO_QUARANTINE: Quarantine = Quarantine {
     free_at_ms: 0,
     release_seq: 0,

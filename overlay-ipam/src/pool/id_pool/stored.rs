@@ -1,4 +1,4 @@
-//! The form in which `serde` writes an [`IdPool`].
+//! The serialised form of an [`IdPool`].
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ pub(super) struct StoredPool {
     cursor: u32,
     /// First and last identifier of each range.
     used: Vec<(u32, u32)>,
-    /// Identifier, time, release sequence.
+    /// Tuples of identifier, expiry time and release sequence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     quarantined: Vec<(u32, u64, u64)>,
 }
