@@ -1,5 +1,5 @@
-//! A service is replaced task by task; clients of its virtual IP, its name and its port follow in
-//! one step.
+//! A rolling update, showing how a service's virtual IP, published port and DNS name change
+//! together.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::net::{IpAddr, Ipv4Addr};

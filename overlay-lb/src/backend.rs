@@ -1,6 +1,6 @@
 use core::net::SocketAddr;
 
-/// A server of a service.
+/// One of the servers behind a service.
 ///
 /// ```
 /// use overlay_lb::Backend;
@@ -13,34 +13,34 @@ use core::net::SocketAddr;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Backend {
-    /// Where the server listens. Nodes choose alike if they know the same addresses, whatever ids
-    /// they use.
+    /// The server's address. Hashing is based on this rather than the backend's id, so nodes agree
+    /// even if they use different ids.
     pub address: SocketAddr,
-    /// Its share of new flows, in proportion to the other weights of the service. 0: no new flows.
+    /// The backend's share of new flows relative to the others. With 0, it receives none.
     pub weight: u16,
-    /// Whether it gets new flows.
+    /// Whether the backend is active or draining.
     pub state: BackendState,
 }
 
-/// Whether a backend gets new flows.
+/// Whether a backend accepts new flows.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum BackendState {
-    /// It gets new flows while it is healthy.
+    /// Receives new flows while it is healthy.
     #[default]
     Active,
-    /// It gets no new flows; existing ones continue. Its health does not matter: a server that
-    /// shuts down fails its checks.
+    /// Keeps its existing flows but receives no new ones. Health is ignored, because a server that
+    /// is shutting down is expected to fail its checks.
     ///
-    /// UDP has no end of a flow, so draining ends it: the flow moves to another backend when
-    /// [`Config::datagram_timeout`](crate::Config::datagram_timeout) has passed since its first
-    /// datagram in this state.
+    /// UDP flows never finish on their own, so each one is moved to another backend
+    /// [`Config::datagram_timeout`](crate::Config::datagram_timeout) after its first datagram in
+    /// this state.
     Draining,
 }
 
 impl Backend {
-    /// An active backend with weight 1.
+    /// Creates an active backend with weight 1.
     #[must_use]
     pub const fn new(address: SocketAddr) -> Self {
         Self {
@@ -50,13 +50,13 @@ impl Backend {
         }
     }
 
-    /// The same backend with another weight.
+    /// Sets the weight.
     #[must_use]
     pub const fn with_weight(self, weight: u16) -> Self {
         Self { weight, ..self }
     }
 
-    /// The same backend, without new flows.
+    /// Marks the backend as draining.
     #[must_use]
     pub const fn draining(self) -> Self {
         Self {

@@ -9,65 +9,65 @@ use core::time::Duration;
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Config {
-    /// Flows that are remembered. 65,536; a flow takes 21 bytes.
+    /// The capacity of the flow table, at 21 bytes per flow. Defaults to 65,536.
     ///
-    /// A full table forgets flows of which it has seen only the first packet, so a SYN flood does
-    /// not evict established connections. While such flows are less than 1/16 of the table, it
-    /// forgets flows that have been idle for long.
+    /// When the table is full, flows with only one packet are evicted first, so that a SYN flood
+    /// cannot push out established connections. Long-idle flows are only evicted while
+    /// single-packet flows make up no more than 1/16 of the table.
     pub max_flows: usize,
-    /// Slots in the table of each service with the policy [`Maglev`](Policy::Maglev) or
-    /// [`ClientAffinity`](Policy::ClientAffinity), rounded up to a power of two. 2,048, enough for
-    /// 500 backends.
+    /// The size of each service's hash table under [`Maglev`](Policy::Maglev) or
+    /// [`ClientAffinity`](Policy::ClientAffinity), rounded up to a power of two. Defaults to 2,048,
+    /// which is enough for 500 backends.
     pub slots: u16,
-    /// Idle time after which a TCP or SCTP connection is forgotten. 2 h 4 min ([RFC 5382 REQ-5]).
+    /// The idle timeout for TCP and SCTP connections. Defaults to 2 h 4 min ([RFC 5382 REQ-5]).
     ///
     /// [RFC 5382 REQ-5]: https://www.rfc-editor.org/rfc/rfc5382#section-5
     pub connection_timeout: Duration,
-    /// Time after which a connection is forgotten if only its first packet was seen. A packet
-    /// forwarder should set it to a minute or so. `None`, which means `connection_timeout`: a proxy
-    /// sees no packets.
+    /// The timeout for connections of which only the first packet has been seen. Packet forwarders
+    /// should set this to about a minute. The default, `None`, uses `connection_timeout`, which
+    /// suits proxies because they never report further packets.
     pub handshake_timeout: Option<Duration>,
-    /// Idle time after which a UDP flow is forgotten. 2 min ([RFC 4787 REQ-5]).
+    /// The idle timeout for UDP flows. Defaults to 2 min ([RFC 4787 REQ-5]).
     ///
     /// [RFC 4787 REQ-5]: https://www.rfc-editor.org/rfc/rfc4787#section-4.3
     pub datagram_timeout: Duration,
-    /// Whether [`Balancer::poll_expired`](crate::Balancer::poll_expired) reports UDP flows. That
-    /// takes about 150 more bytes for each of them. `false`.
+    /// Enables [`Balancer::poll_expired`](crate::Balancer::poll_expired), at a cost of about 150
+    /// bytes per UDP flow. Off by default.
     pub reports_expired: bool,
-    /// Whether a new backend gets flows only after its first success. Set it if you probe your
-    /// backends. `false`, as HAProxy.
+    /// Whether a new backend must pass a check before it receives flows. Enable this if you run
+    /// active health checks. Off by default, as in HAProxy.
     pub requires_check: bool,
-    /// Consecutive successes after which a failed backend is healthy again. 2, as HAProxy.
+    /// How many consecutive successes bring a failed backend back. Defaults to 2, as in HAProxy.
     pub rise: u8,
-    /// Consecutive failures after which a backend has failed. 3, as HAProxy. A backend that has never
-    /// succeeded gets no new flows after its first failure.
+    /// How many consecutive failures mark a backend as failed. Defaults to 3, as in HAProxy. A
+    /// backend that has never succeeded stops receiving new flows after just one.
     pub fall: u8,
-    /// Time without reports after which a failed backend gets new flows on trial; the next failure
-    /// ends the trial. 30 s, as Envoy's outlier detection.
+    /// How long a failed backend must go without reports before it is tried again with real
+    /// traffic. Defaults to 30 s, as in Envoy's outlier detection.
     pub retry_interval: Duration,
 }
 
 /// How a service chooses the backend of a new flow.
 ///
-/// With the same seed and the same backends, all nodes make the same choice, unless it depends on
-/// other flows.
+/// With the hash-based policies, nodes that have the same seed and backends make the same choice
+/// for a new flow or client.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Policy {
-    /// By the flow's hash. Does not depend on other flows; a change of the backends moves almost no
-    /// other hashes.
+    /// Consistent hashing of the flow. Adding or removing a backend barely affects the others'
+    /// flows.
     #[default]
     Maglev,
-    /// In turn, in proportion to the weights.
+    /// Weighted round robin.
     RoundRobin,
-    /// The backend with the fewest flows in relation to its weight.
+    /// The backend with the fewest flows relative to its weight.
     LeastConnections,
-    /// All flows of a client address go to one backend until the client has opened none for
-    /// `timeout`.
+    /// Sends all flows from a client address to the same backend, until the client has opened no
+    /// new flow for `timeout`.
     ClientAffinity {
-        /// In whole seconds, rounded up.
+        /// How long the affinity lasts, rounded up to whole seconds.
         timeout: Duration,
     },
 }

@@ -1,11 +1,11 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::time::Duration;
 
-/// Decides when draining backends may be stopped: once every node has confirmed that it sends no
-/// new flows to them.
+/// Holds off stopping a draining backend until every node has confirmed that it no longer sends new
+/// flows there.
 ///
-/// Runs where backends are stopped. A node confirms after its data plane has applied the
-/// [`Change`](crate::Change) that set the backend's weight to 0.
+/// Run this on the node that stops the backend. Each node should confirm once its data plane has
+/// applied the [`Change`](crate::Change) that sets the backend's weight to 0.
 ///
 /// ```
 /// use std::time::Duration;
@@ -33,7 +33,7 @@ struct Drain<N> {
 }
 
 impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
-    /// `timeout` limits how long a backend waits for nodes that do not answer.
+    /// Creates a barrier that waits at most `timeout` for unresponsive nodes.
     #[must_use]
     pub const fn new(timeout: Duration) -> Self {
         Self {
@@ -43,7 +43,7 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
         }
     }
 
-    /// Waits for confirmations of these nodes. Replaces an earlier call for the same backend.
+    /// Starts waiting for `nodes` to confirm, replacing any previous wait for the same backend.
     pub fn drain(&mut self, now: Duration, backend: B, nodes: impl IntoIterator<Item = N>) {
         let drain = Drain {
             deadline: now.saturating_add(self.timeout),
@@ -53,7 +53,7 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
         self.release_confirmed();
     }
 
-    /// A node sends no new flows to the backend.
+    /// Records that `node` has stopped sending new flows to `backend`.
     pub fn confirm(&mut self, backend: B, node: N) {
         if let Some(drain) = self.draining.get_mut(&backend) {
             drain.missing.remove(&node);
@@ -61,7 +61,7 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
         }
     }
 
-    /// A node is down or has left: it sends nothing any more.
+    /// Stops waiting for a node that is down or has left.
     pub fn remove_node(&mut self, node: N) {
         for drain in self.draining.values_mut() {
             drain.missing.remove(&node);
@@ -69,13 +69,13 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
         self.release_confirmed();
     }
 
-    /// The backend gets flows again.
+    /// Cancels the drain of a backend that is going back into service.
     pub fn cancel(&mut self, backend: B) {
         self.draining.remove(&backend);
         self.drained.retain(|drained| *drained != backend);
     }
 
-    /// The next backend that may be stopped; call it until it returns `None`.
+    /// Returns the next backend that is safe to stop. Call this until it returns `None`.
     pub fn poll_drained(&mut self) -> Option<B> {
         self.drained.pop_front()
     }
@@ -88,7 +88,7 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
             .flat_map(|drain| drain.missing.iter().copied())
     }
 
-    /// Gives up waiting. May be called late, and has no effect before the deadline.
+    /// Releases the backends whose timeout has expired by `now`.
     pub fn handle_timeout(&mut self, now: Duration) {
         for drain in self.draining.values_mut() {
             if drain.deadline <= now {
@@ -98,7 +98,8 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
         self.release_confirmed();
     }
 
-    /// When to call [`DrainBarrier::handle_timeout`]; `None`: no backend waits.
+    /// Returns when [`DrainBarrier::handle_timeout`] should next be called, or `None` if nothing is
+    /// draining.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.draining.values().map(|drain| drain.deadline).min()

@@ -2,7 +2,7 @@ use core::net::{IpAddr, SocketAddr};
 
 use crate::Protocol;
 
-/// One connection, or one exchange of datagrams between two sockets.
+/// The 5-tuple that identifies a connection or a UDP exchange.
 ///
 /// ```
 /// use overlay_lb::{Flow, Protocol};
@@ -64,7 +64,8 @@ impl Flow {
     }
 }
 
-/// Keyed hash of flows and addresses: the same on every platform and in every release.
+/// A keyed hash of flows and addresses. Nodes must agree on it, so it has to stay the same across
+/// platforms and releases.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FlowHasher {
     keys: [u64; 3],
@@ -126,7 +127,7 @@ pub(crate) const fn mix(number: u64) -> u64 {
     number ^ number >> 31
 }
 
-/// The exclusive or of both halves of the 128-bit product.
+/// A folded multiply: the XOR of the two halves of the 128-bit product.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the halves are taken apart"

@@ -1,13 +1,14 @@
-//! The backends of known flows: a bounded hash table that reads one cache line for almost every
-//! packet.
+//! Maps flows to backends, using a fixed-size hash table in which almost every lookup touches a
+//! single cache line.
 //!
-//! A line has room for five flows. A flow whose line is full is in one of the next lines. On
-//! average three flows share a line, so 19 of 20 flows are in their own one. A flow is identified
-//! by its line and 32 further bits of its keyed hash: one of about 10⁹ new flows is taken for a
-//! known one and gets the same backend.
+//! Each line holds five flows, and a flow whose *home* line is full spills into the following ones.
+//! At the maximum load of three flows per line, 19 out of 20 are in their home line.
 //!
-//! A flow is *unconfirmed* until its second packet. A full table evicts such flows first, like the
-//! entries of conntrack that are not "assured".
+//! We store only a 32-bit fingerprint of each flow's keyed hash. About one new flow in 10⁹ is
+//! therefore mistaken for a known one and sent to the same backend.
+//!
+//! A flow is *unconfirmed* until its second packet. A full table evicts those first, just as
+//! conntrack drops entries that are not "assured".
 #![expect(
     clippy::indexing_slicing,
     reason = "positions come from the table itself, and its length does not change"
@@ -18,7 +19,7 @@ use core::{fmt, hint::select_unpredictable, time::Duration};
 
 use crate::{Flow, FlowCounts};
 
-/// A moment or a timeout in whole seconds.
+/// A timestamp or duration in whole seconds.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Seconds(u32);
 
@@ -27,23 +28,23 @@ pub(crate) struct FlowTable {
     lines: Vec<Line>,
     len: usize,
     max_len: usize,
-    /// Where the search for expired flows continues.
+    /// The next line to sweep for expired flows.
     sweep: usize,
-    /// Lines that have to be searched for the time until `sweep_time`.
+    /// How many lines the sweep was behind schedule at `sweep_time`.
     due_lines: usize,
     sweep_time: Seconds,
-    /// Flows of each backend.
+    /// The flow counts, by backend index.
     counts: Vec<FlowCounts>,
     udp_len: usize,
     unconfirmed_len: usize,
     evicted: u64,
-    /// The addresses of the flows that are [watched](FlowTable::watch).
+    /// The full 5-tuples of [watched](FlowTable::watch) flows.
     watched: BTreeMap<FlowId, Flow>,
-    /// Watched flows that were forgotten, and have not come back.
+    /// Watched flows that have been removed and have not reappeared.
     expired: BTreeMap<FlowId, Flow>,
 }
 
-/// What the table knows of a hash.
+/// The parts of a hash that can be recovered from the table.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 struct FlowId {
     home: usize,
@@ -63,12 +64,12 @@ pub(crate) struct NewFlow {
 #[derive(Clone, Copy)]
 #[repr(align(64))]
 struct Line {
-    /// 0: no flow.
+    /// Zero marks an empty slot.
     fingerprints: [u32; SLOTS],
-    /// With the bits of [`FLAGS`].
+    /// Backend indices, with [`FLAGS`] in the top bits.
     backends: [u32; SLOTS],
     expires: [Seconds; SLOTS],
-    /// Six bits for each flow: how many lines before this one its search begins.
+    /// Each flow's distance from its home line, packed into six bits per slot.
     distances: u32,
 }
 
@@ -89,20 +90,20 @@ struct Entry {
 
 const SLOTS: usize = 5;
 const FLOWS_PER_LINE: usize = 3;
-/// How far from its own line a flow may be.
+/// The furthest that a flow may be from its home line.
 const MAX_DISTANCE: u32 = 63;
-/// The flow has ended: its packets do not extend its time.
+/// The flow has ended, so further packets do not extend its expiry.
 const CLOSING: u32 = 1 << 31;
-/// Only the first packet of the flow was seen, perhaps several times.
+/// Only the flow's first packet has been seen, though possibly retransmitted.
 const UNCONFIRMED: u32 = 1 << 30;
 const UDP: u32 = 1 << 29;
 const FLAGS: u32 = CLOSING | UNCONFIRMED | UDP;
 /// Unconfirmed flows may take 1/16 of the table from idle confirmed ones. Without that, a table
 /// full of dead connections would have no room for a handshake.
 const UNCONFIRMED_RESERVE: usize = 16;
-/// All lines are searched for expired flows in this time.
+/// How long one sweep over the whole table takes.
 const SWEEP_SECONDS: usize = 10;
-/// Limits the delay of a new flow.
+/// Caps the sweeping done during an insert, to bound a new flow's latency.
 const MAX_LINES_PER_INSERT: usize = 1024;
 const EVICTION_CANDIDATES: usize = 8;
 
@@ -112,7 +113,8 @@ impl Seconds {
         Self(u32::try_from(time.as_secs()).unwrap_or(u32::MAX))
     }
 
-    /// The number of seconds after which `timeout` has passed since any moment of the first one.
+    /// Converts a timeout, rounding up and adding a second. Timestamps are truncated, so without
+    /// the extra second a flow could expire early.
     pub(crate) fn timeout(timeout: Duration) -> Self {
         let Self(seconds) = Self::new(timeout);
         Self(seconds.saturating_add(1 + u32::from(timeout.subsec_nanos() > 0)))
@@ -148,7 +150,7 @@ impl FlowTable {
         self.len
     }
 
-    /// Flows that were forgotten because the table was full.
+    /// The number of flows evicted because the table was full.
     pub(crate) const fn evicted(&self) -> u64 {
         self.evicted
     }
@@ -160,13 +162,13 @@ impl FlowTable {
             .unwrap_or_default()
     }
 
-    /// When [`FlowTable::sweep`] has more lines to search; `None` without UDP flows.
+    /// When [`FlowTable::sweep`] next has work to do, or `None` if there are no UDP flows.
     pub(crate) fn next_udp_sweep(&self) -> Option<Duration> {
         let next = Duration::from_secs(u64::from(self.sweep_time.0) + 1);
         (self.udp_len > 0).then_some(next)
     }
 
-    /// Makes [`FlowTable::pop_expired`] return a flow of the table when it is forgotten.
+    /// Asks for a flow to be reported by [`FlowTable::pop_expired`] once it is removed.
     pub(crate) fn watch(&mut self, hash: u64, flow: Flow) {
         let id = FlowId {
             home: self.home(hash),
@@ -180,15 +182,15 @@ impl FlowTable {
         self.expired.pop_first().map(|(_, flow)| flow)
     }
 
-    /// Something from the line where the search for a flow begins. Calling this for several flows
-    /// before [`FlowTable::refresh`] lets the processor load their lines at the same time.
+    /// Reads from a flow's home line as a portable prefetch. Doing this for a whole batch before
+    /// [`FlowTable::refresh`] lets the cache misses overlap.
     #[inline]
     pub(crate) fn touch(&self, hash: u64) -> u32 {
         self.lines[self.home(hash)].distances
     }
 
-    /// Sets the expiry of a confirmed flow that is in its own line, and returns its backend.
-    /// [`FlowTable::find`] finds the others.
+    /// The fast path, which refreshes a confirmed flow in its home line and returns its backend.
+    /// All other flows need [`FlowTable::find`].
     #[inline]
     pub(crate) fn refresh(&mut self, now: Seconds, hash: u64, expires: Seconds) -> Option<u32> {
         let home = self.home(hash);
@@ -200,8 +202,7 @@ impl FlowTable {
             return None;
         }
 
-        // Most packets of a flow change nothing, and unchanged cache lines need not be written
-        // back.
+        // The expiry changes at most once a second, so avoid dirtying the cache line otherwise.
         if *known != expires && backend & CLOSING == 0 {
             *known = expires;
         }
@@ -247,7 +248,7 @@ impl FlowTable {
         }
     }
 
-    /// Has no effect after [`FlowTable::close`].
+    /// Updates a flow's expiry, unless [`FlowTable::close`] has fixed it.
     pub(crate) fn set_expiry(&mut self, position: Position, expires: Seconds) {
         let line = &mut self.lines[position.line];
         if line.backends[position.slot] & CLOSING == 0 {
@@ -261,8 +262,7 @@ impl FlowTable {
         self.lines[position.line].backends[position.slot] |= CLOSING;
     }
 
-    /// Removes the expired flows of the lines that are due: of at least one, and at most
-    /// `max_lines`.
+    /// Sweeps the lines that are due for expired flows: at least one, and at most `max_lines`.
     pub(crate) fn sweep(&mut self, now: Seconds, max_lines: usize) {
         if now > self.sweep_time {
             let seconds = ((now.0 - self.sweep_time.0) as usize).min(SWEEP_SECONDS);
@@ -307,7 +307,7 @@ impl FlowTable {
         Position { line, slot }
     }
 
-    /// Removes a flow. If it is watched, it counts as expired.
+    /// Removes a flow, reporting it as expired if it is watched.
     pub(crate) fn remove(&mut self, position: Position) {
         let Position {
             line: mut hole,
@@ -315,8 +315,8 @@ impl FlowTable {
         } = position;
         self.count_removed(position);
 
-        // Flows from behind a full line move up, so that a search can end at the first line that is
-        // not full.
+        // Backward-shift deletion: move displaced flows back into the hole, so that a lookup can
+        // always stop at the first line that is not full.
         let mut was_full = self.lines[hole].is_full();
         self.lines[hole].set(slot, Entry::FREE);
 
@@ -325,7 +325,7 @@ impl FlowTable {
         while was_full && steps <= MAX_DISTANCE {
             was_full = self.lines[line].is_full();
 
-            // A flow may fill the hole if its search begins there or earlier.
+            // A flow may move into the hole only if that is not before its home line.
             let moved = (0..SLOTS).find(|slot| self.lines[line].entry(*slot).distance >= steps);
             if let Some(from) = moved {
                 let mut entry = self.lines[line].entry(from);
@@ -384,7 +384,7 @@ impl FlowTable {
         }
     }
 
-    /// The first line with a free slot, and its distance from the one where the search begins.
+    /// The first line with a free slot, and its distance from the home line.
     fn line_with_room(&self, hash: u64) -> Option<(usize, u32)> {
         let mut line = self.home(hash);
         for distance in 0..=MAX_DISTANCE {
@@ -396,11 +396,11 @@ impl FlowTable {
         None
     }
 
-    /// Removes the expired flows of the next line.
+    /// Sweeps the next line.
     fn remove_expired(&mut self, now: Seconds) {
         let line = self.sweep;
         for slot in 0..SLOTS {
-            // Another flow may have moved to the slot.
+            // Loop, because a removal may shift another expired flow into the same slot.
             while self.lines[line].fingerprints[slot] != 0 && self.lines[line].expires[slot] <= now
             {
                 self.remove(Position { line, slot });
@@ -409,8 +409,8 @@ impl FlowTable {
         self.sweep = self.next(line);
     }
 
-    /// Removes the flow with the earliest expiry among the first candidates from the line of `hash`
-    /// on. Once the unconfirmed flows have their reserve, only they are candidates.
+    /// Samples a few flows, starting at the home line of `hash`, and evicts the one closest to
+    /// expiry. Confirmed flows are spared once unconfirmed ones have filled their reserve.
     fn evict(&mut self, hash: u64) {
         let spares_confirmed = self.unconfirmed_len > self.max_len / UNCONFIRMED_RESERVE;
         let available = if spares_confirmed {
@@ -445,7 +445,7 @@ impl FlowTable {
         }
     }
 
-    /// The line where a search begins.
+    /// Maps a hash to its home line, using a multiply and shift instead of a division.
     #[inline]
     fn home(&self, hash: u64) -> usize {
         (((hash >> 32) * self.lines.len() as u64) >> 32) as usize
@@ -469,11 +469,11 @@ impl Line {
         distances: 0,
     };
 
-    /// [`SLOTS`] if there is none.
+    /// The slot holding `fingerprint`, or [`SLOTS`] if there is none.
     #[inline]
     fn slot_of(&self, fingerprint: u32) -> usize {
-        // Without a branch, the processor loads the lines of the next packets while it waits for
-        // this one.
+        // Keep this branchless, so that the CPU can run ahead to the next packets while this line
+        // is still loading.
         let slots = self.fingerprints.iter().enumerate();
         slots.fold(SLOTS, |found, (slot, known)| {
             select_unpredictable(*known == fingerprint, slot, found)
@@ -513,7 +513,7 @@ impl Entry {
     };
 }
 
-/// Never 0. The line depends on the other half of the hash.
+/// The low half of the hash (the high half selects the line), adjusted so that it is never 0.
 #[inline]
 #[expect(clippy::cast_possible_truncation, reason = "one half of the hash")]
 const fn fingerprint(hash: u64) -> u32 {

@@ -9,8 +9,8 @@ use crate::Protocol;
 
 /// Where clients reach a service: a protocol, an address, and a port or a range of ports.
 ///
-/// The unspecified address (`0.0.0.0`, `::`) stands for every address of its IP version that no
-/// other frontend names.
+/// The unspecified address (`0.0.0.0` or `::`) is a wildcard for its IP version. A frontend with a
+/// specific address takes precedence over it.
 ///
 /// ```
 /// use overlay_lb::{Frontend, Protocol};
@@ -35,7 +35,7 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// A frontend with one port.
+    /// Creates a frontend for a single port.
     #[must_use]
     pub const fn new(protocol: Protocol, socket: SocketAddr) -> Self {
         Self {
@@ -46,7 +46,7 @@ impl Frontend {
         }
     }
 
-    /// A frontend with a range of ports. Of an empty range only the start counts.
+    /// Creates a frontend for a port range. An empty range is treated as just its start.
     #[must_use]
     pub fn with_ports(protocol: Protocol, address: IpAddr, ports: RangeInclusive<u16>) -> Self {
         let (first_port, last_port) = ports.into_inner();
@@ -82,7 +82,7 @@ impl fmt::Display for Frontend {
     }
 }
 
-/// Finds the service of a socket.
+/// Maps socket addresses to services.
 #[derive(Clone, Debug)]
 pub(crate) struct FrontendMap<S> {
     by_first_port: BTreeMap<(Protocol, IpAddr, u16), PortRange<S>>,
@@ -101,12 +101,12 @@ impl<S: Clone + Eq> FrontendMap<S> {
         }
     }
 
-    /// The first of these frontends that overlaps with one of another service, or with one before
-    /// it.
+    /// Finds the first of `frontends` that overlaps another service's, or an earlier one in the
+    /// list.
     pub(crate) fn conflict(&self, service: &S, frontends: &[Frontend]) -> Option<Frontend> {
         for (position, frontend) in frontends.iter().enumerate() {
-            // The ranges of other services do not overlap with each other, so only the nearest one
-            // can reach the frontend. Those of this service may be between them.
+            // Stored ranges are disjoint, so checking the nearest one is enough. Skip this
+            // service's own ranges, which are about to be replaced.
             let nearest = self
                 .ranges_down_from(frontend.protocol, frontend.address, frontend.last_port)
                 .find(|range| range.service != *service);

@@ -1,5 +1,5 @@
-//! A layer-4 load balancer without I/O: chooses a backend for each flow, and keeps it while
-//! backends come and go.
+//! A layer-4 load balancer that chooses a backend for each flow and sticks to it as backends come
+//! and go. It does no I/O, so it fits into a proxy, a packet forwarder or a controller.
 //!
 //! ```text
 //!   configuration ── set_service, set_backend ──▶ ┌──────────┐ ── poll_change ─▶ Change: what a data plane must update
@@ -8,13 +8,16 @@
 //!   packets or connections ── pick(now, ..) ────▶ └──────────┘ ── Verdict: forward, reset, no backend
 //! ```
 //!
-//! | module | contents |
-//! |---|---|
-//! | the root | [`Balancer`]; [`DrainBarrier`], which decides when a backend may stop; [`slots`], a weighted Maglev table |
-//! | [`swarm`] | virtual IPs, published ports and names of a Docker swarm |
+//! Start with [`Balancer`]. [`DrainBarrier`] tells you when a draining backend is safe to stop,
+//! [`slots`] builds a standalone weighted Maglev table, and the [`swarm`] module implements Docker
+//! Swarm's virtual IPs, published ports and DNS.
 //!
-//! `now` is the time since any moment that the caller chooses, from a monotonic clock. The crate
-//! needs `alloc`, but not `std`.
+//! The crate is `no_std` (with `alloc`), so `now` is passed as a `Duration` measured on a monotonic
+//! clock from any starting point you choose.
+//!
+//! # Feature flags
+//!
+//! - `serde`: serialisation of frontends, backends, policies and endpoints.
 #![no_std]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -24,7 +24,7 @@ pub enum Protocol {
     Sctp,
 }
 
-/// A text or a number that names no [`Protocol`].
+/// The error returned for a name or number that is not a supported [`Protocol`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0:?} is none of tcp, udp, sctp")]
 #[non_exhaustive]
@@ -41,7 +41,7 @@ impl Protocol {
         }
     }
 
-    /// Whether a flow is a connection, which cannot continue on another backend.
+    /// Whether the protocol is connection-oriented, so that its flows cannot move between backends.
     #[must_use]
     pub const fn has_connections(self) -> bool {
         !matches!(self, Self::Udp)

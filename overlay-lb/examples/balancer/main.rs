@@ -1,5 +1,4 @@
-//! A TCP and UDP load balancer on loopback. Its clients do not notice that its servers are
-//! replaced.
+//! A TCP and UDP load balancer on loopback that replaces its servers without disturbing any client.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -31,7 +30,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     println!("server {number} has the first connection");
 
     for number in 2..=4 {
-        // The old server drains: it keeps its connections, but gets no new ones.
+        // Drain the old server, so that it keeps its connections but receives no new ones.
         let next = peers::start_server(number)?;
         balancer().set_backend("echo", next, Backend::new(next))?;
         balancer().set_backend("echo", server, Backend::new(server).draining())?;
@@ -65,7 +64,7 @@ fn forward_connection(mut client: TcpStream) -> io::Result<()> {
     client.shutdown(Shutdown::Write)
 }
 
-/// Each datagram gets one answer, as with DNS.
+/// Forwards a datagram, assuming one response per request as in DNS.
 fn forward_datagram(socket: &UdpSocket, client: SocketAddr, request: &[u8]) -> io::Result<()> {
     let flow = Flow::udp(client, socket.local_addr()?);
     let Verdict::Forward(backend) = balancer().pick(START.elapsed(), "echo", flow) else {

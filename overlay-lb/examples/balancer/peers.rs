@@ -1,10 +1,10 @@
-//! Sockets, and the servers and clients that use the load balancer.
+//! Socket plumbing, and the toy servers and clients for the example.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 
-/// Calls the functions for each connection and each datagram at a new address.
+/// Listens on a free port and calls the handlers for each connection and datagram.
 pub(crate) fn serve(
     on_connection: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static,
     on_datagram: impl Fn(&UdpSocket, SocketAddr, &[u8]) -> io::Result<()> + Send + 'static,
@@ -53,7 +53,7 @@ pub(crate) fn start_server(number: u8) -> io::Result<SocketAddr> {
     )
 }
 
-/// The number of the server that has a connection.
+/// Asks which server is at the other end of a connection.
 pub(crate) fn ask(connection: &mut TcpStream) -> io::Result<u8> {
     connection.write_all(&[0])?;
 
@@ -62,7 +62,7 @@ pub(crate) fn ask(connection: &mut TcpStream) -> io::Result<u8> {
     Ok(answer[0])
 }
 
-/// The number of the server that answers a datagram.
+/// Sends one datagram and returns the number of the server that replied.
 pub(crate) fn ask_once(server: SocketAddr) -> io::Result<u8> {
     let client = UdpSocket::bind("127.0.0.1:0")?;
     client.send_to(&[0], server)?;

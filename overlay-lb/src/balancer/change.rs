@@ -1,12 +1,14 @@
+//! Incremental updates for data planes that keep their own copy of the tables.
+
 use core::{mem, net::SocketAddr};
 
 use super::{Balancer, Members};
 use crate::{Frontend, Policy, maglev::NO_OWNER};
 
-/// Something that a data plane has to update.
+/// An update to apply to an external data plane.
 ///
-/// A change reports the state at the time of the call. Several changes of one thing are reported
-/// once.
+/// Changes are coalesced: each reports the current state, however often that has changed since the
+/// last poll.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Change<'a, S, B> {
@@ -19,7 +21,7 @@ pub enum Change<'a, S, B> {
         /// Its policy.
         policy: Policy,
     },
-    /// A service was removed with everything that belongs to it.
+    /// A service was removed, along with its backends and slots.
     ServiceRemoved {
         /// The service.
         service: S,
@@ -32,7 +34,7 @@ pub enum Change<'a, S, B> {
         backend: B,
         /// Where it listens.
         address: SocketAddr,
-        /// Its weight for new flows. 0 while it drains or has failed.
+        /// Its effective weight, which is 0 while it is draining or has failed.
         weight: u16,
     },
     /// A backend was removed.
@@ -42,11 +44,11 @@ pub enum Change<'a, S, B> {
         /// The backend.
         backend: B,
     },
-    /// Hashes of flows belong to other backends. For data planes that choose backends by hash.
+    /// Hash slots were reassigned. Only relevant to data planes that choose backends by hash.
     Slots(SlotChanges<'a, S, B>),
 }
 
-/// The slots of a service that have another backend.
+/// The slots of a service whose backend has changed.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotChanges<'a, S, B> {
     /// The service.
@@ -70,7 +72,8 @@ impl<'a, S, B: Clone> SlotChanges<'a, S, B> {
         self.slots.len()
     }
 
-    /// The changed slots with their backends; `None`: new flows have no backend.
+    /// Iterates over the changed slots and their new backends. `None` means that no backend is
+    /// available.
     pub fn iter(&self) -> impl Iterator<Item = (usize, Option<B>)> + use<'a, S, B> {
         let Self {
             slots,
@@ -95,9 +98,9 @@ impl<'a, S, B: Clone> SlotChanges<'a, S, B> {
 }
 
 impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
-    /// The next change that a data plane has to make; call it until it returns `None`.
+    /// Returns the next update for the data plane. Call this until it returns `None`.
     ///
-    /// Programs that use only [`Balancer::pick`] need not call it.
+    /// There is no need to call this if you only use [`Balancer::pick`].
     ///
     /// ```
     /// use overlay_lb::{Backend, Balancer, Change, Config, Policy};
@@ -160,12 +163,12 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                 }
             }
 
-            // The slots come last, so that the data plane already knows their backends.
+            // Report slots last, so that they never refer to a backend that the data plane lacks.
             service.refresh_slots(&mut self.members, &mut self.builder);
             service.is_queued = false;
             self.pending.pop_front();
 
-            // The swap clears the service's bits without an allocation.
+            // Swapping with a zeroed buffer clears the service's bits without allocating.
             if service.changed_slots.iter().any(|bits| *bits != 0) {
                 self.reported_slots.clear();
                 self.reported_slots.resize(service.changed_slots.len(), 0);

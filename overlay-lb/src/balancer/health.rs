@@ -1,40 +1,43 @@
+//! Backend health, derived from the outcomes that the caller reports.
+
 use core::{borrow::Borrow, time::Duration};
 
 use super::Balancer;
 use crate::{Config, flow_table::Seconds};
 
-/// The result of a probe or of a client's connection to a backend.
+/// The outcome of a health check or of a real connection attempt.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Outcome {
-    /// The backend answered.
+    /// The backend responded.
     Succeeded,
-    /// The backend refused, answered with an error, or did not answer in time.
+    /// The backend refused the connection, returned an error or timed out.
     Failed,
 }
 
-/// What the reports say about a backend.
+/// A backend's health, according to the outcomes reported so far.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Health {
-    /// There was no report yet. It gets flows unless [`Config::requires_check`] is set.
+    /// Nothing has been reported yet. The backend receives flows unless [`Config::requires_check`]
+    /// is set.
     #[default]
     Unchecked,
-    /// It has succeeded, and has not failed [`Config::fall`] times in a row since then.
+    /// The backend has succeeded, and has not failed [`Config::fall`] times in a row since.
     Healthy,
-    /// It gets no new flows, unless all backends of its service have failed.
+    /// The backend receives no new flows, unless all of the service's backends have failed.
     Failed,
-    /// It has failed, and there was no report for [`Config::retry_interval`]. It gets flows until
-    /// its next failure.
+    /// The backend had failed, but nothing was reported for [`Config::retry_interval`]. It receives
+    /// flows again until its next failure.
     OnTrial,
 }
 
-/// The health of one backend, and the reports that will change it.
+/// A backend's health and its progress towards the next transition.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HealthRecord {
     pub(super) state: Health,
     requires_check: bool,
     has_succeeded: bool,
-    /// It has failed so often that its existing flows end, too.
+    /// The backend has failed often enough that its existing flows are abandoned too.
     is_down: bool,
     /// Consecutive reports of each kind.
     successes: u8,
@@ -44,15 +47,15 @@ pub(super) struct HealthRecord {
 }
 
 impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
-    /// Reports the result of a probe or of a real connection.
+    /// Reports the outcome of a health check or of a real connection attempt.
     ///
-    /// After [`Config::fall`] consecutive failures a backend gets no flows; its clients get
-    /// [`Verdict::Reset`](crate::Verdict::Reset). After [`Config::rise`] consecutive successes it is
-    /// back, or on trial after [`Config::retry_interval`] without reports. If all backends of a
-    /// service have failed, they are used as if none had.
+    /// After [`Config::fall`] consecutive failures, a backend is taken out of rotation and its
+    /// connections are [reset](crate::Verdict::Reset). It returns after [`Config::rise`]
+    /// consecutive successes, or on trial after [`Config::retry_interval`] without a report. If all
+    /// of a service's backends have failed, the balancer fails open and uses them all.
     ///
-    /// A backend that has never succeeded gets no new flows after its first failure, so report
-    /// successes, too.
+    /// Be sure to report successes too, because a backend that has never succeeded is taken out of
+    /// rotation after a single failure.
     pub fn report(
         &mut self,
         now: Duration,
@@ -72,7 +75,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             Outcome::Failed => health.count_failure(&self.config),
         }
 
-        // Each report about a failed backend postpones its trial.
+        // A trial is only for backends that nobody is checking, so every report postpones it.
         health.trial = None;
         if health.state == Health::Failed {
             let deadline = now.saturating_add(self.config.retry_interval);
@@ -85,7 +88,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
     }
 
-    /// Tries failed backends again, and removes expired flows. May be called at any time.
+    /// Puts failed backends on trial when due and removes expired flows. Safe to call at any time.
     pub fn handle_timeout(&mut self, now: Duration) {
         self.flows.sweep(Seconds::new(now), usize::MAX);
 
@@ -104,8 +107,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
     }
 
-    /// When to call [`Balancer::handle_timeout`]: at the next trial of a failed backend, and every
-    /// second while there are UDP flows. `None` if there are neither.
+    /// Returns when [`Balancer::handle_timeout`] should next be called: at the next backend trial,
+    /// or every second while there are UDP flows. Returns `None` if neither applies.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         let trial = self.retries.front().map(|(deadline, _)| *deadline);
@@ -121,7 +124,8 @@ impl HealthRecord {
         }
     }
 
-    /// Such a backend gets no flows, not even if all others have failed.
+    /// Whether a required first check is still outstanding. Such a backend is not used even if all
+    /// others have failed.
     pub(super) const fn awaits_first_success(&self) -> bool {
         self.requires_check && !self.has_succeeded
     }

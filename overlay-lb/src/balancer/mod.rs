@@ -25,11 +25,11 @@ use change::Pending;
 use health::HealthRecord;
 use service::{Member, Members, Service};
 
-/// Services with their backends and flows.
+/// A load balancer that tracks services, their backends and the flows assigned to them.
 ///
-/// `S` and `B` are ids that the caller chooses, for example integers or strings. The id of a backend
-/// is unique within its service. Methods that only look an id up take it by value or by reference.
-/// Each [`Verdict`] has a clone of a backend's id, so prefer `Arc<str>` to `String` for packets.
+/// `S` and `B` are the service and backend ids, of any type you like. A backend id only has to be
+/// unique within its service, and lookups accept ids by value or by reference. Every [`Verdict`]
+/// clones a backend id, so on a packet path use something cheap, such as an integer or `Arc<str>`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -57,51 +57,51 @@ pub struct Balancer<S, B> {
     timeouts: Timeouts,
     hasher: FlowHasher,
     services: BTreeMap<S, Service<B>>,
-    /// Distinguishes services in the hashes of client addresses.
+    /// The serial number of the newest service. Serials keep services apart in the `clients` table.
     last_serial: u64,
     frontends: FrontendMap<S>,
     members: Members<S, B>,
     flows: FlowTable,
-    /// The backends of client addresses, for [`Policy::ClientAffinity`].
+    /// Each client address's backend, for [`Policy::ClientAffinity`].
     clients: Option<FlowTable>,
     builder: TableBuilder,
-    /// The slots that a [`Change`] reports.
+    /// The changed-slot bitmap that the latest [`Change`] borrows.
     reported_slots: Vec<u64>,
     /// What [`Balancer::poll_change`] has to report.
     pending: VecDeque<Pending<S>>,
-    /// Whether the caller uses [`Balancer::poll_change`]. Otherwise removed services would
-    /// accumulate in `pending`.
+    /// Whether [`Balancer::poll_change`] has ever been called. Until then we do not queue removals,
+    /// which would otherwise pile up forever.
     is_polled: bool,
     /// Failed backends in the order in which they are tried again.
     retries: VecDeque<(Duration, u32)>,
     stats: Stats,
 }
 
-/// Counters since the start, except for `flows`.
+/// A balancer's counters, all cumulative except for `flows`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Flows that are remembered now.
+    /// The number of flows currently tracked.
     pub flows: usize,
-    /// Flows that were forgotten because the table was full.
+    /// Flows evicted because the table was full.
     pub evicted: u64,
-    /// Times that a client was told to connect again.
+    /// Connections reset because their backend had failed or was removed.
     pub resets: u64,
-    /// New flows without a backend.
+    /// New flows for which no backend was available.
     pub without_backend: u64,
 }
 
-/// Why a service or backend was not set. Nothing changed.
+/// Why a configuration change was rejected. The balancer is unchanged.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigureError {
-    /// Two services claim one socket, or one service names it twice.
+    /// The frontend overlaps one of another service, or another one in the same call.
     #[error("frontend {frontend} overlaps with another one")]
     FrontendInUse {
-        /// The second one.
+        /// The rejected frontend.
         frontend: Frontend,
     },
-    /// A backend needs an existing service.
+    /// The backend's service does not exist.
     #[error("the service of this backend is unknown; set the service first")]
     UnknownService,
 }
@@ -114,8 +114,10 @@ struct Timeouts {
 }
 
 impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
-    /// A balancer without services. Balancers with the same `seed` choose alike. Attackers who know
-    /// it can slow down lookups.
+    /// Creates a balancer with no services.
+    ///
+    /// Balancers with the same `seed` hash flows identically. Keep it secret, because an attacker
+    /// who knows it can slow down lookups with colliding flows.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         let timeouts = Timeouts {
@@ -147,7 +149,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
     }
 
-    /// Adds a service, or changes its frontends and policy. Its backends and flows stay.
+    /// Adds a service or updates its frontends and policy, keeping its backends and flows.
     ///
     /// # Errors
     /// A frontend overlaps with another one.
@@ -234,7 +236,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             }
         }
 
-        // The order of backends decides between equals, and must be the same on all nodes.
+        // Ties are broken by backend order, so it must be the same on every node.
         known
             .members
             .sort_unstable_by_key(|index| self.members[*index].key);
@@ -243,8 +245,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         Ok(())
     }
 
-    /// Removes a backend. Clients with connections to it get [`Verdict::Reset`]; UDP flows move to
-    /// other backends.
+    /// Removes a backend. Its connections yield [`Verdict::Reset`], and its UDP flows move to other
+    /// backends.
     pub fn remove_backend(&mut self, service: impl Borrow<S>, id: impl Borrow<B>) {
         let service = service.borrow();
         let Some(index) = self.index_of(service, id.borrow()) else {
@@ -269,7 +271,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         members.find(|index| self.members[*index].id == *id)
     }
 
-    /// Decides again which backends of a service get new flows.
+    /// Recomputes which of a service's backends receive new flows.
     fn update_shares(&mut self, id: &S) {
         if let Some(service) = self.services.get_mut(id) {
             service.update_shares(&mut self.members);

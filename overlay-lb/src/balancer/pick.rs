@@ -1,3 +1,5 @@
+//! The packet path: looks up known flows and assigns backends to new ones.
+
 use alloc::vec::Vec;
 use core::{borrow::Borrow, hint::black_box, time::Duration};
 
@@ -14,28 +16,29 @@ use crate::{
 pub enum Verdict<B> {
     /// Send it to this backend.
     Forward(B),
-    /// The connection's backend was removed or has failed: reset the connection, so that the client
-    /// opens a new one at once. The flow is forgotten.
+    /// The connection's backend has failed or was removed. Reset the connection so that the client
+    /// reconnects instead of timing out. The flow is no longer tracked.
     Reset,
     /// The service is unknown, or has no backend for new flows.
     NoBackend,
 }
 
 impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
-    /// Chooses the backend of a flow. A known flow keeps its backend, also while this one drains.
+    /// Returns the backend for a flow, choosing one if the flow is new. A known flow keeps its
+    /// backend even while that backend drains.
     ///
-    /// Packets that open a connection (SYN) and accepted connections belong to [`Balancer::open`].
-    /// The first `pick` of a known flow marks it as established, which protects it from floods.
+    /// For a SYN or a newly accepted connection, call [`Balancer::open`] instead. The next `pick`
+    /// then marks the flow as established, which protects it from eviction during a SYN flood.
     #[inline]
     pub fn pick(&mut self, now: Duration, service: impl Borrow<S>, flow: Flow) -> Verdict<B> {
         let hash = self.hasher.flow(&flow);
         self.pick_hashed(Seconds::new(now), service.borrow(), &flow, hash)
     }
 
-    /// Chooses the backends of several packets, which is faster than one by one when there are many
-    /// flows.
+    /// Like [`pick`](Self::pick) for a batch of packets. This is faster with a large flow table,
+    /// because the lookups' cache misses overlap.
     ///
-    /// `verdicts` is cleared and gets one verdict for each packet.
+    /// `verdicts` is cleared and then filled with one verdict per packet.
     pub fn pick_batch(
         &mut self,
         now: Duration,
@@ -51,7 +54,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                 *hash = self.hasher.flow(flow);
             }
 
-            // The processor loads the entries at the same time, before they are needed.
+            // Prefetch every entry first, so that the CPU loads them in parallel.
             for hash in hashes {
                 black_box(self.flows.touch(hash));
             }
@@ -62,18 +65,18 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
     }
 
-    /// Chooses the backend of a new connection, even if an earlier one had the same addresses and
-    /// ports.
+    /// Chooses a backend for a new connection, even if it reuses an old one's addresses and ports.
     ///
-    /// A repeated SYN gets the backend of the first one. That is a second `open` within 130 s,
-    /// without a [`pick`](Balancer::pick) or [`close`](Balancer::close) in between.
+    /// A second `open` within 130 s, with no [`pick`](Balancer::pick) or [`close`](Balancer::close)
+    /// in between, is treated as a retransmitted SYN and keeps its backend.
     pub fn open(&mut self, now: Duration, service: impl Borrow<S>, flow: Flow) -> Verdict<B> {
         let now = Seconds::new(now);
         let service = service.borrow();
         let hash = self.hasher.flow(&flow);
 
         if let Some((position, index)) = self.flows.find(now, hash) {
-            // The first backend may have answered. Another one would reset the client's ACK.
+            // The first backend may already have sent its SYN-ACK, in which case a different one
+            // would answer the client's ACK with a reset.
             let member = &self.members[index];
             let is_usable = member.keeps_flows && member.service == *service;
             if is_usable && self.is_in_handshake(now, position, &flow) {
@@ -85,8 +88,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.pick_new(now, service, &flow, hash, &[])
     }
 
-    /// Chooses another backend for a flow that the backends in `tried` have refused.
-    /// [`Verdict::NoBackend`] means that no other one takes new flows.
+    /// Reassigns a flow after the backends in `tried` have refused it. Returns
+    /// [`Verdict::NoBackend`] if none is left.
     ///
     /// ```
     /// use std::time::Duration;
@@ -124,11 +127,10 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.pick_new(now, service, &flow, hash, &excluded)
     }
 
-    /// Forgets a flow that has ended. Without this call it is forgotten when it has been idle for
-    /// long.
+    /// Stops tracking a finished flow, instead of waiting for its idle timeout.
     ///
-    /// `linger` is the time in which late packets still reach the same backend: zero for a proxy, a
-    /// minute or so for a forwarder that has seen a FIN.
+    /// Late packets keep reaching the same backend for `linger`. Use zero in a proxy, and about a
+    /// minute in a packet forwarder that has just seen a FIN.
     pub fn close(&mut self, now: Duration, flow: Flow, linger: Duration) {
         let now = Seconds::new(now);
         let Some((position, _)) = self.flows.find(now, self.hasher.flow(&flow)) else {
@@ -143,11 +145,12 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
     }
 
-    /// The next UDP flow that the balancer has forgotten, so that a proxy can close its socket. Call
-    /// it until it returns `None`. It needs [`Config::reports_expired`](crate::Config::reports_expired).
+    /// Returns the next UDP flow that is no longer tracked, so that a proxy can close its socket.
+    /// Call this until it returns `None`. Requires
+    /// [`Config::reports_expired`](crate::Config::reports_expired).
     ///
-    /// An idle flow is reported up to 10 s after its timeout. Evicted and closed flows are reported,
-    /// too. A flow that has started again before this call is not.
+    /// Idle flows are reported up to 10 s after their timeout. Evicted and closed flows are
+    /// reported as well, unless they have resumed in the meantime.
     pub fn poll_expired(&mut self) -> Option<Flow> {
         self.flows.pop_expired()
     }
@@ -165,8 +168,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.search(now, service, *flow, hash)
     }
 
-    /// For flows that are new, unconfirmed, not in their own line of the table, or about to lose
-    /// their backend.
+    /// The slow path, for flows that are new, unconfirmed, displaced from their home line or about
+    /// to lose their backend.
     #[inline(never)]
     fn search(&mut self, now: Seconds, service: &S, flow: Flow, hash: u64) -> Verdict<B> {
         if let Some((position, index)) = self.flows.find(now, hash) {
@@ -188,12 +191,13 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.pick_new(now, service, &flow, hash, &[])
     }
 
-    /// Records a further packet of a known flow.
+    /// Refreshes a known flow after another packet.
     fn keep(&mut self, now: Seconds, position: Position, index: u32, flow: &Flow) {
         let member = &self.members[index];
         let expires = now.after(self.timeout(flow));
 
-        // A UDP client may send forever, and draining would never end.
+        // Stop extending a UDP flow on a draining backend, or a steady client would keep it from
+        // ever finishing.
         if member.is_draining() && !flow.protocol.has_connections() {
             self.flows.close(position, expires);
         } else {
@@ -205,7 +209,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
         self.flows.confirm(position);
 
-        // The client's address is not spoofed, so a flood must not evict its affinity either.
+        // A second packet suggests that the client is real, so protect its affinity entry from
+        // floods too.
         if let Some(clients) = &mut self.clients
             && let Some(service) = self.services.get(&member.service)
         {
@@ -216,18 +221,19 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
     }
 
-    /// Whether only the first packet of a flow was seen, so recently that it may still be repeated.
+    /// Whether we have only seen a flow's first packet, recently enough that it may be
+    /// retransmitted.
     fn is_in_handshake(&self, now: Seconds, position: Position, flow: &Flow) -> bool {
         let Some(expires) = self.flows.handshake_expiry(position) else {
             return false;
         };
 
-        // The table has no time of the first packet, but the expiry is a fixed time after it.
+        // We do not store when the first packet arrived, but can infer it from the expiry.
         let expiry_if_new = now.after(self.first_timeout(flow));
         expires.after(Seconds::timeout(SYN_RETRIES)) > expiry_if_new
     }
 
-    /// `excluded` are indices of backends.
+    /// Assigns a backend to a new flow, avoiding the backend indices in `excluded`.
     fn pick_new(
         &mut self,
         now: Seconds,
@@ -279,7 +285,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                     .clients
                     .get_or_insert_with(|| FlowTable::new(self.config.max_flows));
 
-                // The client keeps its backend for as long as that gets new flows.
+                // A client stays with its backend for as long as that backend accepts new flows.
                 let mut kept = None;
                 let mut is_confirmed = false;
                 if let Some((position, index)) = clients.find(now, key) {
@@ -325,12 +331,12 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     }
 }
 
-/// The key of a client in the table of affinities. All services share that table.
+/// A client's key in the affinity table, which all services share.
 const fn affinity_key(client_hash: u64, service_serial: u64) -> u64 {
     mix(client_hash ^ service_serial)
 }
 
-/// Packets whose flows are loaded at the same time.
+/// How many flow table entries are prefetched together.
 const BATCH: usize = 32;
-/// How long a client repeats a SYN. Linux gives up after about 130 s.
+/// How long a client may keep retransmitting a SYN. Linux gives up after about 130 s.
 const SYN_RETRIES: Duration = Duration::from_secs(130);

@@ -9,7 +9,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         self.services.keys()
     }
 
-    /// The service with a frontend at this socket.
+    /// Finds the service that listens on `socket`.
     #[must_use]
     pub fn service_at(&self, protocol: Protocol, socket: SocketAddr) -> Option<S> {
         self.frontends.service_at(protocol, socket).cloned()
@@ -27,7 +27,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         Some(self.services.get(service.borrow())?.policy)
     }
 
-    /// The backends of a service as they were set, in no particular order.
+    /// A service's backends as configured, in no particular order.
     pub fn backends(&self, service: impl Borrow<S>) -> impl Iterator<Item = (&B, &Backend)> {
         let service = self.services.get(service.borrow());
         service
@@ -37,7 +37,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             .map(|member| (&member.id, &member.backend))
     }
 
-    /// A backend as it was set.
+    /// A backend as configured.
     #[must_use]
     pub fn backend(&self, service: impl Borrow<S>, id: impl Borrow<B>) -> Option<&Backend> {
         let index = self.index_of(service.borrow(), id.borrow())?;
@@ -51,8 +51,10 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         Some(self.members[index].health.state)
     }
 
-    /// How many connections and UDP flows a backend has. Expired ones count for up to 10 s more if
-    /// [`Balancer::handle_timeout`] is called before, or if new flows arrive often.
+    /// Counts a backend's connections and UDP flows.
+    ///
+    /// Expired flows are removed lazily, by [`Balancer::handle_timeout`] and as new flows arrive.
+    /// Provided that either happens regularly, they linger in the count for at most 10 s.
     #[must_use]
     pub fn flow_counts(&self, service: impl Borrow<S>, id: impl Borrow<B>) -> FlowCounts {
         match self.index_of(service.borrow(), id.borrow()) {
@@ -61,14 +63,14 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         }
     }
 
-    /// The sum of [`Balancer::flow_counts`]. For a draining backend it reaches 0 when its
-    /// connections have ended, even if its UDP clients go on sending.
+    /// The total of [`Balancer::flow_counts`]. For a draining backend this eventually reaches 0
+    /// once its connections have closed, even if its UDP clients keep sending.
     #[must_use]
     pub fn flows_of(&self, service: impl Borrow<S>, id: impl Borrow<B>) -> u32 {
         self.flow_counts(service, id).total()
     }
 
-    /// Counters.
+    /// Returns the balancer's counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
         Stats {

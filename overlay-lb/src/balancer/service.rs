@@ -20,14 +20,14 @@ pub(super) struct Service<B> {
     pub(super) members: Vec<u32>,
     /// A backend for each slot; empty for policies that need none.
     pub(super) slots: Vec<u32>,
-    /// The slots have to be computed again.
+    /// Whether `slots` needs recomputing.
     pub(super) is_stale: bool,
     pub(super) is_queued: bool,
-    /// The frontends or the policy have to be reported.
+    /// Whether the frontends or policy have changed since the last report.
     pub(super) is_changed: bool,
-    /// Removed backends that have to be reported.
+    /// Removed backends that have not been reported yet.
     pub(super) removed: Vec<B>,
-    /// One bit for each slot that has to be reported.
+    /// A bitmap of the slots that have changed since the last report.
     pub(super) changed_slots: Vec<u64>,
 }
 
@@ -39,20 +39,20 @@ pub(super) struct Member<S, B> {
     pub(super) backend: Backend,
     /// Hash of its address.
     pub(super) key: u64,
-    /// Weight for new flows: 0 while it drains or has failed.
+    /// The effective weight, which is 0 while the backend is draining or has failed.
     pub(super) share: u16,
-    /// Whether existing flows stay.
+    /// Whether existing flows may keep using this backend.
     pub(super) keeps_flows: bool,
-    /// It has been in the slots of its service.
+    /// Whether the service's slots have been rebuilt since this backend was added.
     pub(super) has_slots: bool,
     /// Position in the rotation of [`Policy::RoundRobin`].
     pub(super) turn: i64,
     pub(super) health: HealthRecord,
-    /// Address and share as the data plane knows them.
+    /// The address and share last reported to the data plane.
     pub(super) reported: Option<(SocketAddr, u16)>,
 }
 
-/// Backends of all services. An index is used again when no flow refers to it any more.
+/// A slab of all services' backends. An index is only reused once no flow refers to it.
 #[derive(Clone, Debug)]
 pub(super) struct Members<S, B> {
     members: Vec<Member<S, B>>,
@@ -84,10 +84,9 @@ impl<B> Service<B> {
         self.policy = policy;
     }
 
-    /// Decides which backends get new flows and which keep theirs.
+    /// Decides which backends receive new flows and which keep their existing ones.
     pub(super) fn update_shares<S>(&mut self, members: &mut Members<S, B>) {
-        // If all backends have failed, the checks are more likely to be wrong than all backends are
-        // to be down.
+        // Fail open: if every backend has failed, broken checks are likelier than a total outage.
         let ignores_health = !self
             .members
             .iter()
@@ -113,7 +112,7 @@ impl<B> Service<B> {
         }
     }
 
-    /// Computes the slots if something has changed, and marks those with another backend.
+    /// Rebuilds the slot table if it is stale, marking the slots that changed.
     pub(super) fn refresh_slots<S>(
         &mut self,
         members: &mut Members<S, B>,
@@ -130,8 +129,8 @@ impl<B> Service<B> {
             return;
         }
 
-        // The index of a new backend may have belonged to one that was removed. Its slots must be
-        // reported, although they have the same index again.
+        // A new backend may have inherited the index of a removed one. Clear those slots, or the
+        // comparison below would miss that they have changed.
         for index in &self.members {
             let member = &mut members[*index];
             if member.has_slots {
@@ -165,7 +164,7 @@ impl<B> Service<B> {
         }
     }
 
-    /// The backend of the hash's slot. If it is excluded, that of the next slot, and so on.
+    /// The backend in the hash's slot, or in the first following slot that is not excluded.
     pub(super) fn at_slot(&self, hash: u64, excluded: &[u32]) -> Option<u32> {
         let position = hash % (self.slots.len() as u64).max(1);
         let (before, from_position) = self
@@ -208,8 +207,8 @@ impl<B> Service<B> {
         Some(index)
     }
 
-    /// The backend with the fewest flows in relation to its share. The hash decides where the
-    /// search begins, so that several nodes do not choose the same backend first.
+    /// The backend with the fewest flows relative to its share. Ties are broken by hash, so that
+    /// several nodes do not all pile onto the same backend.
     pub(super) fn least_loaded<S>(
         &self,
         members: &Members<S, B>,
@@ -227,7 +226,7 @@ impl<B> Service<B> {
             .copied()
             .filter(|index| members[*index].share > 0 && !excluded.contains(index));
 
-        // Compares flows / share without a division.
+        // Cross-multiply to compare flows / share without dividing.
         available.min_by(|one, other| {
             let load = u64::from(flows.flows_of(*one).total()) * u64::from(members[*other].share);
             let other_load =
@@ -259,7 +258,7 @@ impl<S, B> Member<S, B> {
         }
     }
 
-    /// Whether it should get new flows, if it is healthy.
+    /// Whether the backend is eligible for new flows, health permitting.
     pub(super) const fn is_active(&self) -> bool {
         !self.is_draining() && self.backend.weight > 0 && !self.health.awaits_first_success()
     }
@@ -278,7 +277,8 @@ impl<S, B> Members<S, B> {
         }
     }
 
-    /// `has_flows` tells whether a flow refers to an index.
+    /// Stores a backend, reusing a removed index unless `has_flows` says that it is still
+    /// referenced.
     pub(super) fn insert(&mut self, member: Member<S, B>, has_flows: impl Fn(u32) -> bool) -> u32 {
         if let Some(index) = self.removed.pop_front() {
             if !has_flows(index) {

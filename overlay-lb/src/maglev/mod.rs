@@ -1,11 +1,12 @@
-//! Tables that assign hashes to owners: Maglev with bounded loads.
+//! Consistent hashing, using a variant of Maglev with bounded loads.
 //!
-//! As in [Maglev §3.4] each owner has a permutation of the slots, and the owners take turns in
-//! claiming slots. In Maglev a turn lasts until a free slot is found, so a change of one owner
-//! shifts the turns of all others, and up to 4 % of the slots change hands without need. Here a
-//! turn is one attempt. A slot belongs to the owner whose permutation reaches it first, which does
-//! not depend on the other owners. This is rendezvous hashing, and its shares are uneven; therefore
-//! an owner stops at a limit that is [`OVERLOAD`] above its fair share.
+//! As in [Maglev §3.4], each owner (backend) has its own permutation of the slots, and owners take
+//! turns claiming them. In the original, a turn continues until it finds a free slot. Changing one
+//! owner therefore shifts everyone else's turns, and up to 4 % of the slots move needlessly.
+//!
+//! Here a turn is a single attempt, so a slot goes to whichever owner's permutation reaches it
+//! first, regardless of the others. That amounts to rendezvous hashing, whose shares are uneven, so
+//! we cap each owner slightly above its fair share (see [`OVERLOAD`]).
 //!
 //! [Maglev §3.4]: https://research.google/pubs/pub44824/
 
@@ -18,31 +19,31 @@ use core::hint::select_unpredictable;
 use crate::flow::mix;
 use permutation::Permutation;
 
-/// An owner gets at most 1/6 more slots than its weight demands, rounded up or down. With a lower
-/// limit more slots change hands without need, with a higher one the shares are less even.
+/// An owner may exceed its fair share by 1/6, give or take rounding. A tighter cap would move more
+/// slots needlessly, and a looser one would balance worse.
 const OVERLOAD: u64 = 6;
 
-/// The owner of a slot in a table without owners.
+/// Marks an unowned slot.
 pub(crate) const NO_OWNER: u32 = u32::MAX;
 
 /// A candidate for slots.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
-    /// What is written into the table.
+    /// The value stored in this owner's slots.
     pub(crate) id: u32,
-    /// Determines the permutation; the same on all nodes.
+    /// Seeds the permutation, and must be the same on all nodes.
     pub(crate) key: u64,
     /// Share of the slots, in proportion to the other weights.
     pub(crate) weight: u32,
 }
 
-/// Computes tables of one length.
+/// Builds tables of a fixed length, reusing its buffers.
 #[derive(Clone, Debug)]
 pub(crate) struct TableBuilder {
     /// The result of the last [`TableBuilder::build`].
     table: Vec<u32>,
-    /// When an owner makes its attempts. They follow each other like the events of a Poisson
-    /// process: then the chance to be the first at a slot is proportional to the weight.
+    /// The virtual time of an owner's n-th attempt. The spacing mimics a Poisson process, which
+    /// makes the chance of reaching a slot first proportional to the owner's weight.
     schedule: Vec<f32>,
     claims: Vec<Claim>,
     contests: Vec<Contest>,
@@ -57,7 +58,7 @@ struct Claim {
     attempts: u32,
     /// When it makes the next one.
     due: f32,
-    /// The heaviest owner's weight in relation to this one.
+    /// The largest weight divided by this owner's, which stretches its schedule.
     slowness: f32,
     /// Slots that the owner may still take.
     room: u32,
@@ -72,7 +73,7 @@ struct Contest {
 }
 
 impl TableBuilder {
-    /// For tables of `len` slots, rounded up to a power of two.
+    /// Creates a builder for `len` slots, rounded up to a power of two.
     pub(crate) fn new(len: usize) -> Self {
         let len = len.next_power_of_two();
         let schedule = (1..=len).rev().scan(0.0, |time, untried| {
@@ -89,8 +90,8 @@ impl TableBuilder {
         }
     }
 
-    /// Each owner of positive weight gets at least one slot, if there are enough. Without owners
-    /// all slots have [`NO_OWNER`].
+    /// Builds a table in which every owner with a positive weight has at least one slot, space
+    /// permitting. With no such owner, all slots are [`NO_OWNER`].
     pub(crate) fn build(&mut self, owners: impl Iterator<Item = Owner> + Clone) -> &[u32] {
         let len = self.table.len();
         let heaviest = owners.clone().map(|owner| owner.weight).max().unwrap_or(0);
@@ -119,7 +120,7 @@ impl TableBuilder {
         &self.table
     }
 
-    /// Fills the table until most attempts fail.
+    /// Fills the table until so few slots are free that most attempts would fail.
     fn take_turns(&mut self) {
         let Self {
             table,
@@ -131,7 +132,7 @@ impl TableBuilder {
         // The result must not depend on the order in which the caller has listed the owners.
         claims.sort_unstable_by_key(|claim| (claim.permutation.slot(0), claim.id));
 
-        // First, each owner gets one slot.
+        // Give every owner one slot first, so that even the lightest receives some traffic.
         let mut free = table.len();
         for claim in claims.iter_mut() {
             while free > 0 && !claim.attempt(table, schedule) {}
@@ -156,8 +157,8 @@ impl TableBuilder {
         }
     }
 
-    /// Gives the free slots to the owners that would reach them first: the same result as more
-    /// turns, in less time.
+    /// Assigns each remaining slot directly to the owner that would reach it first, which is faster
+    /// than playing out the turns.
     fn finish(&mut self) {
         let Self {
             table,
@@ -196,7 +197,7 @@ impl TableBuilder {
 }
 
 impl Contest {
-    /// Owners without room win only where no other one is.
+    /// Finds the first owner with room to reach `slot`, falling back to owner 0 if all are full.
     fn new(slot: u32, claims: &[Claim], schedule: &[f32]) -> Self {
         let mut first = Self {
             slot,
@@ -219,11 +220,11 @@ impl Contest {
 }
 
 impl Claim {
-    /// `limit` is in 1/256 of a slot.
+    /// Creates a claim. `limit` is measured in 256ths of a slot.
     fn new(owner: Owner, len: usize, heaviest: u32, limit: u64) -> Self {
         let key = mix(owner.key);
-        // Limits are rounded by chance: otherwise one more owner could change the limits of all
-        // others at once.
+        // Round each limit pseudo-randomly by key. With uniform rounding, adding one owner could
+        // tip all the other limits over at the same time.
         let room = (limit + (key >> 56)) / 256;
 
         Self {
@@ -260,16 +261,16 @@ impl Claim {
     }
 }
 
-/// A table of `len` slots in which each key has a share that follows its weight: for data planes
-/// that hash by themselves.
+/// Builds a weighted consistent-hashing table for a data plane that does its own hashing.
 ///
-/// A flow with hash `h` belongs to slot `h % len`. `len` is rounded up to a power of two. The table
-/// depends on its arguments alone, so every node builds the same one. When a key joins, leaves or
-/// changes its weight, almost no slots change hands but those that the change requires
-/// (`cargo bench -p overlay-lb` prints the shares).
+/// `len` is rounded up to a power of two, and a flow with hash `h` belongs to slot `h % len`. The
+/// table depends only on the arguments, so every node builds the same one. Adding, removing or
+/// reweighting a key moves hardly any slots beyond those that have to move;
+/// `cargo bench -p overlay-lb` measures how many.
 ///
-/// A key gets at most 1/6 more than its share, rounded up, and at least one slot if there are
-/// enough. A key of weight 0 gets none. Without any positive weight the table is empty.
+/// Each key receives at most 1/6 more than its fair share (rounded up) and, space permitting, at
+/// least one slot. Keys with weight 0 receive none, and the table is empty if no weight is
+/// positive.
 ///
 /// ```
 /// use std::collections::BTreeMap;
@@ -289,7 +290,7 @@ pub fn slots<K: Ord + Clone + AsRef<[u8]>>(weights: &BTreeMap<K, u32>, len: usiz
         .collect()
 }
 
-/// The keys as owners whose ids are their positions.
+/// Converts keys to owners, using their positions as ids.
 pub(crate) fn owners<K: AsRef<[u8]>>(
     weights: &BTreeMap<K, u32>,
 ) -> impl Iterator<Item = Owner> + Clone {
@@ -300,7 +301,7 @@ pub(crate) fn owners<K: AsRef<[u8]>>(
     })
 }
 
-/// FNV-1a: the same number on every platform and in every release.
+/// Hashes a key with FNV-1a, which is stable across platforms and releases.
 pub(crate) fn key_of(bytes: &[u8]) -> u64 {
     let mut hasher = fnv::FnvHasher::default();
     hasher.write(bytes);

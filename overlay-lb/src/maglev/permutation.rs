@@ -1,5 +1,5 @@
-/// An order of the slots of a table whose length is a power of two, derived from a key. Both
-/// directions are computed.
+/// A keyed permutation of a power-of-two table. It can be evaluated in both directions without
+/// being stored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Permutation {
     offset: u32,
@@ -10,12 +10,13 @@ pub(super) struct Permutation {
 }
 
 impl Permutation {
-    /// `len` is at most 2³¹.
+    /// Creates the permutation for `key`. `len` must be at most 2³¹.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the parts of a hash; a length that is in range"
     )]
     pub(super) const fn new(key: u64, len: usize) -> Self {
+        // Only odd factors are invertible modulo a power of two.
         let factors = [key as u32 | 1, (key >> 32) as u32 | 1];
         let [first, second] = factors;
 
@@ -23,7 +24,7 @@ impl Permutation {
             offset: (key >> 16) as u32,
             factors,
             inverses: [inverse(first), inverse(second)],
-            // Then the exclusive or with the shifted number is its own inverse.
+            // Shifting by at least half the width makes the xorshift its own inverse.
             shift: len.trailing_zeros().div_ceil(2),
             mask: len as u32 - 1,
         }
@@ -47,8 +48,8 @@ impl Permutation {
     }
 }
 
-/// The inverse of an odd number modulo 2³², by Newton's method: each step doubles the number of
-/// correct bits, at first 3.
+/// Inverts an odd number modulo 2³² by Newton's method. The initial guess has 3 correct bits, and
+/// each step doubles that.
 const fn inverse(odd: u32) -> u32 {
     let mut inverse = odd;
     let mut correct_bits = 3;

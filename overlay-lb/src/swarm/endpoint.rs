@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use super::ServicePolicy;
 use crate::Protocol;
 
-/// A task on one network, as all nodes see it.
+/// A task's presence on one network.
 ///
 /// ```
 /// use overlay_lb::{Protocol, swarm::{Endpoint, NamedPort, Phase, PublishedPort}};
@@ -26,9 +26,9 @@ use crate::Protocol;
 pub struct Endpoint {
     /// Id of the task, unique in the cluster.
     pub id: String,
-    /// Id of the task's service; empty for a container without service.
+    /// The id of the task's service, or empty for a standalone container.
     pub service_id: String,
-    /// Name of the service; empty for a container without service.
+    /// The name of the task's service, or empty for a standalone container.
     pub service_name: String,
     /// The stack that the service belongs to.
     pub stack: Option<String>,
@@ -40,19 +40,19 @@ pub struct Endpoint {
     pub addresses: Vec<IpAddr>,
     /// The service's virtual IPs on this network; none if its name resolves to the tasks (`dnsrr`).
     pub vips: Vec<IpAddr>,
-    /// Further names of the service on this network.
+    /// Additional names for the service on this network.
     pub aliases: Vec<String>,
-    /// Further names of the task itself, such as its host name. They are answered only if no
-    /// service, alias or task has that name.
+    /// Additional names for the task itself, such as its hostname. Services, aliases and task names
+    /// take precedence over these.
     #[cfg_attr(feature = "serde", serde(default))]
     pub hostnames: Vec<String>,
-    /// Ports of the service that are open on every node.
+    /// The service's ports that are published on every node.
     pub ports: Vec<PublishedPort>,
-    /// Ports of the service that SRV records name.
+    /// The service's ports that can be looked up with SRV queries.
     pub named_ports: Vec<NamedPort>,
-    /// How the service distributes flows. If its tasks disagree, the one with the lowest id counts.
+    /// How the service distributes flows. If its tasks disagree, the one with the lowest id wins.
     pub policy: ServicePolicy,
-    /// Whether the task takes flows.
+    /// Where the task is in its lifecycle.
     pub phase: Phase,
 }
 
@@ -80,12 +80,12 @@ pub struct PortKey {
     pub port: u16,
 }
 
-/// A port of the task that has a name.
+/// A named port, for SRV records.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct NamedPort {
-    /// The name, without underscore.
+    /// The name, without the leading underscore.
     pub name: String,
     /// The transport protocol.
     pub protocol: Protocol,
@@ -93,27 +93,27 @@ pub struct NamedPort {
     pub port: u16,
 }
 
-/// The phases of a task, in their order; a task never returns to an earlier one.
+/// The lifecycle phases of a task, in order.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum Phase {
-    /// The task runs, but is not known to be healthy.
+    /// The task is running but not yet known to be healthy.
     Starting,
-    /// DNS answers with its address, but VIPs and published ports send it no flows yet. A member of
-    /// a cluster may have to find its peers, and be found by them, before it can serve.
+    /// The task is in DNS, but VIPs and published ports do not send it traffic yet. Clustered
+    /// applications often have to find their peers before they can serve.
     Discoverable,
-    /// It gets new flows.
+    /// The task receives new flows.
     Ready,
-    /// It keeps its flows and gets no new ones, except through published ports while no task is
-    /// ready.
+    /// The task keeps its existing flows. It only receives new ones through published ports, and
+    /// only while no task is ready.
     Draining,
-    /// It has ended.
+    /// The task has exited.
     Gone,
 }
 
 impl Endpoint {
-    /// A task without names, addresses and ports.
+    /// Creates an endpoint with no names, addresses or ports.
     #[must_use]
     pub fn new(id: impl Into<String>, node: impl Into<String>, phase: Phase) -> Self {
         Self {
@@ -134,7 +134,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether the task gets new flows.
+    /// Whether the task receives new flows.
     #[must_use]
     pub fn takes_new_flows(&self) -> bool {
         self.phase == Phase::Ready
@@ -148,7 +148,7 @@ impl Endpoint {
 }
 
 impl PublishedPort {
-    /// Clients of `published` on any node reach `target` on a task.
+    /// Publishes the task's port `target` as `published` on every node.
     #[must_use]
     pub const fn new(protocol: Protocol, published: u16, target: u16) -> Self {
         Self {
@@ -166,7 +166,7 @@ impl PublishedPort {
 }
 
 impl PortKey {
-    /// The key of this protocol and port.
+    /// Creates a key.
     #[must_use]
     pub const fn new(protocol: Protocol, port: u16) -> Self {
         Self { protocol, port }
@@ -174,7 +174,7 @@ impl PortKey {
 }
 
 impl NamedPort {
-    /// `_NAME._PROTOCOL.SERVICE` is this port.
+    /// Creates a port that can be looked up as `_NAME._PROTOCOL.SERVICE`.
     #[must_use]
     pub fn new(name: impl Into<String>, protocol: Protocol, port: u16) -> Self {
         Self {

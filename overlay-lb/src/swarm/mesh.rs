@@ -3,23 +3,23 @@ use core::net::IpAddr;
 
 use super::{Endpoint, Phase, PortKey, ServicePolicy, View};
 
-/// Where the new flows of one published port go. It is the same on every node, unless the service
+/// The backends of a published port. The table is the same on every node, unless the service
 /// prefers local tasks.
 ///
-/// The node that a client contacts selects one of the [`slots`](Self::slots) for a new connection.
-/// The data plane keeps established connections where they are.
+/// The node that a client contacts picks one of the [`slots`](Self::slots) for each new connection.
+/// Keeping established connections on their backend is up to the data plane.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct PortTable {
-    /// Id of the service that has the port.
+    /// The id of the service that publishes the port.
     pub service: String,
     /// What the data plane hashes to select a slot.
     pub policy: ServicePolicy,
-    /// The ready tasks, by id. If there is none, the draining ones.
+    /// The ready tasks ordered by id, or the draining ones if none is ready.
     pub serving: Vec<ServingTask>,
 }
 
-/// A task that gets new flows of a published port.
+/// A task that receives new flows from a published port.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct ServingTask {
@@ -31,13 +31,13 @@ pub struct ServingTask {
     pub addresses: Vec<IpAddr>,
     /// The port on which it listens.
     pub port: u16,
-    /// Whether it is a local task of a service that prefers those.
+    /// Whether the task is local and its service prefers local tasks.
     pub is_preferred: bool,
 }
 
 impl PortTable {
-    /// The port's slot table. `target` returns what the slots of a task contain, such as a DNAT
-    /// target, or `None` if the data plane cannot reach the task.
+    /// Builds the port's slot table. `target` maps a task to the value for its slots, such as a
+    /// DNAT target, or to `None` if the data plane cannot reach it.
     pub fn slots<T: Clone>(&self, target: impl Fn(&ServingTask) -> Option<T>) -> Vec<T> {
         let has_preferred = self
             .serving
@@ -55,16 +55,16 @@ impl PortTable {
 }
 
 impl View {
-    /// The tasks behind a published port; `None` if no task has it. The cost does not depend on the
-    /// number of ports.
+    /// Returns the tasks behind a published port, or `None` if it is not published. This is an
+    /// indexed lookup and does not scan other ports.
     ///
-    /// If several services publish a port, one of them has it.
+    /// If several services publish the same port, only one of them is used.
     #[must_use]
     pub fn port_table(&self, port: PortKey) -> Option<PortTable> {
         let tasks = self.with_port(port);
         let first = tasks.first()?;
 
-        // During an update, a draining task serves better than none.
+        // During an update, a draining task is better than no task at all.
         let phase = if tasks.iter().any(|task| task.takes_new_flows()) {
             Phase::Ready
         } else {
@@ -84,9 +84,10 @@ impl View {
     }
 }
 
-/// If the task has two targets for the port, the lower one counts.
+/// Resolves the task's target for a published port. If it lists two, the lower one wins.
 fn serving_task(task: &Endpoint, key: PortKey, is_preferred: bool) -> Option<ServingTask> {
-    // A view keeps the ports sorted. A scan would be quadratic for a range of ports.
+    // The view keeps ports sorted, so use binary search. Scanning would be quadratic for a large
+    // port range.
     let first = task.ports.partition_point(|port| port.key() < key);
     let port = task.ports.get(first).filter(|port| port.key() == key)?;
 

@@ -1,5 +1,4 @@
-//! Virtual IPs, published ports and names of a Docker swarm, from one snapshot of a network's
-//! tasks.
+//! Docker Swarm's virtual IPs, published ports and DNS names, computed from a network's tasks.
 //!
 //! ```text
 //!                                   ┌─ virtual_ip(vip)   the slots of a VIP, for the client's namespace
@@ -7,11 +6,11 @@
 //!   (Endpoint, Phase)               └─ dns::answer(..)   name → virtual IPs or addresses of tasks
 //! ```
 //!
-//! The three readers use the same [`View`], so a draining task leaves the virtual IP, the mesh and
-//! the names in one step. If no task of a published port is ready, the mesh keeps using the
-//! draining ones. Equal views give equal tables on every node.
+//! All three are derived from the same [`View`], so a draining task disappears from them at the
+//! same moment. (Published ports fall back to draining tasks while none is ready.) Equal views
+//! produce equal tables on every node.
 //!
-//! An [`AccessPolicy`] says which clients may use a service at all.
+//! An [`AccessPolicy`] controls which clients may use a service at all.
 
 mod access;
 pub mod dns;

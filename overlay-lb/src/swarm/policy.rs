@@ -1,5 +1,5 @@
-//! The slot tables that a data plane gets. It hashes a new flow to a slot, or takes the slots in
-//! turn; which task is in which slot is decided here.
+//! Builds a service's slot table. We decide which task occupies each slot, and the data plane picks
+//! a slot for each new flow by hash or round robin.
 
 use alloc::vec::Vec;
 
@@ -18,8 +18,8 @@ use crate::maglev::{Owner, TableBuilder, key_of};
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum ServicePolicy {
-    /// Each connection may reach another task. A VIP takes the tasks in turn. A published port
-    /// hashes the client's address and port.
+    /// Balances each connection independently. VIPs use round robin, and published ports hash the
+    /// client's address and port.
     ///
     /// Each task has one slot.
     #[default]
@@ -27,26 +27,27 @@ pub enum ServicePolicy {
     /// All connections from one address reach the same task, on every node. The data plane hashes
     /// the client's address into a Maglev table.
     ///
-    /// Going from n to n + 1 tasks moves about 1/(n + 1) of the clients. The table has 1,024 slots
-    /// for up to 512 tasks. It grows so that each task has slots; a table of another length moves
-    /// nearly all clients.
+    /// Scaling from n to n + 1 tasks moves about 1/(n + 1) of the clients. The table has 1,024
+    /// slots for up to 512 tasks and grows in steps beyond that; each resize moves nearly all
+    /// clients.
     ClientAddress,
 
-    /// Like [`PerConnection`](Self::PerConnection), but only among the tasks on the node that selects
-    /// one, as long as any of them is ready. See [`View::seen_from`](super::View::seen_from).
+    /// Like [`PerConnection`](Self::PerConnection), but uses only the local node's tasks while any
+    /// of them is ready. See [`View::seen_from`](super::View::seen_from).
     PreferLocal,
 }
 
 impl ServicePolicy {
-    /// The lengths that a table of [`ClientAddress`](Self::ClientAddress) can have. There are few, so
-    /// that a data plane can keep one rule for each. The last one has a slot for each address of a /14.
+    /// The possible table sizes for [`ClientAddress`](Self::ClientAddress). There are only a few,
+    /// so that a data plane can keep one rule per size. The largest has a slot for every address in
+    /// a /14.
     pub const CLIENT_ADDRESS_LENS: [usize; 6] = [1024, 2048, 4096, 16_384, 65_536, 262_144];
 
-    /// The table for a data plane that selects a slot by hash. It is empty without tasks.
+    /// Builds the slot table, which is empty if there are no tasks.
     ///
-    /// Each task is its id and what its slots shall contain. With
-    /// [`ClientAddress`](Self::ClientAddress) only the ids decide which slots a task gets, so all
-    /// nodes agree, and so do all ports of a service.
+    /// `tasks` pairs each task's id with the value to put in its slots. With
+    /// [`ClientAddress`](Self::ClientAddress), the assignment depends only on the ids, so it is the
+    /// same on every node and for every port of the service.
     #[must_use]
     pub fn slots<T: Clone>(self, tasks: &[(&str, T)]) -> Vec<T> {
         if tasks.is_empty() {
@@ -65,7 +66,7 @@ impl ServicePolicy {
     }
 }
 
-/// The shortest table with two slots for each task.
+/// The smallest table size with at least two slots per task.
 fn maglev_len(tasks: usize) -> usize {
     let lens = ServicePolicy::CLIENT_ADDRESS_LENS;
     let [.., longest] = lens;

@@ -9,12 +9,11 @@ use core::net::IpAddr;
 
 use super::{Endpoint, Phase, PortKey, ServicePolicy};
 
-/// All tasks of one network at one moment.
+/// An indexed set of the tasks on one network.
 ///
-/// Endpoints may come in any order and more than once; equal sets make equal views. Of several
-/// endpoints with one id the one in the last phase counts. Endpoints of ended tasks are left out.
-/// [`insert`](View::insert) and [`remove`](View::remove) change one task, at a cost that does not
-/// depend on the others.
+/// The result does not depend on the order in which endpoints are passed to [`new`](View::new). If
+/// an id appears more than once, the most advanced phase wins, and tasks that are gone are omitted.
+/// [`insert`](View::insert) and [`remove`](View::remove) update a single task incrementally.
 ///
 /// ```
 /// use overlay_lb::swarm::{Endpoint, Phase, View};
@@ -34,11 +33,11 @@ pub struct View {
     by_address: Index<IpAddr>,
     by_vip: Index<IpAddr>,
     by_port: Index<PortKey>,
-    /// By stack, in lower case.
+    /// Each stack's aliases, in lower case.
     reserved_aliases: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// The ids of the endpoints that have a key, such as a name or an address.
+/// Maps a key, such as a name or an address, to the ids of the endpoints that have it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Index<K>(BTreeMap<K, BTreeSet<Arc<str>>>);
 
@@ -49,7 +48,7 @@ impl View {
         for endpoint in endpoints {
             let endpoint = sorted(endpoint);
             let replaces_known = match view.endpoint(&endpoint.id) {
-                // Within one phase, any fixed order makes the result independent of the input's.
+                // Break ties by comparing whole endpoints, so that input order does not matter.
                 Some(known) => (known.phase, known) < (endpoint.phase, &endpoint),
                 None => true,
             };
@@ -58,7 +57,8 @@ impl View {
             }
         }
 
-        // Ended tasks are removed last. Otherwise an older record could add them again.
+        // Remove gone tasks only at the end, or an older record later in the input could revive
+        // them.
         let ended: Vec<String> = view
             .endpoints()
             .filter(|endpoint| endpoint.phase == Phase::Gone)
@@ -71,8 +71,8 @@ impl View {
         view
     }
 
-    /// Adds an endpoint, or replaces the one with its id and returns the old one. An endpoint of an
-    /// ended task is removed.
+    /// Adds or replaces an endpoint and returns the previous one. Inserting [`Phase::Gone`] removes
+    /// it.
     pub fn insert(&mut self, endpoint: Endpoint) -> Option<Endpoint> {
         if endpoint.phase == Phase::Gone {
             self.remove(&endpoint.id)
@@ -81,9 +81,8 @@ impl View {
         }
     }
 
-    /// Sets the aliases of all services as pairs of stack and alias. For the tasks of that stack,
-    /// such an alias never means a service of another one, also while their own service has no
-    /// endpoint.
+    /// Declares every service alias as a `(stack, alias)` pair. Within that stack, the alias then
+    /// never resolves to another stack's service, even while its own service has no endpoints.
     pub fn reserve_aliases<'a>(&mut self, aliases: impl IntoIterator<Item = (&'a str, &'a str)>) {
         self.reserved_aliases.clear();
         for (stack, alias) in aliases {
@@ -119,14 +118,14 @@ impl View {
         Some(endpoint)
     }
 
-    /// The same view with the name of its network: then `web` is also found as `web.NETWORK`.
+    /// Sets the network's name, so that `web` also resolves as `web.NETWORK`.
     #[must_use]
     pub fn named(mut self, network: impl Into<String>) -> Self {
         self.network = Some(network.into().to_ascii_lowercase());
         self
     }
 
-    /// The same view on this node, whose own tasks are the local ones of
+    /// Sets the local node, whose tasks are favoured by
     /// [`ServicePolicy::PreferLocal`](super::ServicePolicy::PreferLocal).
     #[must_use]
     pub fn seen_from(mut self, node: impl Into<String>) -> Self {
@@ -134,7 +133,7 @@ impl View {
         self
     }
 
-    /// Whether the task's service prefers it to the tasks of other nodes.
+    /// Whether the task is local and its service prefers local tasks.
     pub(super) fn is_preferred(&self, task: &Endpoint) -> bool {
         task.policy == ServicePolicy::PreferLocal && self.local_node.as_ref() == Some(&task.node)
     }
@@ -145,7 +144,7 @@ impl View {
         self.network.as_deref()
     }
 
-    /// All tasks that have not ended, by id.
+    /// Iterates over all endpoints, ordered by id.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.values()
     }
@@ -205,8 +204,8 @@ impl View {
             .filter_map(|id| self.endpoints.get(id))
     }
 
-    /// If several services claim a VIP or port, the one with the lowest id gets it; services with a
-    /// ready task come first. Traffic of two services is never mixed.
+    /// Keeps only one service's tasks if several claim the same VIP or port, so that their traffic
+    /// is never mixed. Services with a ready task come first, and then the lowest id wins.
     fn of_one_service<'v>(&'v self, ids: Option<&'v BTreeSet<Arc<str>>>) -> Vec<&'v Endpoint> {
         let mut tasks: Vec<&Endpoint> = self.resolve(ids).collect();
 
@@ -301,7 +300,7 @@ fn slot_of(endpoint: &Endpoint) -> Option<&str> {
     rest.split_once('.').map(|(slot, _)| slot)
 }
 
-/// The endpoint with sorted lists, so that equal sets are equal and ports can be searched.
+/// Sorts and deduplicates an endpoint's lists, so that they compare as sets and can be searched.
 fn sorted(mut endpoint: Endpoint) -> Endpoint {
     sort(&mut endpoint.addresses);
     sort(&mut endpoint.vips);

@@ -3,7 +3,7 @@ use core::net::IpAddr;
 
 use super::{ServicePolicy, View};
 
-/// Where the new flows of one virtual IP (VIP) go. It is the same on every node, unless the service prefers
+/// The backends of a virtual IP (VIP). They are the same on every node, unless the service prefers
 /// local tasks.
 ///
 /// ```
@@ -22,20 +22,20 @@ use super::{ServicePolicy, View};
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct VirtualIp {
-    /// Whether the data plane takes the slots in turn, or by a hash of the client's address.
+    /// Whether the data plane picks slots by round robin or by hashing the client's address.
     pub policy: ServicePolicy,
-    /// The addresses of the ready tasks, of the VIP's IP version, sorted. Without any, connections
-    /// are refused.
+    /// The sorted addresses of the ready tasks, in the VIP's IP version. If there are none,
+    /// connections are refused.
     pub backends: Vec<IpAddr>,
     /// The backend of each slot.
     pub slots: Vec<IpAddr>,
 }
 
 impl View {
-    /// The tasks behind a VIP; `None` if no task has it. The cost does not depend on the number of
-    /// VIPs.
+    /// Returns the tasks behind a VIP, or `None` if it is unknown. This is an indexed lookup and
+    /// does not scan other VIPs.
     ///
-    /// If several services claim a VIP, one of them has it.
+    /// If several services claim the same VIP, only one of them is used.
     #[must_use]
     pub fn virtual_ip(&self, vip: IpAddr) -> Option<VirtualIp> {
         let tasks = self.with_vip(vip);
@@ -57,7 +57,7 @@ impl View {
         backends.dedup();
 
         let slots = match policy {
-            // Round robin is even with one slot for each backend, however many there are.
+            // Round robin only needs one slot per backend to balance evenly.
             ServicePolicy::PreferLocal if !preferred.is_empty() => preferred,
             ServicePolicy::PerConnection | ServicePolicy::PreferLocal => backends.clone(),
             ServicePolicy::ClientAddress => policy.slots(&ready),

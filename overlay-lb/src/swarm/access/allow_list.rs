@@ -7,11 +7,11 @@ use ipnet::IpNet;
 
 use crate::Protocol;
 
-/// The peers that a policy allows: names of services, or subnets. The default allows none.
+/// The services or subnets that a policy allows. The default list is empty and allows nothing.
 ///
-/// As text, it is `none`, or up to 1,024 entries of the form `PEER[:PORT[-LAST][/PROTOCOL]]`,
-/// separated by commas. The protocol is `tcp` unless it is given. An entry without a port allows
-/// every port and protocol.
+/// The string form is either `none` or up to 1,024 comma-separated entries of the form
+/// `PEER[:PORT[-LAST][/PROTOCOL]]`. The protocol defaults to `tcp`, and an entry without a port
+/// allows every port and protocol.
 ///
 /// ```
 /// use ipnet::IpNet;
@@ -29,7 +29,7 @@ pub struct AllowList<P>(Vec<Permission<P>>);
 pub struct Permission<P> {
     /// The name of a service, or a subnet.
     pub peer: P,
-    /// `None` means every port and protocol.
+    /// The allowed ports, or `None` for every port and protocol.
     pub ports: Option<PortRange>,
 }
 
@@ -98,7 +98,7 @@ impl<P> FromIterator<Permission<P>> for AllowList<P> {
 }
 
 impl<P> Permission<P> {
-    /// Whether the port is among its ports.
+    /// Whether this entry allows the given port.
     #[must_use]
     pub fn covers(&self, protocol: Protocol, port: u16) -> bool {
         self.ports

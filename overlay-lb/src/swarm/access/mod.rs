@@ -10,11 +10,11 @@ use ipnet::IpNet;
 pub use allow_list::{AllowList, Permission, PortRange};
 pub use syntax::AllowListError;
 
-/// Limits the connections of a service or a workload. The default limits nothing.
+/// Restricts the connections of a service or workload. The default allows everything.
 ///
-/// Each of the three lists covers one way in or out. Where there is a list, everything that it does
-/// not name is denied. Replies, the ICMP errors of allowed connections, the swarm's DNS server and
-/// the processes of the workload's own host always pass.
+/// Each of the three lists governs one kind of traffic, and once a list is set, anything not on it
+/// is denied. Replies, ICMP errors for allowed connections, the swarm's DNS server and processes on
+/// the workload's own host are always allowed.
 ///
 /// ```
 /// use overlay_lb::{Protocol, swarm::AccessPolicy};
@@ -33,20 +33,20 @@ pub use syntax::AllowListError;
 #[cfg_attr(feature = "serde", serde(default, deny_unknown_fields))]
 #[non_exhaustive]
 pub struct AccessPolicy {
-    /// The names of the services whose workloads may connect, with the ports on which the server
-    /// listens. It also applies to workloads that use a published port. The members of one service
-    /// always reach each other, and a listed service may also send ICMP.
+    /// The services that may connect, and to which of the server's listening ports. This applies
+    /// even when they come in through a published port. Replicas of the same service can always
+    /// reach each other, and a listed service may also send ICMP.
     pub allow_from: Option<AllowList<String>>,
 
-    /// The destinations outside the overlay networks to which it may connect. The addresses of
-    /// the hosts are among those.
+    /// The destinations outside the overlay networks that may be contacted. The hosts' own
+    /// addresses are considered outside.
     pub allow_to: Option<AllowList<IpNet>>,
 
-    /// The outside clients that may use its published ports, by the published numbers. Workloads
-    /// are not outside clients: they then need to be in `allow_from`.
+    /// The external clients that may use the published ports, identified by their published
+    /// numbers. Workloads are not external clients and need to be in `allow_from` instead.
     pub publish_from: Option<AllowList<IpNet>>,
 
-    /// Whether connections that the lists would deny are only counted.
+    /// Whether to merely count violations instead of blocking them.
     pub is_audit: bool,
 }
 
@@ -81,14 +81,14 @@ impl AccessPolicy {
         self
     }
 
-    /// Counts what the policy would deny, but lets it pass.
+    /// Switches to audit mode, which counts violations without blocking them.
     #[must_use]
     pub const fn audit(mut self) -> Self {
         self.is_audit = true;
         self
     }
 
-    /// Whether it has no list.
+    /// Whether the policy imposes no restrictions.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         self.allow_to.is_none() && !self.restricts_published_ports()

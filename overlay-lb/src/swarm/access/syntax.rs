@@ -1,4 +1,4 @@
-//! Allow lists as text. Labels and serde use the same form.
+//! The string form of allow lists, used by both labels and serde.
 
 use alloc::string::{String, ToString};
 use core::{fmt, net::IpAddr, str::FromStr};
@@ -8,14 +8,14 @@ use ipnet::IpNet;
 use super::{AllowList, Permission, PortRange};
 use crate::Protocol;
 
-/// The text of an [`AllowList`] has a mistake.
+/// A syntax error in an [`AllowList`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("at character {position}, {text:?} {problem}; an example: {example}")]
 #[non_exhaustive]
 pub struct AllowListError {
-    /// The number of the character at which the mistake begins, from 1.
+    /// The character position of the error, starting at 1.
     pub position: usize,
-    /// The part that is wrong, cut to 64 characters.
+    /// The offending part, truncated to 64 characters.
     pub text: String,
     problem: &'static str,
     example: &'static str,
@@ -81,7 +81,7 @@ fn service_entry(entry: &str) -> Result<Permission<String>, Mistake<'_>> {
     if !(1..=63).contains(&name.len()) || !name.chars().all(is_valid) {
         return Err((name, "is not the name of a service"));
     }
-    // In `api:80,443`, the number is surely meant as a second port.
+    // In `api:80,443`, the user almost certainly meant a second port, not a service named 443.
     if name.chars().all(|it| it.is_ascii_digit()) {
         return Err((name, "is a port without a service; repeat the name"));
     }

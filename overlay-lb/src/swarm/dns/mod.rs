@@ -1,26 +1,26 @@
-//! Answers the DNS queries of tasks from the views of their own networks.
+//! Service discovery: answers a task's DNS queries from the views of its own networks.
 //!
-//! | question | answer |
+//! | query | answer |
 //! |---|---|
-//! | service or alias | its virtual IPs; without any, the addresses of its discoverable tasks |
-//! | `tasks.` and a service or alias | the addresses of its discoverable tasks |
-//! | `all-tasks.` and a service or alias | those of its starting tasks too, for peers that need each other to become healthy |
-//! | `1.` and a service or alias; task name | the address of the task, if it is discoverable |
-//! | host name that is none of the above | the addresses of the discoverable tasks that have it |
-//! | any of these and `.NETWORK` | the same, in that network only |
-//! | `_http._tcp.` and a service or alias (SRV) | its port of that name, and where it is reached |
-//! | address under `in-addr.arpa` or `ip6.arpa` (PTR) | the task or service that has it, and `.NETWORK` |
-//! | known name, another kind of record | [`Answer::NoData`] |
-//! | unknown name without a dot, also after `tasks.`; unknown slot | [`Answer::NxDomain`] |
-//! | any other name | [`Answer::Forward`] |
+//! | `SERVICE` | its virtual IPs, or its discoverable tasks if it has none |
+//! | `tasks.SERVICE` | its discoverable tasks |
+//! | `all-tasks.SERVICE` | also its starting tasks, for peers that need each other to become healthy |
+//! | `SLOT.SERVICE`, or a task's name | that task, if it is discoverable |
+//! | a hostname that matches none of the above | the discoverable tasks with that hostname |
+//! | any of these followed by `.NETWORK` | the same, restricted to that network |
+//! | `_http._tcp.SERVICE` (SRV) | the port named `http` and the names that serve it |
+//! | an address under `in-addr.arpa` or `ip6.arpa` (PTR) | its task or service, followed by `.NETWORK` |
+//! | a known name, but another record type | [`Answer::NoData`] |
+//! | an unknown single label (even after `tasks.`), or an unknown slot | [`Answer::NxDomain`] |
+//! | anything else | [`Answer::Forward`] |
 //!
-//! A task is discoverable in [`Phase::Discoverable`] and [`Phase::Ready`].
+//! An alias works wherever `SERVICE` does. A task is discoverable in [`Phase::Discoverable`] and
+//! [`Phase::Ready`].
 //!
-//! If services of several stacks have the same alias, a task reaches the one of its own stack.
-//! Upper and lower case are equal. Of several views the first that has an address for the name
-//! answers.
+//! Names are case-insensitive. If several stacks use the same alias, the client's own stack wins.
+//! If a name exists in several networks, the first view that has an address for it is used.
 //!
-//! [`Query`] reads and answers packets. Sockets belong to the caller.
+//! [`Query`] parses requests and builds responses; the caller provides the sockets.
 
 mod query;
 
@@ -36,7 +36,7 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{Endpoint, Phase, View};
 
-/// A question of a task.
+/// A DNS question from a task.
 ///
 /// ```
 /// use overlay_lb::swarm::dns::{Kind, Question};
@@ -48,15 +48,16 @@ use super::{Endpoint, Phase, View};
 pub struct Question<'a> {
     /// The name, with or without a trailing dot.
     pub name: &'a str,
-    /// The kind of record.
+    /// The record type.
     pub kind: Kind,
-    /// The stack of the asking task, whose services come first.
+    /// The client's stack, whose services take precedence.
     pub stack: Option<&'a str>,
-    /// How far to rotate the list of addresses. A counter spreads clients that take the first one.
+    /// How far to rotate the addresses. Pass a counter to spread out clients that always use the
+    /// first.
     pub rotation: u64,
 }
 
-/// Kinds of records.
+/// DNS record types.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Kind {
     /// IPv4 addresses.
@@ -67,7 +68,7 @@ pub enum Kind {
     Ptr,
     /// The port of a service.
     Srv,
-    /// Any other kind; no name has a record of it.
+    /// Any other type, for which swarm names have no records.
     Other,
 }
 
@@ -76,40 +77,40 @@ pub enum Kind {
 pub enum Answer {
     /// Addresses of the requested IP version; never empty.
     Addresses {
-        /// In the order in which to answer.
+        /// The addresses, in response order.
         addrs: Vec<IpAddr>,
-        /// Seconds for which clients may keep them.
+        /// The TTL in seconds.
         ttl_s: u32,
     },
-    /// The name that belongs to an address.
+    /// The result of a reverse lookup.
     Name {
-        /// Without a trailing dot.
+        /// The name, without a trailing dot.
         name: String,
-        /// Seconds for which clients may keep it.
+        /// The TTL in seconds.
         ttl_s: u32,
     },
-    /// Where a port of a service is reached; never empty.
+    /// SRV records; never empty.
     Ports {
-        /// Names that this module answers, and the port there.
+        /// The target names, which this module can resolve, and their ports.
         targets: Vec<(String, u16)>,
-        /// Seconds for which clients may keep them.
+        /// The TTL in seconds.
         ttl_s: u32,
     },
-    /// The name exists, but has no such record: an empty answer without error.
+    /// The name exists but has no record of this type, so the response is empty but successful.
     NoData,
     /// The name does not exist.
     NxDomain,
-    /// The name is not one of the swarm: ask an upstream server.
+    /// The name does not belong to the swarm. Ask an upstream server.
     Forward,
 }
 
-/// Seconds for which clients may keep a virtual IP, which lives as long as its service.
+/// The TTL for virtual IPs in seconds. It can be long because a VIP lasts as long as its service.
 pub const VIP_TTL_S: u32 = 60;
-/// Seconds for which clients may keep the address of a task.
+/// The TTL for task addresses in seconds. It is short because tasks come and go.
 pub const TASK_TTL_S: u32 = 2;
 
 impl<'a> Question<'a> {
-    /// A question of a task without a stack.
+    /// Creates a question from a client that is not in a stack.
     #[must_use]
     pub const fn new(name: &'a str, kind: Kind) -> Self {
         Self {
@@ -120,7 +121,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// The same question of a task in this stack.
+    /// Sets the client's stack.
     #[must_use]
     pub const fn with_stack(self, stack: &'a str) -> Self {
         Self {
@@ -129,14 +130,14 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// The same question with another order of addresses.
+    /// Sets how far the addresses are rotated.
     #[must_use]
     pub const fn with_rotation(self, rotation: u64) -> Self {
         Self { rotation, ..self }
     }
 }
 
-/// Answers a question of a task that is attached to the networks of `views`.
+/// Answers a question from a task that is attached to the networks in `views`.
 ///
 /// ```
 /// use overlay_lb::swarm::{View, dns::{Answer, Kind, Question, answer}};
@@ -164,7 +165,8 @@ pub fn answer(views: &[&View], question: Question<'_>) -> Answer {
 
 fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answer {
     let found = search(question.stack, |stack| {
-        // Anybody can choose any host name, so it must not hide a service of another network.
+        // Try hostnames last. Anyone can pick any hostname, so one must never shadow a service,
+        // even in another network.
         let found = lookup_in_networks(views, name, |view, name| lookup(view, name, stack));
         if !found.is_empty() {
             return found;
@@ -199,7 +201,7 @@ fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answ
     }
 }
 
-/// Whether an unknown name belongs to the swarm, so that no upstream server is asked.
+/// Whether an unknown name is ours to deny, rather than one to forward upstream.
 fn is_local(views: &[&View], name: &str) -> bool {
     let Some((first_label, service)) = name.split_once('.') else {
         return !name.is_empty();
@@ -220,7 +222,7 @@ fn is_local(views: &[&View], name: &str) -> bool {
             .any(|view| view.with_service_name(service).next().is_some())
 }
 
-/// The results of `find` in the client's own stack; if there are none, those in all stacks.
+/// Runs `find` in the client's own stack, falling back to all stacks.
 fn search<T>(stack: Option<&str>, find: impl Fn(Option<&str>) -> Vec<T>) -> Vec<T> {
     let found = find(stack);
     if found.is_empty() && stack.is_some() {
@@ -299,7 +301,7 @@ fn answer_srv(views: &[&View], name: SrvName<'_>, question: Question<'_>) -> Ans
     }
 }
 
-/// The addresses of a name that exists. There may be none.
+/// The addresses of an existing name, possibly none.
 struct Found {
     addrs: BTreeSet<IpAddr>,
     ttl_s: u32,
@@ -320,8 +322,8 @@ fn lookup_in_networks(
     results.collect()
 }
 
-/// A host name exists only while a task with it is discoverable. It can be a name of the internet,
-/// such as `mail.example.com`, which upstream servers answer at other times.
+/// Looks up a hostname, which only exists while one of its tasks is discoverable. It may also be a
+/// public name such as `mail.example.com`, which should resolve upstream the rest of the time.
 fn lookup_hostname(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
     let found = discoverable_tasks(&in_stack(view.with_hostname(name), stack));
     (!found.addrs.is_empty()).then_some(found)
@@ -355,7 +357,8 @@ fn is_slot_of_reserved_alias(view: &View, name: &str, stack: Option<&str>) -> bo
     slot.parse::<u64>().is_ok() && view.is_reserved(stack, alias)
 }
 
-/// `None` if the name does not exist. A reserved alias exists also without tasks.
+/// A service's tasks, or `None` if the name does not exist. A reserved alias exists even without
+/// tasks.
 fn tasks_of_service<'v>(
     view: &'v View,
     name: &str,
@@ -399,8 +402,8 @@ fn starting_and_ready_tasks(tasks: &[&Endpoint]) -> Found {
     }
 }
 
-/// The addresses of all services with one name that have a ready task: their VIPs, or the
-/// discoverable tasks of those without a VIP.
+/// Resolves a name that may be shared by several services, to the VIPs of those with a ready task
+/// and the discoverable tasks of those without a VIP.
 fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
     let mut addrs = BTreeSet::new();
     let mut ttl_s = VIP_TTL_S;
@@ -415,7 +418,7 @@ fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
         }
     }
 
-    // A VIP lives as long as its service, so it is answered also while no task is ready.
+    // A VIP lasts as long as its service, so return it even while no task is ready.
     if addrs.is_empty() {
         addrs.extend(tasks.iter().flat_map(|task| &task.vips));
     }
@@ -452,7 +455,7 @@ const fn is_kind(addr: IpAddr, kind: Kind) -> bool {
     }
 }
 
-/// The address that a name under `in-addr.arpa` or `ip6.arpa` spells backwards ([RFC 1035 §3.5],
+/// Parses the address from a name under `in-addr.arpa` or `ip6.arpa` ([RFC 1035 §3.5],
 /// [RFC 3596 §2.5]).
 ///
 /// [RFC 1035 §3.5]: https://www.rfc-editor.org/rfc/rfc1035#section-3.5

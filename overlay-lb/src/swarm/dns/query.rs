@@ -3,7 +3,7 @@ use core::net::IpAddr;
 
 use super::{Answer, Kind, Question};
 
-/// A query as clients send it, with one question ([RFC 1035 §4.1]).
+/// A parsed DNS query with a single question ([RFC 1035 §4.1]).
 ///
 /// ```
 /// use overlay_lb::swarm::{View, dns::{Answer, Query, answer}};
@@ -24,9 +24,9 @@ pub struct Query {
     header: Header,
     name: String,
     kind: Kind,
-    /// The section with the question, as it was received.
+    /// The raw question section, which the response echoes.
     section: Vec<u8>,
-    /// How long answers over UDP may be, from the EDNS record ([RFC 6891]).
+    /// The client's maximum UDP response size, from its EDNS record ([RFC 6891]).
     ///
     /// [RFC 6891]: https://www.rfc-editor.org/rfc/rfc6891
     edns_len: Option<u16>,
@@ -36,16 +36,16 @@ pub struct Query {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueryError {
-    /// It is an answer, or shorter than a header. Ignore it.
+    /// The packet is a response, or too short for a header. Ignore it.
     #[error("the packet is not a DNS query")]
     NotAQuery,
-    /// It does not have exactly one question, or ends too early.
+    /// The packet is truncated or does not have exactly one question.
     #[error("the DNS query is malformed")]
     Malformed {
         /// What to send to the client.
         reply: [u8; 12],
     },
-    /// Its opcode is not QUERY; for example, it is an update of a zone.
+    /// The opcode is not QUERY, as in a dynamic zone update.
     #[error("the DNS query has an operation that is not supported")]
     Unsupported {
         /// What to send to the client.
@@ -53,7 +53,7 @@ pub enum QueryError {
     },
 }
 
-/// The RCODE in the header of an answer.
+/// The RCODE of a response.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum ResponseCode {
@@ -67,7 +67,7 @@ pub enum ResponseCode {
     NxDomain,
     /// The server does not support the operation.
     NotImp,
-    /// The server does not answer this client or question.
+    /// The server declines to answer this client or question.
     Refused,
     /// Any other result.
     Other(u8),
@@ -84,10 +84,10 @@ struct Header {
     additional: u16,
 }
 
-/// An answer that is being written.
+/// A response under construction.
 struct Reply {
     header: Header,
-    /// With room for the header.
+    /// The packet so far, starting with a placeholder for the header.
     packet: Vec<u8>,
     max_len: usize,
     has_edns: bool,
@@ -95,7 +95,7 @@ struct Reply {
 
 struct Reader<'p>(&'p [u8]);
 
-/// Length of answers over UDP if the client does not specify one.
+/// The UDP response size limit for clients without EDNS.
 const MIN_UDP_LEN: u16 = 512;
 const MAX_LABEL_LEN: usize = 63;
 const MAX_NAME_LEN: usize = 255;
@@ -104,7 +104,7 @@ const OPT_RECORD: [u8; 11] = [0, 0, 41, 0x10, 0, 0, 0, 0, 0, 0, 0];
 const OPT: u16 = 41;
 /// Length of a record without its data.
 const RECORD_HEADER_LEN: usize = 12;
-/// A pointer to the start of the question.
+/// A compression pointer to the name in the question.
 const NAME_IN_QUESTION: [u8; 2] = [0xc0, 12];
 const CLASS_IN: [u8; 2] = [0, 1];
 const IS_RESPONSE: u8 = 0x80;
@@ -115,7 +115,7 @@ const RECURSION_DESIRED: u8 = 0x01;
 const RECURSION_AVAILABLE: u8 = 0x80;
 
 impl Query {
-    /// Reads a packet.
+    /// Parses a query.
     ///
     /// # Errors
     /// The packet is not a query with one question.
@@ -174,21 +174,21 @@ impl Query {
         })
     }
 
-    /// The question, as of a task without a stack. Bytes that no name of a swarm contains are
-    /// replaced.
+    /// Returns the question, with no stack set. Bytes that cannot occur in a swarm name are
+    /// replaced with U+FFFD.
     #[must_use]
     pub fn question(&self) -> Question<'_> {
         Question::new(&self.name, self.kind)
     }
 
-    /// How long an answer over UDP may be. One over TCP may have any length.
+    /// The largest response that the client accepts over UDP.
     #[must_use]
     pub fn max_udp_len(&self) -> u16 {
         self.edns_len.unwrap_or(0).max(MIN_UDP_LEN)
     }
 
-    /// The packet that answers this one. If it would exceed `max_len`, it has fewer records and
-    /// tells the client to ask again over TCP.
+    /// Builds the response. If it would exceed `max_len`, records are dropped and the TC flag tells
+    /// the client to retry over TCP.
     ///
     /// [`Answer::Forward`] becomes [`ResponseCode::Refused`].
     #[must_use]
@@ -230,13 +230,13 @@ impl Query {
         reply.into_packet()
     }
 
-    /// An answer without records.
+    /// Builds a response with no records.
     #[must_use]
     pub fn empty_reply(&self, code: ResponseCode) -> Vec<u8> {
         Reply::new(self, code, u16::MAX).into_packet()
     }
 
-    /// The RCODE of a packet from an upstream DNS server; `None` if the packet does not answer this
+    /// Returns the RCODE of an upstream response, or `None` if the packet does not match this
     /// query.
     #[must_use]
     pub fn code_in(&self, packet: &[u8]) -> Option<ResponseCode> {
@@ -247,8 +247,8 @@ impl Query {
             return None;
         }
 
-        // Servers may change the case of the name. A label's length is at most 63, so it is never
-        // taken for a letter.
+        // Servers may change the name's case. Case folding cannot corrupt the label lengths, which
+        // are at most 63 and so are never letters.
         let section = body.get(..self.section.len())?;
         if !section.eq_ignore_ascii_case(&self.section) {
             return None;
@@ -259,7 +259,7 @@ impl Query {
 }
 
 impl QueryError {
-    /// What to send to the client; `None`: ignore the packet.
+    /// The error response to send, or `None` if the packet should be ignored.
     #[must_use]
     pub fn reply(&self) -> Option<&[u8]> {
         match self {
@@ -352,7 +352,7 @@ impl Header {
         bytes
     }
 
-    /// The header of an answer without records.
+    /// The header of an empty response to this query.
     const fn reply(self, code: ResponseCode) -> Self {
         let [query_flags, _] = self.flags;
         let copied_flags = query_flags & (OPCODE | RECURSION_DESIRED);
@@ -384,7 +384,7 @@ impl Reply {
             ..query.header.reply(code)
         };
 
-        // The OPT record comes last, and must fit also if the answer is truncated.
+        // Reserve space for the trailing OPT record, which must fit even in a truncated response.
         let reserved = if has_edns { OPT_RECORD.len() } else { 0 };
         Self {
             header,
@@ -394,7 +394,8 @@ impl Reply {
         }
     }
 
-    /// Adds a record of the name in the question, unless it or an earlier one is too long.
+    /// Appends a record for the queried name, or marks the response as truncated if it does not
+    /// fit.
     fn push(&mut self, kind: Kind, ttl_s: u32, data: &[&[u8]]) {
         let len: usize = data.iter().map(|part| part.len()).sum();
         let fits = self.packet.len() + RECORD_HEADER_LEN + len <= self.max_len;
@@ -445,7 +446,7 @@ impl<'p> Reader<'p> {
         Some(u16::from_be_bytes(*bytes))
     }
 
-    /// The text of an uncompressed name, without a trailing dot.
+    /// Reads an uncompressed name, without its trailing dot.
     fn name(&mut self) -> Option<String> {
         let mut name = String::new();
         loop {
@@ -491,7 +492,7 @@ impl<'p> Reader<'p> {
     }
 }
 
-/// A name in a record, uncompressed; `None` if it is too long or has an empty label.
+/// Encodes a name without compression. Returns `None` if it is too long or has an empty label.
 fn encode(name: &str) -> Option<Vec<u8>> {
     let mut encoded = Vec::with_capacity(name.len() + 2);
     for label in name.split('.') {
