@@ -1,5 +1,5 @@
-//! Calls of the daemon's API. Each has a timeout, because some runtimes have one lock for all
-//! containers.
+//! The client for the daemon's API. Every call has a timeout, because some runtimes hold a global
+//! lock while a plugin runs.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -28,7 +28,8 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
-    /// `socket` is the value of the network's option: a path, with or without `unix://`.
+    /// Creates a client from the network's `socket` option, a path with an optional `unix://`
+    /// prefix.
     pub(crate) fn new(socket: Option<&str>) -> Result<Self, PluginError> {
         let socket = match socket {
             Some(value) => value.strip_prefix("unix://").unwrap_or(value),
@@ -60,8 +61,9 @@ impl Daemon {
             .aliases
             .retain(|alias| Some(alias) != request.service.as_ref() && *alias != request.name);
 
-        // Runtimes tell plugins nothing about health, and mix the names that they make up with the
-        // aliases that the user has typed.
+        // Runtimes do not tell plugins about health, so readiness follows the listening sockets.
+        // They also mix generated names in with the user's aliases, so an alias conflict must not
+        // be fatal.
         let mut body = json!(request);
         if let Some(options) = body.as_object_mut() {
             options.insert("FollowsSockets".to_owned(), json!(true));
@@ -70,7 +72,8 @@ impl Daemon {
 
         let mut result = self.call_patiently(|| self.client.post("/attachments", &body));
 
-        // During an upgrade, this program is replaced before the daemon restarts.
+        // During an upgrade the binary is replaced before the daemon restarts, so we may be talking
+        // to an older daemon. Retry without the new fields.
         if let Err(PluginError::Refused { message, .. }) = &result
             && message.contains("unknown field")
         {
@@ -81,21 +84,22 @@ impl Daemon {
             result = self.call_patiently(|| self.client.post("/attachments", &body));
         }
 
-        // The runtime will take this attachment for failed, and netavark sends no teardown then.
+        // The daemon may have attached the container anyway. The runtime will see a failure, after
+        // which netavark sends no teardown, so we have to arrange the cleanup ourselves.
         if matches!(result, Err(PluginError::NoAnswer { .. })) {
             self.detach_later(&request.key);
         }
         result
     }
 
-    /// Removes an attachment if it exists. If the daemon cannot do that now, it will do it later.
+    /// Removes an attachment if it exists, or queues the removal if the daemon is unavailable.
     pub(crate) fn detach(&self, key: &Key) -> Result<(), PluginError> {
         match self.call(LOCAL_TIMEOUT, self.client.delete(&path("", key))) {
             Err(error) if error.is_temporary() => {
                 self.detach_later(key);
                 Ok(())
             }
-            // This user cannot have attached anything.
+            // A rootless runtime cannot have attached anything, so there is nothing to remove.
             Err(PluginError::Rootless) => Ok(()),
             result => result,
         }
@@ -124,8 +128,8 @@ impl Daemon {
         self.call(LEADER_TIMEOUT, request)
     }
 
-    /// Leaves a note for the daemon. Without it the attachment would still end with its namespace,
-    /// so a failure is only reported.
+    /// Leaves a note asking the daemon to detach later. Failure is not fatal, because the
+    /// attachment is removed with its namespace in any case.
     fn detach_later(&self, key: &Key) {
         match self.write_note(key) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -138,8 +142,8 @@ impl Daemon {
         }
     }
 
-    /// A note is a symbolic link, because one system call creates it with its content. The README
-    /// of `swarm-docker` has the format.
+    /// Writes the note as a symlink, which is created atomically together with its content. The
+    /// format is described in the `swarm-docker` README.
     fn write_note(&self, key: &Key) -> io::Result<()> {
         let mut directory = self.socket.clone().into_os_string();
         directory.push(".detach");
@@ -154,7 +158,7 @@ impl Daemon {
         symlink(note, PathBuf::from(directory).join(name))
     }
 
-    /// Makes a call that needs the leader, and waits a moment for a daemon that restarts.
+    /// Makes a call that needs the leader, retrying briefly in case the daemon is restarting.
     fn call_patiently<T, F>(&self, request: impl Fn() -> F) -> Result<T, PluginError>
     where
         T: DeserializeOwned,
@@ -222,9 +226,9 @@ fn path(action: &str, key: &Key) -> String {
     )
 }
 
-/// For calls that the daemon answers by itself.
+/// The timeout for calls that the daemon handles locally.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// For calls in which the daemon waits for a leader, which it does for 10 s.
+/// The timeout for calls that need a leader. It must exceed the 10 s that the daemon waits for one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const RECONNECTS: u32 = 20;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,9 +1,9 @@
-//! Errors of both plugins.
+//! The errors shared by both plugins.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a request of a runtime failed.
+/// Why a runtime's request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PluginError {
     #[error("input or output failed: {0}")]
@@ -80,13 +80,13 @@ impl PluginError {
         )
     }
 
-    /// Whether the daemon does not know the requested object.
+    /// Whether the requested object was not found.
     pub(crate) const fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status: 404, .. })
     }
 }
 
-/// Limits the length of input that a message repeats.
+/// Truncates untrusted input for quoting in a message.
 pub(crate) fn truncated(text: &str) -> String {
     text.chars().take(200).collect()
 }

@@ -1,4 +1,4 @@
-//! What the container runtime passes to the plugin: JSON on standard input, and variables.
+//! Reads the runtime's input: JSON on standard input, and environment variables.
 
 use std::env;
 use std::io::{self, Read as _};
@@ -23,8 +23,8 @@ pub(crate) fn read_input() -> Result<Value, PluginError> {
     Ok(Value::Object(object))
 }
 
-/// Converts a part of the input. Go writes `null` for empty lists and maps, so such fields count as
-/// absent.
+/// Deserialises part of the input. `null` fields are treated as absent, because that is how Go
+/// encodes nil slices and maps.
 pub(crate) fn decode<T: DeserializeOwned>(input: &Value) -> Result<T, PluginError> {
     let mut input = input.clone();
     remove_nulls(&mut input);
@@ -40,13 +40,12 @@ fn remove_nulls(value: &mut Value) {
     }
 }
 
-/// Whether the runtime runs in the namespaces of an ordinary user. Podman and nerdctl pass these
-/// variables on.
+/// Detects a rootless runtime from the variables that Podman and nerdctl pass to plugins.
 pub(crate) fn is_rootless() -> bool {
     let podman_user = env::var_os("_CONTAINERS_ROOTLESS_UID");
     podman_user.is_some_and(|user| !user.is_empty() && user != "0")
         || env::var_os("ROOTLESSKIT_STATE_DIR").is_some()
 }
 
-/// Bytes of input. 10,000 port mappings fit.
+/// The input size limit in bytes, which is enough for 10,000 port mappings.
 const MAX_INPUT_LEN: u64 = 1 << 20;

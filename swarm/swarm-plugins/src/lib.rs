@@ -1,4 +1,5 @@
-//! The plugins for CNI and netavark, and the command that installs them.
+//! CNI and netavark plugins that attach containers to overlay networks, and the command that
+//! installs them.
 //!
 //! ```text
 //!   Podman 4, Nomad, containerd ──▶ cni ───────┐
@@ -6,8 +7,8 @@
 //!   Podman 5 ─────────────────────▶ netavark ──┘
 //! ```
 //!
-//! The plugins only translate. The daemon does all work in the kernel and keeps all state, so a
-//! plugin may be killed at any time.
+//! The plugins just translate a runtime's request into an API call. The daemon configures the
+//! kernel and holds all state, so a plugin can safely be killed at any time.
 #![forbid(unsafe_code)]
 
 mod cni;

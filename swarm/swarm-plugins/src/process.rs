@@ -1,4 +1,4 @@
-//! The plugin as a process: how it is started, and which protocol it speaks.
+//! The plugin's entry point, which selects between the CNI and netavark protocols.
 
 use std::env;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use crate::{cni, netavark};
 
-/// The name of the plugin's file: the `type` in CNI configurations, and the driver in Podman.
+/// The plugin's file name, which is also its CNI `type` and its Podman driver name.
 pub const PLUGIN_NAME: &str = "overlay";
 
 /// Whether this process was started through a link named [`PLUGIN_NAME`].
@@ -15,7 +15,7 @@ pub fn is_plugin() -> bool {
     Path::new(&program).file_name() == Some(PLUGIN_NAME.as_ref())
 }
 
-/// Serves the one request of this process. It starts no thread.
+/// Handles a single plugin request, without starting any threads.
 pub fn main() -> ExitCode {
     let args: Vec<String> = env::args_os()
         .skip(1)

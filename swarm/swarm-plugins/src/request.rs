@@ -1,4 +1,4 @@
-//! An attachment in the terms of the daemon's API, and the rules for values that both plugins have.
+//! The daemon's attachment API types, and the validation shared by both plugins.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::PluginError;
 
-/// What identifies an attachment on a node.
+/// Identifies an attachment on a node.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Key {
@@ -62,7 +62,7 @@ pub(crate) struct Attachment {
     pub(crate) interface: String,
     pub(crate) mac: String,
     pub(crate) addresses: Vec<IpNet>,
-    /// Empty if the daemon has not been restarted since an upgrade from an older version.
+    /// Empty when an older daemon is still running after an upgrade.
     #[serde(default)]
     pub(crate) subnet_gateways: Vec<IpAddr>,
     pub(crate) mtu: u16,
@@ -101,7 +101,7 @@ impl HostPort {
 }
 
 impl Attachment {
-    /// The gateway in the subnet of one of the addresses, by default its first address.
+    /// The gateway of the subnet containing `address`, falling back to the subnet's first host.
     ///
     /// The container's default route uses another interface, but results must always have a gateway:
     /// Podman's Docker-compatible API shows a missing one as `<nil>`, which Docker clients cannot
@@ -114,15 +114,14 @@ impl Attachment {
     }
 }
 
-/// Parses an address. A prefix length is allowed, but that of the network applies.
+/// Parses an address, ignoring any prefix length since the network determines that.
 pub(crate) fn parse_address(text: &str) -> Result<IpAddr, PluginError> {
     text.parse()
         .or_else(|_| text.parse::<IpNet>().map(|net| net.addr()))
         .map_err(|_| PluginError::invalid(text, "an IP address"))
 }
 
-/// Whether the text is valid as the ID of a container or the name of a network. The characters are
-/// those that CNI allows.
+/// Whether `text` is a valid container ID or network name under CNI's rules.
 pub(crate) fn is_identifier(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && text.len() <= MAX_IDENTIFIER_LEN
@@ -131,7 +130,7 @@ pub(crate) fn is_identifier(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }
 
-/// Fails unless the text is valid as the name of a network.
+/// Validates a network name.
 pub(crate) fn check_network_name(name: &str) -> Result<(), PluginError> {
     if is_identifier(name) {
         return Ok(());
@@ -139,7 +138,7 @@ pub(crate) fn check_network_name(name: &str) -> Result<(), PluginError> {
     Err(PluginError::invalid(name, "the name of a network"))
 }
 
-/// Whether Linux accepts the text as the name of an interface.
+/// Whether Linux accepts `text` as an interface name.
 pub(crate) fn is_interface_name(text: &str) -> bool {
     let has_bad_character = text.contains(|c: char| c.is_whitespace() || "/:\0".contains(c));
     !has_bad_character && !matches!(text, "" | "." | "..") && text.len() < 16

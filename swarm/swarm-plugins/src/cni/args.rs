@@ -1,5 +1,5 @@
-//! `CNI_ARGS`, and the names that follow from it. CNI has no field for a container's name, so each
-//! runtime passes it in its own way.
+//! Parses `CNI_ARGS` and derives the container's DNS names from it. CNI has no field for a
+//! container's name, so each runtime passes it differently.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::error::PluginError;
 pub(super) struct Args(BTreeMap<String, String>);
 
 impl Args {
-    /// Parses `KEY=VALUE;KEY=VALUE`. By the convention of CNI, unknown keys are errors unless
-    /// `IgnoreUnknown` is true.
+    /// Parses `KEY=VALUE;KEY=VALUE`. By CNI convention, unknown keys are errors unless
+    /// `IgnoreUnknown` is set.
     pub(super) fn parse(text: &str) -> Result<Self, PluginError> {
         let mut args = Self::default();
         for pair in text.split(';').filter(|pair| !pair.is_empty()) {
@@ -38,12 +38,13 @@ impl Args {
             return name.to_owned();
         }
 
-        // Nomad's ID is that of the allocation, and its commands show eight characters of it.
+        // Nomad passes the allocation ID. Use its first eight characters, as Nomad's CLI does, and
+        // shorten the group so that the result fits a 63-byte label.
         if let Some(group) = self.nomad_group() {
             return dns_label(&format!("{group:.54}-{container_id:.8}"));
         }
 
-        // containerd puts its namespace before the name.
+        // containerd prefixes the name with its namespace.
         let id = container_id
             .strip_prefix("default-")
             .filter(|name| name.starts_with(|first: char| first.is_ascii_alphanumeric()))
@@ -55,15 +56,15 @@ impl Args {
         dns_label(id)
     }
 
-    /// Further names. All allocations of a group of Nomad share one.
+    /// The container's aliases, including one shared by all allocations of a Nomad group.
     pub(super) fn aliases(&self) -> Vec<String> {
         let mut aliases = self.list("ALIASES");
         aliases.extend(self.nomad_group());
         aliases
     }
 
-    /// Whether the runtime is Podman, which binds the host ports itself, or nerdctl, whose newer
-    /// versions do.
+    /// Whether the runtime binds the host ports itself, as Podman and recent versions of nerdctl
+    /// do.
     pub(super) fn runtime_holds_ports(&self) -> bool {
         let mut keys = self.0.keys();
         keys.any(|key| key == "K8S_POD_NAME" || key.starts_with("NERDCTL_"))
@@ -81,7 +82,7 @@ impl Args {
         self.value("MAC").map(str::to_owned)
     }
 
-    /// `JOB-GROUP`, or `NAMESPACE-JOB-GROUP` outside of Nomad's default namespace.
+    /// `JOB-GROUP`, or `NAMESPACE-JOB-GROUP` outside Nomad's default namespace.
     fn nomad_group(&self) -> Option<String> {
         let job = self.value("NOMAD_JOB_ID")?;
         let group = self.value("NOMAD_GROUP_NAME")?;
@@ -114,7 +115,7 @@ fn is_known(key: &str) -> bool {
     is_of_runtime || ["ALIASES", "IGNOREUNKNOWN", "IP", "MAC", "NAME", "SERVICE"].contains(&key)
 }
 
-/// Converts a text that the user did not choose as a DNS name into one.
+/// Sanitises an arbitrary identifier into a DNS label.
 fn dns_label(text: &str) -> String {
     let label: String = text
         .chars()

@@ -1,4 +1,4 @@
-//! The configuration on standard input.
+//! The network configuration that the runtime passes on standard input.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,7 +33,7 @@ pub(super) struct Config {
     runtime_config: RuntimeConfig,
 }
 
-/// By convention, plugins ignore the keys of `args` that they do not know.
+/// The `args` section. By CNI convention, unknown keys are ignored here.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 struct ConfigArgs {
@@ -47,7 +47,7 @@ struct CniArgs {
     mac: Option<String>,
 }
 
-/// The values of the capabilities.
+/// The per-container values that the runtime supplies for our capabilities.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct RuntimeConfig {
@@ -102,7 +102,8 @@ impl Target {
         self.network.as_deref().unwrap_or(&self.name)
     }
 
-    /// The key has all three values that identify an attachment in CNI.
+    /// Builds the attachment's key from the three values that identify it in CNI: configuration
+    /// name, container ID and interface.
     pub(super) fn key(&self, container: &Container) -> Key {
         let Container { id, interface } = container;
         Key {
@@ -111,14 +112,14 @@ impl Target {
         }
     }
 
-    /// The beginning of all owners that [`Self::key`] returns, and of no others.
+    /// The owner prefix unique to this configuration's attachments; see [`Self::key`].
     pub(super) fn owner_prefix(&self) -> String {
         format!("cni:{}:", self.name)
     }
 }
 
 impl Config {
-    /// Fails if the configuration asks for anything that the plugin would not do.
+    /// Parses the configuration, rejecting any option that we cannot honour.
     pub(super) fn new(input: &Value) -> Result<Self, PluginError> {
         check_keys(Some(input), is_known_key, KEYS_REMEDY)?;
         check_keys(
@@ -139,7 +140,7 @@ impl Config {
         self.service.clone().filter(|name| !name.is_empty())
     }
 
-    /// The aliases in the network with this name in the runtime.
+    /// The container's aliases in the network that the runtime calls `name`.
     pub(super) fn aliases(&self, name: &str) -> Vec<String> {
         match &self.runtime_config.aliases {
             Some(Aliases::List(aliases)) => aliases.clone(),
@@ -148,8 +149,8 @@ impl Config {
         }
     }
 
-    /// The requested addresses. By convention, `args` replaces `CNI_ARGS`. The capability adds to
-    /// them, because nerdctl passes only IPv6 addresses there.
+    /// The requested addresses. By convention, `args` overrides `CNI_ARGS`. The `ips` capability is
+    /// additive, because nerdctl passes only IPv6 addresses there.
     pub(super) fn addresses(&self, args: &Args) -> Result<BTreeSet<IpAddr>, PluginError> {
         let mut texts = args.addresses();
         replace_if_given(&mut texts, self.args.cni.ips.clone());
@@ -180,7 +181,7 @@ impl Config {
         Ok(ports)
     }
 
-    /// The servers to which our DNS server forwards queries for other names.
+    /// The upstream servers for names outside the swarm.
     pub(super) fn dns_servers(&self) -> Result<Vec<IpAddr>, PluginError> {
         let servers = self.dns.nameservers.iter();
         servers.map(|text| parse_address(text)).collect()
@@ -195,14 +196,14 @@ impl Config {
     }
 }
 
-/// Fails at the first unknown key whose value asks for something.
+/// Rejects any unknown key that has a non-empty value.
 fn check_keys(
     object: Option<&Value>,
     is_known: impl Fn(&str) -> bool,
     remedy: &'static str,
 ) -> Result<(), PluginError> {
     for (key, value) in object.and_then(Value::as_object).into_iter().flatten() {
-        // Go programs write empty structures, such as `"ipam": {}`.
+        // Go runtimes serialise unset structs as empty objects, such as `"ipam": {}`.
         let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
         if !is_empty && !is_known(key) {
             let option = format!("{key:?}: {value}");
@@ -216,7 +217,7 @@ fn is_known_key(key: &str) -> bool {
     KEYS.contains(&key) || key.starts_with("cni.dev/")
 }
 
-/// Decodes an object whose keys may have any case, as in Go. Nomad and containerd rely on that.
+/// Decodes an object with case-insensitive keys, as Go does. Nomad and containerd rely on that.
 fn decode_any_case<T: serde::de::DeserializeOwned>(
     object: &Map<String, Value>,
 ) -> Result<T, PluginError> {
@@ -232,7 +233,7 @@ fn replace_if_given(list: &mut Vec<String>, replacement: Vec<String>) {
     }
 }
 
-/// The keys of the specification, and ours.
+/// The standard configuration keys, plus our own.
 const KEYS: [&str; 15] = [
     "args",
     "capabilities",
@@ -252,5 +253,5 @@ const KEYS: [&str; 15] = [
 ];
 const KEYS_REMEDY: &str = "the plugin's keys are socket, network, service and dns. Set addresses and all other properties with `swarm-bin network create`";
 
-/// The capabilities that the plugin has.
+/// The CNI capabilities that we support.
 pub(crate) const CAPABILITIES: [&str; 5] = ["aliases", "dns", "ips", "mac", "portMappings"];

@@ -22,7 +22,7 @@ use crate::error::{PluginError, truncated};
 use crate::input::{decode, read_input};
 use crate::request::{AttachRequest, Device, Key};
 
-/// Serves the request in the variables and on standard input.
+/// Handles the request passed in the environment and on standard input.
 pub(crate) fn main() -> ExitCode {
     let command = match Command::from_env() {
         Ok(command) => command,
@@ -39,7 +39,7 @@ pub(crate) fn main() -> ExitCode {
     };
     let version = truncated(version);
 
-    // Runtimes ask for the versions with any input, or none.
+    // VERSION must work even if the input is missing or invalid.
     if command == Command::Version {
         out::line(json!({"cniVersion": version, "supportedVersions": VERSIONS}));
         return ExitCode::SUCCESS;
@@ -55,7 +55,7 @@ pub(crate) fn main() -> ExitCode {
 fn run(command: Command, input: &Value) -> Result<(), PluginError> {
     check_version(command, text(input, "/cniVersion"))?;
 
-    // DEL and GC need no more than this, so they also work after an ADD with wrong options.
+    // Validate only the target here, so that DEL and GC still work after an ADD with bad options.
     let target = Target::new(input)?;
     let daemon = Daemon::new(target.socket.as_deref())?;
     match command {
@@ -126,7 +126,8 @@ fn check(daemon: &Daemon, target: &Target, input: &Value) -> Result<(), PluginEr
 
     match daemon.check(&target.key(&container)) {
         Ok(attachment) => previous.compare(&attachment),
-        // Runtimes destroy the container after an error, but its network survives the daemon.
+        // A failed CHECK can make the runtime destroy the container. Its network keeps working
+        // while the daemon is unavailable, so do not fail for that.
         Err(error) if error.is_temporary() => {
             out::stderr_line(format_args!("not checked: {error}"));
             Ok(())
@@ -145,9 +146,9 @@ fn check_exists(namespace: &str) -> Result<(), PluginError> {
     })
 }
 
-/// Removes the attachments of this configuration that the runtime does not list.
+/// Removes this configuration's attachments, except those that the runtime lists as valid.
 fn collect_garbage(daemon: &Daemon, target: &Target, input: &Value) -> Result<(), PluginError> {
-    // `cnitool gc` sends no list at all. That does not say that no container runs.
+    // `cnitool gc` sends no list at all, which must not be mistaken for an empty one.
     let Some(list) = GC_KEYS.iter().find_map(|key| input.get(key)) else {
         return Ok(());
     };
@@ -158,7 +159,7 @@ fn collect_garbage(daemon: &Daemon, target: &Target, input: &Value) -> Result<()
         .map(|container| target.key(container).owner)
         .collect();
 
-    // One failure must not keep the other attachments.
+    // Keep going after a failure, and report the first error at the end.
     let prefix = target.owner_prefix();
     let mut result = Ok(());
     for attachment in daemon.attachments()? {
@@ -177,7 +178,7 @@ fn fail(version: &str, code: u32, error: &PluginError) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The codes below 100 are those of the specification.
+/// Maps an error to its CNI code. Codes below 100 are defined by the specification.
 const fn code(error: &PluginError) -> u32 {
     match error {
         PluginError::Version { .. } => 1,
@@ -207,7 +208,7 @@ const fn status_code(error: &PluginError) -> u32 {
         error,
         PluginError::Unreachable { .. } | PluginError::NoAnswer { .. }
     ) {
-        // Running containers are affected: the daemon is their DNS server.
+        // Code 51 says that running containers are affected too, since the daemon serves their DNS.
         51
     } else if matches!(error, PluginError::Refused { .. } | PluginError::Rootless) {
         50
@@ -248,7 +249,7 @@ pub(crate) fn fuzz(mut input: Value) -> Result<(), PluginError> {
 const NEWEST: &str = "1.1.0";
 const VERSIONS: [&str; 3] = ["0.4.0", "1.0.0", NEWEST];
 
-/// The second key is that of the first release of version 1.1.0.
+/// The first release of CNI 1.1.0 used the second spelling.
 const GC_KEYS: [&str; 2] = ["cni.dev/valid-attachments", "cni.dev/attachments"];
 
 const ABOUT: &str = "This is the CNI and netavark plugin of swarm-bin. Container runtimes start it; see `swarm-bin plugins --help`.";

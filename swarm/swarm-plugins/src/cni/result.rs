@@ -1,4 +1,4 @@
-//! The result of ADD, which later plugins and calls get as `prevResult`.
+//! The result of ADD, which is passed to later plugins and calls as `prevResult`.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use crate::error::PluginError;
 use crate::input::decode;
 use crate::request::Attachment;
 
-/// A result. It keeps all fields of earlier plugins, also unknown ones.
+/// An ADD result. Fields from earlier plugins in the chain are preserved, even unknown ones.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct AddResult {
@@ -37,7 +37,7 @@ pub(super) struct Dns {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Interface {
     name: String,
-    /// Path of the namespace; empty for an interface of the host.
+    /// The namespace's path, or empty for a host interface.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     sandbox: String,
     #[serde(flatten)]
@@ -96,7 +96,7 @@ impl AddResult {
             });
         }
 
-        // Ours comes first: other servers would deny that the swarm's names exist.
+        // List our server first, because any other would answer NXDOMAIN for the swarm's names.
         let server = attachment.dns_server.to_string();
         self.dns.nameservers.retain(|other| *other != server);
         self.dns.nameservers.insert(0, server);
@@ -106,8 +106,9 @@ impl AddResult {
         json!(self)
     }
 
-    /// Fails unless this result has the interface and the addresses of the attachment. Later
-    /// plugins may have added addresses, and the prefix gets shorter when a network grows.
+    /// Checks that this result contains the attachment's interface and addresses. We ignore extra
+    /// addresses, which later plugins may add, and prefix lengths, which change when a network
+    /// grows.
     pub(super) fn compare(&self, attachment: &Attachment) -> Result<(), PluginError> {
         let name = &attachment.interface;
         let position = self

@@ -18,7 +18,7 @@ pub(super) enum Command {
     Version,
 }
 
-/// What identifies an attachment in a network. GC has a list of them.
+/// A container's interface, which identifies an attachment within a network.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Container {
     #[serde(rename = "containerID")]

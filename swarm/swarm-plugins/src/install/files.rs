@@ -1,4 +1,4 @@
-//! Changes of links and configuration files, which never touch those of others.
+//! Creates and removes our symlinks and configuration files, without ever touching anyone else's.
 
 use std::io::{self, Read as _};
 use std::os::unix::fs::symlink;
@@ -23,9 +23,9 @@ pub(super) enum Action {
     Created,
     Updated,
     Unchanged,
-    /// The user has written a configuration for this network and this plugin.
+    /// The user has their own configuration for this network and plugin, which we leave alone.
     Kept,
-    /// The file is in the way, and is not ours.
+    /// A file that we did not create is in the way.
     Conflict,
     Removed,
 }
@@ -50,7 +50,7 @@ impl Action {
     }
 }
 
-/// Makes `path` a link to this program.
+/// Makes `path` a symlink to this binary.
 pub(super) fn link(path: &Path) -> Result<Change, InstallError> {
     let program = env::current_exe().map_err(at("/proc/self/exe".as_ref()))?;
     let action = if !exists(path) {
@@ -67,13 +67,14 @@ pub(super) fn link(path: &Path) -> Result<Change, InstallError> {
     Ok(action.at(path))
 }
 
-/// Whether `path` is a link to this program, or to a copy of it in another directory.
+/// Whether `path` links to this binary or to another copy of `swarm-bin`.
 pub(super) fn is_own_link(path: &Path) -> bool {
     let program = env::current_exe().unwrap_or_default();
     fs::read_link(path).is_ok_and(|target| target == program || target.ends_with("swarm-bin"))
 }
 
-/// Writes the configuration of a network, unless another file has its path or its name.
+/// Writes a network's configuration, unless someone else's file already uses its path or network
+/// name.
 pub(super) fn write_config(path: &Path, config: &Value) -> Result<Change, InstallError> {
     for other in configs(path.parent().unwrap_or(path))? {
         let content = read(&other);
@@ -131,7 +132,7 @@ fn configs(directory: &Path) -> Result<Vec<PathBuf>, InstallError> {
     Ok(paths)
 }
 
-/// The content of a file; `Null` if it cannot be read as JSON.
+/// Reads a JSON file, returning `Null` on any error.
 fn read(path: &Path) -> Value {
     let mut content = Vec::new();
     let result = fs::File::open(path).and_then(|file| file.take(1 << 20).read_to_end(&mut content));
@@ -152,12 +153,13 @@ fn uses_plugin(config: &Value) -> bool {
         || plugins.any(|plugin| text(plugin, "/type") == PLUGIN_NAME)
 }
 
-/// Unlike [`Path::exists`], it is also true for a link whose target is missing.
+/// Like [`Path::exists`], but also true for a dangling symlink.
 fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-/// Creates a file under another name and renames it, because runtimes may read it at any time.
+/// Replaces a file atomically by renaming a temporary one, because a runtime may read it at any
+/// time.
 fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), InstallError> {
     let directory = path.parent().unwrap_or(path);
     fs::create_dir_all(directory).map_err(at(directory))?;
@@ -177,6 +179,6 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> InstallError {
     }
 }
 
-/// The key or label of the files that we may replace and remove.
+/// The key or label that marks a file as ours to replace or remove.
 pub(super) const MARK_KEY: &str = "managed-by";
 pub(super) const MARK_VALUE: &str = "swarm-bin plugins install";

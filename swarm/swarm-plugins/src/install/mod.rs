@@ -121,7 +121,8 @@ impl PluginsCommand {
     ///
     /// # Errors
     ///
-    /// That daemon is another engine, no runtime was found, or a file cannot be written. Earlier changes stay.
+    /// Fails if the socket belongs to another engine, no runtime is found, or a file cannot be
+    /// written. Changes made before the failure are not rolled back.
     pub fn run(self, connection: &ConnectionArgs) -> Result<(), InstallError> {
         let mut report = Report::default();
         let (result, common) = match &self {
@@ -172,7 +173,8 @@ impl InstallArgs {
             report.hints.push(usage);
         }
 
-        // The files of another root are for another daemon.
+        // With `--root`, the files are meant for another host, so our daemon's networks are
+        // irrelevant.
         if root == Path::new("/") {
             report
                 .hints
@@ -181,7 +183,8 @@ impl InstallArgs {
         Ok(())
     }
 
-    /// Why containers could not be attached now. That is no error: the swarm may be created later.
+    /// Explains why containers cannot attach yet. This is only a hint, since the swarm may be
+    /// created later.
     fn unusable_network(&self, socket: Option<&str>) -> Option<String> {
         let daemon = Daemon::new(socket).ok()?;
         let mut networks = self.networks.iter();
@@ -194,7 +197,8 @@ impl UninstallArgs {
     fn run(&self, report: &mut Report) -> Result<(), InstallError> {
         let root = &self.common.root;
 
-        // A runtime may have been removed since the installation, so all places are searched.
+        // Check every runtime's directories, because a runtime may have been uninstalled in the
+        // meantime.
         for runtime in Runtime::ALL {
             for path in files::own_configs(&runtime.config_directory(root))? {
                 let mut selected = self.networks.iter();
@@ -232,7 +236,8 @@ struct Report {
 }
 
 impl Report {
-    /// Several runtimes share files; the first change of a file is the one that counts.
+    /// Records a change. Runtimes share some files, so only the first change to each path is
+    /// reported.
     fn add(&mut self, change: Change) {
         if self.changes.iter().all(|other| other.path != change.path) {
             self.changes.push(change);

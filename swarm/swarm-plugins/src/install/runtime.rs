@@ -1,4 +1,4 @@
-//! The container runtimes: how they are found, where they look for files, and what these contain.
+//! Detects container runtimes, and describes where each expects its plugins and configuration.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -28,7 +28,7 @@ pub(super) enum Runtime {
     Containerd,
 }
 
-/// A network as a runtime should know it.
+/// The settings to write into a runtime's network configuration.
 #[derive(Clone, Debug)]
 pub(super) struct NetworkConfig {
     pub(super) network: String,
@@ -67,7 +67,8 @@ impl Runtime {
         })
     }
 
-    /// The name has no number before it: programs that use only the first file keep their network.
+    /// The configuration's path. We omit the usual numeric prefix so that the file sorts after
+    /// existing ones, since some tools use only the first.
     pub(super) fn config_path(self, root: &Path, name: &str) -> PathBuf {
         let extension = if self == Self::PodmanNetavark {
             "json"
@@ -99,18 +100,19 @@ impl Runtime {
         options.insert("type".to_owned(), PLUGIN_NAME.into());
         options.insert("capabilities".to_owned(), Value::from_iter(capabilities));
         json!({
-            // Podman 4 fails with a newer version in the first key, and ignores the second.
+            // Podman 4 rejects a newer `cniVersion` but ignores `cniVersions`, so offer 1.1.0
+            // there.
             "cniVersion": "1.0.0",
             "cniVersions": ["1.0.0", "1.1.0"],
             "name": name,
-            // Runtimes share this file, and the GC of one would remove the containers of the others.
+            // Runtimes share this file, so one runtime's GC would detach the others' containers.
             "disableGC": true,
             MARK_KEY: MARK_VALUE,
             "plugins": [options],
         })
     }
 
-    /// How to start a container in the network with this name, or how to get such a network.
+    /// A hint on how to start a container in the named network, or on how to add a network.
     pub(super) fn usage(self, name: Option<&str>, socket: Option<&str>) -> String {
         let Some(name) = name else {
             let option = socket.map(|path| format!(" -o socket={path}"));
@@ -151,7 +153,7 @@ impl Runtime {
 }
 
 impl NetworkConfig {
-    /// The name in the runtime.
+    /// The network's name as the runtime sees it.
     pub(super) fn name(&self) -> String {
         match &self.service {
             Some(service) => format!("{}-{service}", self.network),
@@ -173,7 +175,7 @@ impl NetworkConfig {
     }
 }
 
-/// Returns the runtimes whose programs are in `PATH`.
+/// Returns the runtimes found in `PATH`.
 pub(super) fn detect() -> Result<BTreeSet<Runtime>, InstallError> {
     let mut runtimes = BTreeSet::new();
     if is_in_path("podman") {
@@ -224,7 +226,7 @@ fn podman_backend() -> Result<Runtime, InstallError> {
     }
 }
 
-/// Whether Podman of this version can use plugins of netavark. Debian 12 has 4.3.
+/// Whether this Podman version supports netavark plugins. Debian 12's 4.3 does not.
 fn has_netavark_plugins(version: &str) -> bool {
     let numbers = version
         .split('.')

@@ -10,9 +10,9 @@ use super::InstallError;
 
 /// Returns the path of the daemon's socket, or `None` for the default.
 ///
-/// With a wrong path no container would start, so the socket of another engine is rejected. A daemon
-/// that does not run yet is accepted only from `-H`, because the environment is as likely to name a
-/// stopped Podman.
+/// No container would start with the wrong path, so another engine's socket is rejected. An
+/// unresponsive socket is only accepted from an explicit `-H`, because one from the environment may
+/// just as well belong to a stopped Podman.
 pub(super) fn for_plugins(connection: &ConnectionArgs) -> Result<Option<String>, InstallError> {
     let host = connection.daemon()?;
     let DaemonAddress::Unix(path) = &host else {

@@ -17,7 +17,7 @@ pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
     let is_encrypted = wants_encryption(&wanted)?;
     let subnets: Vec<IpNet> = wanted.subnets.iter().map(|s| s.subnet.trunc()).collect();
 
-    // Options that are left out match every network, so they need not be repeated on each host.
+    // Omitted options match any existing network, so users need not repeat them on every host.
     let daemon = Daemon::new(wanted.option("socket"))?;
     let found = match daemon.network(name) {
         Err(error) if error.is_not_found() => {
@@ -40,7 +40,7 @@ pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
     }
 
     if let Some(fields) = definition.as_object_mut() {
-        // If Podman knew the subnets, each host would assign the same addresses from them.
+        // Hide the subnets from Podman, or each host would allocate the same addresses from them.
         fields.remove("subnets");
         fields.insert("internal".to_owned(), is_set(&found, "Internal").into());
         fields.insert("ipv6_enabled".to_owned(), has_ipv6(&found).into());
@@ -48,7 +48,7 @@ pub(super) fn create(mut definition: Value) -> Result<Value, PluginError> {
     Ok(definition)
 }
 
-/// Adds what to do to the refusal of a worker.
+/// Adds advice to the error that a worker returns when asked to create a network.
 fn with_advice(mut error: PluginError) -> PluginError {
     if let PluginError::Refused {
         status: 403,
@@ -73,7 +73,7 @@ fn wants_encryption(network: &Network) -> Result<Option<bool>, PluginError> {
     }
 }
 
-/// Names a requested property that the swarm's network lacks.
+/// Describes the first requested property that the existing network does not match.
 fn difference(
     wanted: &Network,
     wants_encryption: Option<bool>,

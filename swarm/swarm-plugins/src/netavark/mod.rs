@@ -18,7 +18,7 @@ use crate::error::PluginError;
 use crate::input::{decode, read_input};
 use crate::request::{AttachRequest, Device, HostPort, Key, is_identifier, is_interface_name};
 
-/// Serves the request in the arguments and on standard input.
+/// Handles the request passed in the arguments and on standard input.
 pub(crate) fn main(args: &[String]) -> ExitCode {
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
@@ -46,7 +46,7 @@ struct PortRange {
     host_port: u16,
     #[serde(default)]
     host_ip: String,
-    /// One protocol, or several with commas between them.
+    /// One or more comma-separated protocols.
     #[serde(default)]
     protocol: String,
     /// Number of ports; 0 means 1.
@@ -161,7 +161,7 @@ impl Request {
     }
 }
 
-/// Lists the single ports of the ranges.
+/// Expands port ranges into individual ports.
 fn host_ports(ranges: &[PortRange]) -> Result<BTreeSet<HostPort>, PluginError> {
     let mut ports = Vec::new();
     for range in ranges {
@@ -192,5 +192,5 @@ fn host_ports(ranges: &[PortRange]) -> Result<BTreeSet<HostPort>, PluginError> {
     Ok(ports.into_iter().collect())
 }
 
-/// Their list fits into a request to the daemon.
+/// Keeps the expanded port list within the daemon's request size limit.
 const MAX_PORTS: usize = 32_768;

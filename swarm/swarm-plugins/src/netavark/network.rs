@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::error::PluginError;
 use crate::request::check_network_name;
 
-/// A network, as `create` and `setup` get it.
+/// A network as passed to `create` and `setup`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Network {
@@ -46,7 +46,7 @@ impl Network {
         Ok(name)
     }
 
-    /// Fails if the network has a setting that would have no effect.
+    /// Rejects settings that we cannot honour, instead of silently ignoring them.
     pub(super) fn check_supported(&self) -> Result<(), PluginError> {
         let mut keys = self.options.keys();
         if let Some(key) = keys.find(|key| !OPTIONS.contains(&key.as_str())) {
