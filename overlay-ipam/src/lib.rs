@@ -33,6 +33,7 @@
 //! # Ok::<(), overlay_ipam::IpamError>(())
 //! ```
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod addr_bits;
 mod command;

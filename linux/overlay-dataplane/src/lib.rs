@@ -17,9 +17,13 @@
 //! | [`AccessPolicy`] | who may connect to a service or workload, and where it may connect |
 //! | [`Description`] | all of these together, for [`DataPlane::replace`] |
 //!
+//! The only Cargo feature, `serde`, makes these types serialisable so that a control plane can send
+//! them to its hosts.
+//!
 //! [`DataPlane`] runs on a thread of its own, and its async methods work with any runtime. It logs
 //! with `tracing`. The README has a complete example.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(test)]
 #[macro_use]

@@ -14,6 +14,13 @@
 //!  link::Observed ─┘
 //! ```
 //!
+//! # Feature flags
+//!
+//! - `serde`: serialisation of link names, conntrack entries and process ids.
+//! - `tracing`: logs every link and nf_tables change at debug level.
+//!
+//! # Modules
+//!
 //! | module | content |
 //! |---|---|
 //! | [`netns`] | network namespaces: create, open, run code in them |

@@ -15,6 +15,12 @@
 //!   └────────────────────┘                     └──────────────────────────────┘
 //! ```
 //!
+//! | Cargo feature | adds |
+//! |---|---|
+//! | `manager` (default) | Raft and its store; without it, a node can only join as a worker |
+//! | `tasks` | `Builder::runtime`, which lets the managers schedule tasks on this node |
+//! | `unstable` | the low-level `unstable` module, which is exempt from semver; implies the other two |
+//!
 //! The networking state of a host's kernel is a function of two inputs: the node's assignment from the
 //! leader, and the endpoints in the gossip tables.
 //!
@@ -32,6 +38,7 @@
         unfulfilled_lint_expectations
     )
 )]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(test)]
 #[macro_use]
