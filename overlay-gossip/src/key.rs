@@ -28,11 +28,11 @@ pub struct Key(Vec<u8>);
 #[non_exhaustive]
 pub enum KeyError {
     /// The length is not a valid AES key size.
-    #[error("a key has 16, 24 or 32 bytes, not {len}")]
+    #[error("a key must be 16, 24 or 32 bytes, not {len}")]
     #[expect(missing_docs, reason = "the message names the field")]
     Length { len: usize },
     /// The key is 24 bytes long, but the `aes192` feature is disabled.
-    #[error("a key of 24 bytes needs the feature aes192")]
+    #[error("a 24-byte key requires the aes192 feature")]
     NoAes192,
     /// The string is not valid base64.
     #[error("not base64")]

@@ -35,7 +35,7 @@ pub struct NetworkId(Arc<str>);
 #[non_exhaustive]
 pub enum NameError {
     /// The name is empty or too long.
-    #[error("a name has 1 to {MAX_NAME_LEN} bytes, not {len}")]
+    #[error("a name must be 1 to {MAX_NAME_LEN} bytes, not {len}")]
     #[expect(missing_docs, reason = "the message names the field")]
     Length { len: usize },
     /// The name contains control characters, which could be used to forge log lines.

@@ -107,7 +107,7 @@ pub enum IpamError {
     RangeOutside { range: IpNet, subnet: IpNet },
     #[error("network {network} does not exist")]
     NetworkNotFound { network: NetworkKey },
-    #[error("network {network} exists already")]
+    #[error("network {network} already exists")]
     NetworkExists { network: NetworkKey },
     /// A subnet that grows in place keeps its gateway.
     #[error("{subnet} must keep its gateway {gateway} when it grows")]

@@ -26,7 +26,7 @@ pub enum Protocol {
 
 /// The error returned for a name or number that is not a supported [`Protocol`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{0:?} is none of tcp, udp, sctp")]
+#[error("unknown protocol {0:?}; expected tcp, udp or sctp")]
 #[non_exhaustive]
 pub struct UnknownProtocol(pub String);
 

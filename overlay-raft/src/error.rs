@@ -11,7 +11,7 @@ pub enum DecodeError {
     #[error("a length exceeds its limit")]
     TooLong,
     /// There are trailing bytes after the encoded value.
-    #[error("bytes follow after the end")]
+    #[error("unexpected trailing bytes")]
     TrailingBytes,
     /// The format is newer or unknown.
     #[error("unknown format version {0}")]
@@ -57,7 +57,7 @@ pub enum InputError {
     },
     /// The message contradicts the state of this member; for instance, it acknowledges entries that
     /// do not exist.
-    #[error("the message of member {from} contradicts the local state")]
+    #[error("the message from member {from} contradicts the local state")]
     Implausible {
         /// The sender.
         from: MemberId,
@@ -93,7 +93,7 @@ pub enum ProposeError {
     #[error("this member has stopped")]
     Stopped,
     /// The command or context is larger than its limit.
-    #[error("{len} bytes are too large; the limit is {max} bytes")]
+    #[error("a payload of {len} bytes is too large; the limit is {max} bytes")]
     TooLarge {
         /// The size in bytes.
         len: usize,
@@ -110,10 +110,10 @@ pub enum ProposeError {
     )]
     Hanging,
     /// The leader's [`Config::admit`](crate::Config::admit) hook rejected the command.
-    #[error("the leader has refused the command")]
+    #[error("the leader rejected the command")]
     Refused,
     /// The id belonged to a removed member. Add the member with a new id.
-    #[error("member {id} was removed before; use a new id")]
+    #[error("member {id} was previously removed; use a new id")]
     MemberRemoved {
         /// The id.
         id: MemberId,

@@ -38,7 +38,7 @@ pub enum StoreError {
     },
     /// The log was written in an incompatible format by a different version of this crate.
     #[error(
-        "the log {path} has format {found}, but this version requires format {expected}; run the version that has written it. Only if the other members have a quorum without this one, you can remove the member from the cluster, and add it again with an empty log and a new id"
+        "the log {path} has format {found}, but this version requires format {expected}; run the version that wrote it. Only if the other members have a quorum without this one, you can remove the member from the cluster, and add it again with an empty log and a new id"
     )]
     Format {
         /// The file.
@@ -61,7 +61,7 @@ pub enum StoreError {
     #[error("the stored log cannot be decrypted: it is damaged, or its key is wrong")]
     Undecryptable,
     /// The database file is corrupt.
-    #[error("the file of the log is damaged: {reason}")]
+    #[error("the log file is damaged: {reason}")]
     DamagedFile {
         /// What is wrong with it.
         reason: String,

@@ -14,7 +14,7 @@ pub(crate) fn event(member: MemberId, event: &Event) {
             term,
             leader: Some(leader),
         } if *leader == member => {
-            info!(%member, term, "this member leads");
+            info!(%member, term, "this member is now the leader");
         }
         Event::LeaderChanged {
             term,
@@ -22,7 +22,7 @@ pub(crate) fn event(member: MemberId, event: &Event) {
         } => info!(%member, term, %leader, "new leader"),
         Event::LeaderChanged { term, leader: None } => info!(%member, term, "no leader"),
         Event::HandingOver { to } => {
-            warn!(%member, peer = %to, "the disk or the state machine is too slow; this member hands over the leadership");
+            warn!(%member, peer = %to, "the disk or the state machine is too slow; handing over leadership");
         }
         Event::ProposalFailed { id, error } => {
             debug!(%member, proposal = id.0, %error, "proposal failed")
@@ -30,7 +30,7 @@ pub(crate) fn event(member: MemberId, event: &Event) {
         Event::ReadConfirmed { id, index } => trace!(%member, read = id.0, index, "read confirmed"),
         Event::Removed => info!(%member, "this member was removed from the cluster"),
         Event::LogLost => {
-            error!(%member, "this member has lost its log and takes no part any more")
+            error!(%member, "this member has lost its log and has stopped participating")
         }
         Event::MemberStalled {
             id,
@@ -38,13 +38,13 @@ pub(crate) fn event(member: MemberId, event: &Event) {
             commit,
             is_reachable,
         } => {
-            warn!(%member, peer = %id, acknowledged, commit, is_reachable, "member acknowledges no entries");
+            warn!(%member, peer = %id, acknowledged, commit, is_reachable, "member is behind and not catching up");
         }
         Event::MemberRecovered { id } => {
-            info!(%member, peer = %id, "member acknowledges entries again")
+            info!(%member, peer = %id, "member is catching up again")
         }
         Event::SnapshotTooLarge { len } => {
-            warn!(%member, len, "the snapshot is too large; the log grows")
+            warn!(%member, len, "the snapshot is too large, so the log cannot be compacted")
         }
     }
 }
@@ -52,14 +52,14 @@ pub(crate) fn event(member: MemberId, event: &Event) {
 #[cfg(feature = "tokio")]
 pub(crate) fn disk_full(member: MemberId, is_full: bool) {
     if is_full {
-        error!(%member, "the disk is full; this member continues when there is space again");
+        error!(%member, "the disk is full; writes will resume once space is freed");
     } else {
         info!(%member, "there is space on the disk again");
     }
 }
 
 pub(crate) fn election_started(member: MemberId, term: u64) {
-    info!(%member, term, "no heartbeat of a leader; this member starts an election");
+    info!(%member, term, "no heartbeat from a leader; this member starts an election");
 }
 
 pub(crate) fn message_rejected(member: MemberId, error: &InputError) {

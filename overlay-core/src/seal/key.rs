@@ -64,14 +64,14 @@ pub struct SealKey {
 #[non_exhaustive]
 pub enum KeyError {
     /// The key has the wrong length.
-    #[error("a key of {algorithm} takes {} bytes, not {len}", algorithm.key_len())]
+    #[error("{algorithm} needs a key of {} bytes, not {len}", algorithm.key_len())]
     Length { algorithm: Algorithm, len: usize },
     /// The network does not have this key.
     #[error("network {vni} has no key {id}")]
     UnknownKey { vni: Vni, id: KeyId },
     /// [`Seal::new`](super::Seal::new) was given an unspecified address, so receivers would not be
     /// able to derive the same keys.
-    #[error("encrypted networks need the address that datagrams are sent from; it is unspecified")]
+    #[error("encrypted networks need a specific source address, but it is unspecified")]
     UnspecifiedAddress,
 }
 

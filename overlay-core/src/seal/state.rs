@@ -42,7 +42,7 @@ pub enum SealError {
     #[error("a buffer of {len} bytes is too long for the cipher")]
     FrameTooLong { len: usize },
     /// The session has run out of counters. Start a new one with [`Seal::set_session`].
-    #[error("network {vni} has used all counters of this session")]
+    #[error("network {vni} has exhausted this session's counter; start a new session")]
     CountersExhausted { vni: Vni },
 }
 

@@ -49,7 +49,7 @@ pub struct EthernetFrame<'a> {
 #[non_exhaustive]
 pub enum EthernetError {
     /// Shorter than a header.
-    #[error("an Ethernet frame of {len} bytes is shorter than its header of 14")]
+    #[error("Ethernet header truncated: {len} of 14 bytes")]
     Truncated { len: usize },
     /// The source is a multicast address or zero.
     #[error("source MAC address {source_mac} is not a unicast address")]

@@ -104,7 +104,7 @@ pub enum LayoutError {
     Ipv6(#[from] Ipv6Error),
     /// An IPv6 extension header is truncated, or there are more than eight.
     #[error(
-        "IPv6 extension header {next_header} with {len} remaining bytes is truncated or one too many"
+        "IPv6 extension header {next_header} with {len} remaining bytes is truncated or exceeds the limit of 8 headers"
     )]
     Extension { next_header: u8, len: usize },
     /// The TCP header is invalid.

@@ -39,7 +39,7 @@ pub struct VxlanPacket<'a> {
 #[non_exhaustive]
 pub enum VxlanError {
     /// Shorter than a header.
-    #[error("a VXLAN datagram of {len} bytes is shorter than its header of 8")]
+    #[error("VXLAN header truncated: {len} of 8 bytes")]
     Truncated { len: usize },
     /// The I flag is not set, so the VNI is not valid.
     #[error("VXLAN flags {flags:#04x}: the VNI is not valid")]

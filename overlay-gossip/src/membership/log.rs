@@ -119,7 +119,7 @@ pub(super) fn dead(
     let reason = match evidence {
         Evidence::Unresponsive { .. } => "did not refute the suspicion in time",
         Evidence::ConnectionRefused { .. } => {
-            "a connection to it was refused or lost, as after the end of its process"
+            "a connection to it was refused or lost, so its process has probably exited"
         }
         Evidence::Reported { .. } => "declared dead by another member",
     };

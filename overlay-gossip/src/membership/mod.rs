@@ -113,7 +113,7 @@ pub struct Membership {
 #[non_exhaustive]
 pub enum InputError {
     /// The data is malformed or belongs to a different cluster.
-    #[error("not a message of this cluster: {0}")]
+    #[error("invalid gossip message: {0}")]
     Wire(#[from] WireError),
     /// No exchange with this [`DialId`] is pending.
     #[error("reply matches no pending request")]

@@ -16,7 +16,7 @@ use crate::wire::Writer;
 #[non_exhaustive]
 pub enum EventError {
     /// The event exceeds serf's size limit.
-    #[error("name and payload of the event have {len} bytes; {max} are allowed")]
+    #[error("the event's name and payload total {len} bytes; the limit is {max}")]
     TooLong { len: usize, max: usize },
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
     #[error(

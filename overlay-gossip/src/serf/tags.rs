@@ -35,7 +35,7 @@ pub struct Tags(BTreeMap<String, String>);
 #[non_exhaustive]
 pub enum TagsError {
     /// All tags together are too long.
-    #[error("the tags would have {len} bytes; {max} are allowed")]
+    #[error("the tags would total {len} bytes; the limit is {max}")]
     TooLong { len: usize, max: usize },
 }
 

@@ -85,11 +85,11 @@ pub(crate) struct OutgoingMessage {
 pub enum PublishError {
     /// The table name must be 1 to 255 bytes long, and the key at most 255.
     #[error(
-        "the name of the table has {table} bytes and the key {key}; 1 to 255 and 0 to 255 are allowed"
+        "the table name must be 1 to 255 bytes (got {table}) and the key at most 255 (got {key})"
     )]
     NameLength { table: usize, key: usize },
     /// The value is longer than [`Config::max_value_len`].
-    #[error("the value has {len} bytes; {max} are allowed")]
+    #[error("the value is {len} bytes long; the limit is {max}")]
     ValueTooLong { len: usize, max: usize },
     /// The node already stores [`Config::max_records`] records.
     #[error("the limit of {max} records is reached")]

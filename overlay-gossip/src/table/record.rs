@@ -61,7 +61,7 @@ pub enum Phase {
 
 /// The error returned when a string does not name a [`Phase`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("a phase is one of starting, ready, draining, gone")]
+#[error("unknown phase; expected starting, ready, draining or gone")]
 pub struct PhaseError;
 
 impl Phase {

@@ -41,7 +41,7 @@ pub enum WireError {
     #[error("wrong checksum")]
     WrongChecksum,
     /// None of the keys decrypts the message, or it is plaintext although keys are configured.
-    #[error("not encrypted with a key of this cluster")]
+    #[error("not encrypted with any of this cluster's keys")]
     Undecryptable,
     /// The message has the label of another cluster.
     #[error("label of another cluster")]

@@ -15,7 +15,7 @@ use crate::{
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum AuditError {
-    #[error("{addr} in network {network} has more than one lease; one is that of {owner}")]
+    #[error("{addr} in network {network} has more than one lease; one belongs to {owner}")]
     Holder {
         network: NetworkKey,
         addr: IpAddr,

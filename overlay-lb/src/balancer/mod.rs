@@ -102,7 +102,7 @@ pub enum ConfigureError {
         frontend: Frontend,
     },
     /// The backend's service does not exist.
-    #[error("the service of this backend is unknown; set the service first")]
+    #[error("the backend's service does not exist; call `set_service` first")]
     UnknownService,
 }
 

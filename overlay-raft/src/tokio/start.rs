@@ -50,7 +50,7 @@ pub enum StartError {
     Restore(#[from] RestoreError),
     /// A new member needs an empty store.
     #[error(
-        "the store contains the log of a member already; resume this member, or use another store"
+        "the store already contains a member's log; resume this member, or use another store"
     )]
     NotEmpty,
     /// There is no log to resume from. Continuing without it could help elect a leader that lacks

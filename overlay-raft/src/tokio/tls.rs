@@ -29,7 +29,7 @@ pub enum TlsError {
     #[error("invalid certificate or key: {0}")]
     Certificate(#[from] rustls::Error),
     /// The CA certificate is invalid.
-    #[error("invalid certificate of the authority: {0}")]
+    #[error("invalid CA certificate: {0}")]
     Authority(#[from] VerifierBuilderError),
     /// The name is not a DNS name.
     #[error("invalid name: {0}")]
