@@ -20,7 +20,7 @@ pub enum Input<'a> {
     /// A TCP connection was accepted and carried one complete message (see
     /// [`FrameScanner`](crate::FrameScanner)).
     Request {
-        /// Chosen by the driver; [`Action::Reply`] has the same id.
+        /// An id chosen by the driver and echoed in [`Action::Reply`].
         id: StreamId,
         /// Remote address of the connection.
         from: SocketAddr,

@@ -56,7 +56,7 @@ pub(crate) struct Tables {
     store: Store,
     /// Networks that this node is attached to.
     joined: BTreeSet<NetworkId>,
-    /// Nodes by the networks that they are attached to.
+    /// The nodes that have joined each network.
     attached: BTreeMap<NetworkId, BTreeSet<NodeName>>,
     generations: BTreeMap<NodeName, OwnerGenerations>,
     distribution: DistributionQueue,
