@@ -49,9 +49,7 @@ pub enum StartError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// A new member needs an empty store.
-    #[error(
-        "the store already contains a member's log; resume this member, or use another store"
-    )]
+    #[error("the store already contains a member's log; resume this member, or use another store")]
     NotEmpty,
     /// There is no log to resume from. Continuing without it could help elect a leader that lacks
     /// committed entries.

@@ -1,4 +1,4 @@
-//! The read-only web page and the Prometheus metrics of a swarm node.
+//! A read-only web dashboard and Prometheus metrics for a swarm node.
 //!
 //! | module | provides |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The metrics of the whole swarm, from the state of a manager.
+//! Cluster-wide metrics, computed from a manager's state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,7 +61,7 @@ fn write_replicas(out: &mut Writer<'_>, state: &State) -> fmt::Result {
 fn write_tasks(out: &mut Writer<'_>, state: &State) -> fmt::Result {
     let mut samples = Vec::new();
     for service in state.services().values() {
-        // Most of the other states have no task most of the time, so they get no sample of 0.
+        // Only `running` is reported when it is zero. The other states are usually empty.
         let mut counts = BTreeMap::from([(TaskState::Running, 0_u32)]);
         for task in state.tasks_of(service.id) {
             *counts.entry(state.known_state(task)).or_default() += 1;
@@ -79,11 +79,12 @@ fn write_tasks(out: &mut Writer<'_>, state: &State) -> fmt::Result {
     )
 }
 
-/// The subnets of one IP version are added up, because a network uses the next when one is full.
+/// Writes address usage per network and IP version. Subnets are summed because allocation moves on
+/// to the next subnet when one is full.
 fn write_addresses(out: &mut Writer<'_>, state: &State) -> fmt::Result {
     let now = clock::now();
 
-    // The addresses of an IPv6 subnet do not fit into an integer sample.
+    // Use floats, since the size of an IPv6 subnet can overflow an integer sample.
     let mut used = BTreeMap::<_, f64>::new();
     let mut sizes = BTreeMap::<_, f64>::new();
     for network in state.networks().values() {
@@ -92,7 +93,7 @@ fn write_addresses(out: &mut Writer<'_>, state: &State) -> fmt::Result {
             let family = if is_ipv4 { "ipv4" } else { "ipv6" };
             let labels = [("network", network.spec.name.as_str()), ("family", family)];
 
-            // Free addresses outside of `--ip-range` are of no use to tasks.
+            // Free addresses outside `--ip-range` are never given to tasks, so leave them out.
             let size = usage.unavailable().saturating_add(usage.available);
             *used.entry(labels).or_default() += usage.unavailable() as f64;
             *sizes.entry(labels).or_default() += size as f64;

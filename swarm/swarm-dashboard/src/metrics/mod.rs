@@ -1,7 +1,7 @@
-//! The metrics of a node for Prometheus. They are computed for each scrape.
+//! Prometheus metrics for a node, computed on each scrape.
 //!
-//! A program with its own server uses [`router`] or [`encode`]. One with
-//! its own metrics registers a [`NodeCollector`]:
+//! Use [`router`] or [`encode`] to serve them from your own HTTP server. To add them to an existing
+//! registry, register a [`NodeCollector`]:
 //!
 //! ```no_run
 //! use prometheus_client::registry::Registry;
@@ -39,15 +39,16 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use writer::Writer;
 
-/// The metrics of a node, for a registry of `prometheus-client`. Encoding them blocks as
-/// [`RawNode::stats`] does.
+/// A `prometheus-client` collector for a node's metrics.
+///
+/// Encoding calls [`RawNode::stats`], which blocks.
 #[derive(Clone, Debug)]
 pub struct NodeCollector {
     node: RawNode,
 }
 
 impl NodeCollector {
-    /// Collects the metrics of this node.
+    /// Creates a collector for `node`.
     #[must_use]
     pub const fn new(node: RawNode) -> Self {
         Self { node }
@@ -76,7 +77,8 @@ impl Collector for NodeCollector {
         };
         protocols::write_manager(out, manager)?;
 
-        // Without a leader, this manager's state may be outdated and contradict that of the others.
+        // Skip the cluster-wide metrics while there is no leader. Our state may be stale and
+        // contradict what other managers report.
         if manager.raft.leader.is_some()
             && let Ok(written) = self.node.read(|state| cluster::write(out, state))
         {
@@ -86,11 +88,13 @@ impl Collector for NodeCollector {
     }
 }
 
-/// The metrics of a node in the text format of Prometheus. It blocks as [`RawNode::stats`] does.
+/// Encodes a node's metrics in the Prometheus text format.
+///
+/// This calls [`RawNode::stats`], which blocks.
 ///
 /// # Errors
 ///
-/// A value cannot be written in this format.
+/// Fails if a value cannot be represented in the text format.
 pub fn encode(node: &RawNode) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(NodeCollector::new(node.clone())));
@@ -100,12 +104,13 @@ pub fn encode(node: &RawNode) -> Result<String, fmt::Error> {
     Ok(text)
 }
 
-/// Returns a router with `GET /metrics`. It answers one request at a time, and at most five per
-/// second.
+/// Returns a router that serves `GET /metrics`.
+///
+/// Scrapes are handled one at a time, at most five per second.
 ///
 /// # Panics
 ///
-/// Outside of a tokio runtime.
+/// Panics if called outside a tokio runtime.
 pub fn router<S: Clone + Send + Sync + 'static>(node: RawNode) -> Router<S> {
     let mut turns = interval(MIN_SCRAPE_INTERVAL);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -115,8 +120,8 @@ pub fn router<S: Clone + Send + Sync + 'static>(node: RawNode) -> Router<S> {
 }
 
 async fn scrape(node: RawNode, turns: Arc<Mutex<Interval>>) -> Response {
-    // Clients need no credentials, so they must not be able to occupy the node's blocking threads.
-    // The thread keeps the turn, also if its client disconnects.
+    // The endpoint is unauthenticated, so clients must not be able to exhaust the blocking pool.
+    // The guard moves into the closure to keep the lock held even if the client disconnects.
     let mut turn = turns.lock_owned().await;
     turn.tick().await;
     let encoded = blocking(move || {

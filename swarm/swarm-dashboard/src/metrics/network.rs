@@ -1,4 +1,4 @@
-//! The metrics of this node's network: traffic, DNS, drops and tunnels.
+//! Data plane metrics: traffic, DNS, drops and tunnels.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,7 +43,7 @@ pub(super) fn write_links(
             continue;
         };
 
-        // Two nodes can have the same host name.
+        // Host names are not unique, so include the ID.
         let labels = [("peer", *name), ("peer_id", link.peer.as_str())];
         let is_up = link.state == LinkState::Up;
         up.push((labels, u32::from(is_up)));

@@ -1,4 +1,4 @@
-//! The metrics that a node has in any state, also outside of a swarm.
+//! Metrics that are always available, even when the node is not in a swarm.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,7 +44,7 @@ pub(super) fn write(out: &mut Writer<'_>, node: &RawNode, findings: &[Finding]) 
     )
 }
 
-/// A cause has the same name as in JSON.
+/// Counts problems by cause, using the same names as the JSON output.
 fn count_by_cause(findings: &[Finding]) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
     for finding in findings

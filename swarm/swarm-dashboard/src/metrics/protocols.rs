@@ -1,4 +1,4 @@
-//! The metrics of Raft and of the gossip.
+//! Raft and gossip metrics.
 
 use std::fmt;
 
@@ -99,7 +99,7 @@ fn write_raft_group(out: &mut Writer<'_>, manager: &ManagerStats) -> fmt::Result
         ),
     )?;
 
-    // Followers do not hear from each other.
+    // Only the leader knows who is reachable, since followers do not talk to each other.
     if is_leader {
         let voters = raft.voters.iter();
         let unreachable = voters.filter(|id| raft.reachable.get(id) == Some(&false));
@@ -124,7 +124,7 @@ fn write_raft_log(out: &mut Writer<'_>, manager: &ManagerStats) -> fmt::Result {
         manager.raft.applied,
     )?;
 
-    // A write that hangs must show before it ends.
+    // Include the write in progress, so that a stalled disk shows up right away.
     let health = &manager.raft_health;
     out.gauge(
         "swarm_raft_write_duration_seconds",

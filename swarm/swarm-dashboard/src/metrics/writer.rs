@@ -7,7 +7,7 @@ use prometheus_client::encoding::{
 };
 use prometheus_client::metrics::MetricType;
 
-/// Writes metrics. The names of counters get the suffix `_total`.
+/// A convenience wrapper around the encoder, which appends `_total` to counter names.
 pub(super) struct Writer<'a>(DescriptorEncoder<'a>);
 
 impl<'a> Writer<'a> {
@@ -62,7 +62,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Gives each value one label with this name.
+/// Turns `(key, value)` pairs into samples labelled `label="key"`.
 pub(super) fn by<K, V>(
     label: &'static str,
     values: impl IntoIterator<Item = (K, V)>,

@@ -1,4 +1,4 @@
-//! The requests of the page.
+//! The JSON API behind the dashboard.
 
 use std::sync::Arc;
 
@@ -19,11 +19,12 @@ use super::logs::{self, RecentLogs};
 use super::overview::{self, Overview};
 use super::workloads::{self, Workload};
 
-/// Returns the requests that the [`page`](super::page()) sends, answered by this node.
+/// Returns a router for the JSON API used by the [`page`](super::page()).
 ///
-/// None of them changes the swarm, and no answer contains a secret, a config, a join token, or the
-/// environment or arguments of a task. The node does no work for the page between two requests.
-/// The router checks no token.
+/// The API is read-only and does no background work. It does not expose secrets, configs, join
+/// tokens, or a task's environment or arguments.
+///
+/// This router does not authenticate requests. Pass it to `page`, which checks the token.
 pub fn api<S>(node: RawNode) -> Router<S> {
     let state = ApiState {
         node,
@@ -45,7 +46,7 @@ pub fn api<S>(node: RawNode) -> Router<S> {
 struct ApiState {
     node: RawNode,
     diagnosis: Arc<SharedDiagnosis>,
-    /// Locked while the nodes work for a trace or a map.
+    /// Ensures that only one trace or connection map runs at a time.
     tracing: Arc<Mutex<()>>,
 }
 
@@ -56,9 +57,10 @@ struct Params {
     task: String,
 }
 
-/// The page asks every second, with the version that it has in the parameter `known`.
+/// Returns the overview, or 204 if the client's `known` version is current. Polled every second.
 async fn overview(State(api): State<ApiState>, Query(params): Query<Params>) -> Response {
-    // The version is read first. After a change in between, the page asks once more.
+    // Read the version before the state. A concurrent change then causes an extra refresh instead
+    // of a missed one.
     let version = overview::version(&api.node);
     if version.as_deref() == Some(params.known.as_str()) {
         return StatusCode::NO_CONTENT.into_response();
@@ -87,7 +89,7 @@ async fn tasks(
     Ok(Json(tasks??))
 }
 
-/// The parameter `task` selects one task of the service.
+/// Returns a service's recent logs, optionally filtered by the `task` parameter.
 async fn logs(
     State(api): State<ApiState>,
     Path(service): Path<String>,
@@ -97,7 +99,7 @@ async fn logs(
     Ok(Json(logs))
 }
 
-/// Traces wait for each other, so that the page cannot flood the nodes with probes.
+/// Runs a trace. Traces are serialised so that clients cannot flood the nodes with probes.
 async fn trace(
     State(api): State<ApiState>,
     request: Result<Json<TraceRequest>, JsonRejection>,
@@ -109,5 +111,5 @@ async fn trace(
     Ok(Json(api.node.trace(request).await?))
 }
 
-/// A trace request is two names. The limit bounds the memory that slow clients can occupy.
+/// Bounds the memory that slow clients can tie up. A trace request only holds two names.
 const MAX_BODY_LEN: usize = 16 << 10;

@@ -1,4 +1,4 @@
-//! The files of the page. They are part of the binary, as they are written.
+//! Static assets, embedded in the binary without a build step.
 
 use axum::extract::Path;
 use axum::http::{StatusCode, header};
@@ -26,7 +26,7 @@ macro_rules! files {
     };
 }
 
-/// The path and the content of each file.
+/// The assets as `(path, content)` pairs.
 const FILES: &[(&str, &str)] = files![
     "api.js",
     "app.js",

@@ -1,4 +1,5 @@
-//! Findings and links. All open pages share one diagnosis, because it involves every node.
+//! Findings and link states. A diagnosis queries every node, so the result is cached and shared
+//! between clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::clock;
 
-/// The last diagnosis.
+/// A cache for the most recent diagnosis.
 #[derive(Debug, Default)]
 pub(super) struct SharedDiagnosis(Mutex<Option<Cached>>);
 
@@ -27,36 +28,36 @@ struct Cached {
 
 #[derive(Debug, Default, Serialize)]
 struct DiagnosisView {
-    /// When it was made, in milliseconds since 1970.
+    /// The time of the diagnosis, in Unix milliseconds.
     at: u64,
-    /// When to ask again.
+    /// How long the client should wait before polling again.
     refresh_ms: u128,
-    /// Why it has only the findings of this node, although that is a manager.
+    /// Set if the cluster-wide diagnosis failed, in which case `findings` only covers this node.
     error: Option<String>,
     findings: Vec<FindingView>,
     /// The order of the rows and columns of `links`.
     nodes: Vec<NodeId>,
-    /// For each node that has answered, its link to each node.
+    /// The link matrix. A row is `None` if that node did not respond.
     links: Vec<Option<Vec<Option<LinkView>>>>,
 }
 
 #[derive(Debug, Serialize)]
 struct FindingView {
-    /// The name of the node that reports it.
+    /// The name of the reporting node.
     node: Option<String>,
     #[serde(flatten)]
     finding: Finding,
 }
 
-/// State, round-trip time in microseconds, MTU and sent bytes. It has no field names, because 100
-/// nodes have 9,900 links.
+/// A link's state, round-trip time in microseconds, MTU and bytes sent. Serialised as an array to
+/// keep the response small: 100 nodes have 9,900 links.
 #[derive(Clone, Debug, Serialize)]
 struct LinkView(LinkState, Option<u64>, Option<u16>, Option<u64>);
 
 impl SharedDiagnosis {
-    /// Returns the last diagnosis, or makes a new one if that has expired.
+    /// Returns the cached diagnosis as JSON, refreshing it if it has expired.
     pub(super) async fn json(&self, node: &RawNode) -> Bytes {
-        // Other requests wait for this lock, and then use the result.
+        // Hold the lock during the refresh, so that concurrent requests share its result.
         let mut last = self.0.lock().await;
         if let Some(cached) = last.as_ref().filter(|it| Instant::now() < it.expires) {
             return cached.json.clone();
@@ -128,7 +129,8 @@ fn link_row(node: &NodeDiagnosis, peers: &[NodeId]) -> Option<Vec<Option<LinkVie
     Some(peers.iter().map(|peer| by_peer.remove(peer)).collect())
 }
 
-/// The work of a diagnosis grows with the number of links, so a large swarm is asked less often.
+/// Returns how long to cache a diagnosis. Its cost grows with the number of links, so larger swarms
+/// refresh less often.
 fn refresh_interval(nodes: usize) -> Duration {
     let links = u32::try_from(nodes.saturating_mul(nodes)).unwrap_or(u32::MAX);
     MIN_INTERVAL + INTERVAL_PER_LINK * links

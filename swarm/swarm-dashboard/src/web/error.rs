@@ -1,4 +1,4 @@
-//! The response to a request of the page that has failed.
+//! API error responses.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use swarm_state::RequestError;
 
-/// An HTTP status and `{"message": "…"}`, which the page shows.
+/// An HTTP error with a `{"message": "…"}` body for the dashboard to display.
 #[derive(Debug)]
 pub(super) struct ApiError {
     status: StatusCode,

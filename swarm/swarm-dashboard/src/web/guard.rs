@@ -1,4 +1,4 @@
-//! Who may use the page, and what a browser may do with it.
+//! Middleware for authentication, `Host` validation and security headers.
 
 use std::net::IpAddr;
 
@@ -11,8 +11,10 @@ use axum::response::{IntoResponse as _, Response};
 use super::Token;
 use super::error::ApiError;
 
-/// Refuses requests without the token. It is never in a cookie, because a browser sends the cookies
-/// of `localhost` to all its ports, and with the requests of other sites.
+/// Rejects requests without a valid token.
+///
+/// The token is deliberately not a cookie. Browsers send `localhost` cookies to every port, and can
+/// attach them to cross-site requests.
 pub(super) async fn require_token(
     State(token): State<Token>,
     request: Request,
@@ -24,7 +26,7 @@ pub(super) async fn require_token(
     Ok(next.run(request).await)
 }
 
-/// After DNS rebinding, another site reaches this port under its own name.
+/// Blocks DNS rebinding attacks, in which another site points its own name at the loopback address.
 pub(super) async fn require_loopback_host(
     request: Request,
     next: Next,
@@ -49,8 +51,11 @@ pub(super) async fn add_security_headers(response: Response) -> Response {
     (headers, response).into_response()
 }
 
-/// Whether the header `Host` has a name that the DNS of others cannot define. Checking it protects
-/// a loopback port from DNS rebinding.
+/// Returns `true` if the `Host` header is a loopback address, `localhost` or one of its subdomains,
+/// or is absent.
+///
+/// An attacker's DNS server cannot define these names, so the check protects a loopback listener
+/// from DNS rebinding.
 pub fn names_loopback(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST) else {
         return true; // HTTP/1.0, which no browser speaks
@@ -66,7 +71,7 @@ pub fn names_loopback(headers: &HeaderMap) -> bool {
     }
 }
 
-/// The token in the header `Authorization`, or else in the URL.
+/// Extracts the token from the `Authorization` header, falling back to the query string.
 fn presented_token(request: &Request) -> Option<&str> {
     if let Some(value) = request.headers().get(header::AUTHORIZATION) {
         return value.to_str().ok()?.strip_prefix("Bearer ");
@@ -79,7 +84,8 @@ fn presented_token(request: &Request) -> Option<&str> {
 const NEEDS_TOKEN: &str = "the token is missing or wrong: open /?token=TOKEN. \
     `swarm-bin demo --keep` prints the whole URL; a daemon has its token in the file web-token of its data directory";
 
-/// Nothing comes from elsewhere, and with Trusted Types no text can become markup or a script.
+/// Allows same-origin resources only, and uses Trusted Types to stop strings from being interpreted
+/// as HTML or script.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";

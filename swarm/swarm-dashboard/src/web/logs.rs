@@ -1,4 +1,4 @@
-//! The last lines of a service's output.
+//! Recent log output from a service.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use tokio::time::timeout;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct RecentLogs {
-    /// The oldest first.
+    /// Log lines, oldest first.
     lines: Vec<Line>,
-    /// Why lines are missing.
+    /// Explanations for any missing lines.
     gaps: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
 struct Line {
     task: TaskId,
-    /// Milliseconds since 1970.
+    /// The timestamp, in Unix milliseconds.
     at: u64,
     is_stderr: bool,
     text: String,
 }
 
-/// Collects the last lines of the task with this ID, or of the newest tasks if it is empty.
+/// Fetches recent log lines from `task`, or from the service's newest tasks if `task` is empty.
 pub(super) async fn recent(
     node: &RawNode,
     service: &str,
@@ -74,7 +74,7 @@ fn newest_tasks(state: &State, service: ServiceId) -> Vec<TaskId> {
 
 impl RecentLogs {
     async fn read(&mut self, mut source: TaskLogs) {
-        // A worker could send more than was requested.
+        // Enforce the limit here too, since a worker could send more than we asked for.
         while self.lines.len() < MAX_LINES
             && let Some(item) = source.next().await
         {
@@ -100,6 +100,6 @@ impl Line {
 
 const MAX_TASKS: usize = 10;
 const MAX_LINES: usize = 200;
-/// Longer lines are cut, in bytes.
+/// Lines are truncated to this many bytes.
 const MAX_LINE_LEN: usize = 2000;
 const TIMEOUT: Duration = Duration::from_secs(3);

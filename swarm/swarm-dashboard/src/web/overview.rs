@@ -1,6 +1,6 @@
-//! The swarm as the page shows it.
+//! The cluster summary shown on the dashboard.
 //!
-//! Every field is copied by name, never a whole specification, so that no secret can get into it.
+//! Fields are copied one by one. Serialising whole specs could leak secrets.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -17,11 +17,11 @@ use crate::clock;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Overview {
-    /// The host name of the node that answers.
+    /// The local node's host name.
     node: String,
-    /// Its part in the swarm, or why it has none.
+    /// The node's role, or its state if it is not an active member.
     membership: &'static str,
-    /// Only a manager has these two.
+    /// `version` and `swarm` are only set on managers.
     version: Option<String>,
     swarm: Option<Swarm>,
 }
@@ -64,7 +64,7 @@ struct ServiceSummary {
     desired: u64,
     completed: u64,
     ports: Vec<Port>,
-    /// Its networks, each with its VIPs there.
+    /// The service's VIPs on each of its networks.
     networks: BTreeMap<NetworkId, Vec<IpAddr>>,
     update: Option<UpdateStatus>,
 }
@@ -77,8 +77,8 @@ struct Port {
     mode: &'static str,
 }
 
-/// A text that changes whenever the overview does, and is cheap to compute. `None` unless the node
-/// is a manager.
+/// Returns a cheap fingerprint of the overview, used like an HTTP entity tag. Returns `None` unless
+/// the node is a manager.
 pub(super) fn version(node: &RawNode) -> Option<String> {
     let mut hasher = DefaultHasher::new();
     node.read(State::index).ok()?.hash(&mut hasher);
@@ -93,7 +93,8 @@ pub(super) fn version(node: &RawNode) -> Option<String> {
 }
 
 impl Overview {
-    /// Does not wait for a quorum: the page is needed most when there is none.
+    /// Builds the overview from local state, so that the dashboard keeps working when quorum is
+    /// lost.
     pub(super) fn new(node: &RawNode, version: Option<String>) -> Self {
         let managers = node.managers();
         let swarm = node.read(|state| Swarm::new(state, &managers)).ok();

@@ -1,4 +1,4 @@
-//! The page as a router.
+//! The dashboard's top-level router.
 
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state, map_response};
@@ -6,11 +6,11 @@ use axum::routing::get;
 
 use super::{Token, assets, guard};
 
-/// Returns the page as a router, for programs with their own server. The page gets its data from
-/// `api`, which usually is [`api(node)`](super::api()).
+/// Returns a router that serves the dashboard. `api` supplies the data, and is usually
+/// [`api(node)`](super::api()).
 ///
-/// It answers only requests for `localhost` or a loopback address, and all except those for its
-/// scripts and styles need the token.
+/// Requests must be addressed to `localhost` or a loopback address. Everything except the static
+/// assets also requires `token`.
 pub fn page(api: Router, token: Token) -> Router {
     Router::new()
         .route("/", get(assets::document))

@@ -1,4 +1,4 @@
-//! The secret in the page's URL.
+//! The dashboard's access token.
 
 use std::io;
 use std::path::Path;
@@ -10,24 +10,26 @@ use rand::distr::Alphanumeric;
 use subtle::ConstantTimeEq as _;
 use swarm_io::files;
 
-/// The secret that a browser must present. It keeps out other users of the host, and other sites
-/// in the same browser.
+/// A bearer token that protects the dashboard from other local users, and from other sites open in
+/// the same browser.
 #[derive(Clone)]
 pub struct Token(Arc<str>);
 
 impl Token {
-    /// A new token of 32 letters and digits, which are 190 bits.
+    /// Generates a token of 32 alphanumeric characters (190 bits of entropy).
     pub fn random() -> Self {
         let mut random = rand::rng();
         let characters = iter::repeat_with(|| char::from(random.sample(Alphanumeric)));
         Self(characters.take(LEN).collect::<String>().into())
     }
 
-    /// Reads the token from a file. If there is none, writes a new one that only its owner may read.
+    /// Loads the token from `path`. If the file does not exist, generates a token and saves it with
+    /// mode 0600.
     ///
     /// # Errors
     ///
-    /// `InvalidData` if the file contains something else, and those of the file system.
+    /// Returns `InvalidData` if the file does not contain a valid token, or an I/O error if it
+    /// cannot be read or written.
     pub async fn load_or_create(path: &Path) -> io::Result<Self> {
         files::with(path, |path| {
             if let Some(bytes) = files::sync::read(path).map_err(io::Error::other)? {
@@ -41,7 +43,7 @@ impl Token {
         .await
     }
 
-    /// The token as it appears in a URL.
+    /// Returns the token as a URL-safe string.
     pub fn as_str(&self) -> &str {
         &self.0
     }

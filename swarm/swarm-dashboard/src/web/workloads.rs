@@ -1,4 +1,4 @@
-//! Tasks and attachments: which ones the page shows, and which stand out.
+//! Selects the tasks and attachments to display, and classifies their condition.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,15 +19,15 @@ pub(super) struct Workload {
     /// The state of a task, or `attached`.
     state: &'static str,
     condition: Condition,
-    /// When it got this state, in milliseconds since 1970.
+    /// When the workload entered this state, in Unix milliseconds.
     since: u64,
     addresses: Vec<IpAddr>,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
-    /// Only attachments have this field. The networks of tasks are those of their service.
+    /// Only set for attachments. Tasks inherit their networks from the service.
     #[serde(skip_serializing_if = "Option::is_none")]
     network: Option<NetworkId>,
-    /// Whether it has the current specification of its service; only in a [`history`].
+    /// Whether the task matches its service's current spec. Only set by [`history`].
     #[serde(skip_serializing_if = "Option::is_none")]
     up_to_date: Option<bool>,
 }
@@ -38,7 +38,7 @@ pub(super) struct Workload {
 enum Condition {
     Starting,
     Running,
-    /// It has not ended, but reports an error: it finds no node, for example.
+    /// Still live but reporting an error, for example because it cannot be scheduled.
     Troubled,
     Stopping,
     /// Its node is down.
@@ -47,8 +47,8 @@ enum Condition {
     Ended,
 }
 
-/// All attachments, the tasks that have not ended, and the last failure of each replica that has
-/// not recovered from it.
+/// Returns all attachments and live tasks, plus the latest failure of each replica that has not
+/// recovered.
 pub(super) fn current(state: &State) -> Vec<Workload> {
     let live = state.tasks().values().filter(|task| !task.has_ended());
     let tasks = live.chain(open_failures(state));
@@ -60,7 +60,7 @@ pub(super) fn current(state: &State) -> Vec<Workload> {
         .collect()
 }
 
-/// The members of a service and all its tasks, the newest first.
+/// Returns a service's members, followed by all its tasks, newest first.
 pub(super) fn history(state: &State, service: &Service) -> Vec<Workload> {
     let mut tasks: Vec<&Task> = state.tasks_of(service.id).collect();
     tasks.sort_by_key(|task| Reverse(task.meta.created_at));
@@ -144,9 +144,9 @@ impl Condition {
     }
 }
 
-/// The last failed task of each replica that has not recovered.
+/// Returns the latest failed task of each replica that has not recovered.
 fn open_failures(state: &State) -> impl Iterator<Item = &Task> {
-    // The tasks of one replica have the same name.
+    // Group by name, which all tasks of a replica share.
     let mut failures: BTreeMap<&str, &Task> = BTreeMap::new();
     for task in state.tasks().values() {
         if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
@@ -166,12 +166,13 @@ fn open_failures(state: &State) -> impl Iterator<Item = &Task> {
     failures.into_values()
 }
 
-/// Whether a task shows that its replica works despite a failure.
+/// Returns `true` if `task` shows that the replica has recovered from `failure`.
 fn supersedes(task: &Task, failure: &Task) -> bool {
-    // An older task serves again after a rollback.
+    // A running task counts even if it predates the failure, as happens after a rollback.
     let serves = task.status.state == TaskState::Running && task.should_run();
 
-    // Otherwise an old failure would appear in each update, while the replica has no running task.
+    // So does a newer task that has since stopped. Otherwise old failures would resurface during
+    // every update, while the replica briefly has no running task.
     let is_newer = task.meta.created_at > failure.meta.created_at;
     let has_run = task.running_since.is_some() || task.status.state == TaskState::Complete;
 
