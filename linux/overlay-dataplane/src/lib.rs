@@ -7,6 +7,9 @@
 //!                      ◀── Report ──────────── └── repairs changes of other programs┘
 //! ```
 //!
+//! The types below describe the cluster. The only Cargo feature, `serde`, makes them serialisable
+//! so that a control plane can send them to its hosts.
+//!
 //! | type | describes |
 //! |---|---|
 //! | [`Host`] | a host of the cluster, this one included |
@@ -16,9 +19,6 @@
 //! | [`Workload`] | the interfaces that a network namespace or virtual machine of this host gets |
 //! | [`AccessPolicy`] | who may connect to a service or workload, and where it may connect |
 //! | [`Description`] | all of these together, for [`DataPlane::replace`] |
-//!
-//! The only Cargo feature, `serde`, makes these types serialisable so that a control plane can send
-//! them to its hosts.
 //!
 //! [`DataPlane`] runs on a thread of its own, and its async methods work with any runtime. It logs
 //! with `tracing`. The README has a complete example.
