@@ -1,4 +1,4 @@
-//! The handle of a running data plane.
+//! The public handle to a running data plane.
 
 use std::{
     collections::BTreeMap,
@@ -31,12 +31,13 @@ use crate::{
     user_plane::seal_session::{SAVE_TIMEOUT, SealSession},
 };
 
-/// Keeps the network of this host equal to a description.
+/// Configures this host's network to match a description of the cluster, and keeps it that way.
 ///
-/// A network namespace has at most one data plane. Dropping it frees its threads and descriptors,
-/// but devices and rules stay, so
-/// workloads keep their connections while your program restarts. DNS and encrypted networks pause
-/// until then, and lose nothing with [`Config::socket_hold_time`]. [`remove_all`](crate::remove_all) deletes everything.
+/// Only one data plane can run in a network namespace. Dropping it releases its threads and file
+/// descriptors but leaves devices and rules in place, so workloads keep their connections while
+/// your application restarts. DNS and encrypted networks pause in the meantime; set
+/// [`Config::socket_hold_time`] to have their packets queued rather than dropped. To tear
+/// everything down, call [`remove_all`](crate::remove_all).
 ///
 /// ```no_run
 /// use overlay_dataplane::{Config, DataPlane, Host, Network, Vni};
@@ -58,7 +59,7 @@ use crate::{
 pub struct DataPlane {
     shared: Arc<Shared>,
     requests: mpsc::UnboundedSender<Request>,
-    /// Closed when the thread has ended.
+    /// Closes when the driver thread exits.
     reports: watch::Receiver<Arc<Report>>,
     gateway: Ipv4Net,
     tunnel_traffic: TunnelTraffic,
@@ -78,7 +79,7 @@ pub enum StartError {
         "another data plane is running in this network namespace (process {pid}); stop it first"
     )]
     AlreadyRunning { pid: i32 },
-    /// The process lacks `/proc`, or has too many threads or open files.
+    /// `/proc` is not mounted, or the process has run out of threads or file descriptors.
     #[error("cannot start the data plane: {source}")]
     System {
         #[from]
@@ -90,15 +91,15 @@ impl DataPlane {
     /// Starts a data plane in the calling thread's network namespace. It changes nothing before the
     /// first [`update`](Self::update).
     ///
-    /// The process needs `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`, which it may have in a user
-    /// namespace. If it lacks them, the [`Report`] says so.
+    /// The process needs `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`; having them in a user namespace is
+    /// enough. Missing capabilities show up in the [`Report`] rather than as an error here.
     ///
     /// # Errors
     ///
-    /// Another data plane of root or of this user is running in the namespace, and has not stopped
-    /// after 2 s. The state directory or the thread cannot be created.
+    /// Fails if another data plane, run by root or the same user, still holds the namespace after
+    /// 2 s, or if the state directory or the driver thread cannot be created.
     pub fn start(config: Config) -> Result<Self, StartError> {
-        // This comes first, because the other data plane may use the same directory.
+        // Lock first, because another data plane may be using the same state directory.
         let lock = NamespaceLock::acquire().map_err(|error| match error {
             LockError::Held { pid } => StartError::AlreadyRunning { pid },
             LockError::Io(source) => StartError::System { source },
@@ -134,16 +135,18 @@ impl DataPlane {
         })
     }
 
-    /// Changes the description, and returns what `change` returns.
+    /// Edits the description and returns the result of `change`.
     ///
-    /// DNS and the kernel get all changes of one call together: DNS at once, the kernel within
-    /// milliseconds. [`sync`](Self::sync) waits for that. If `change` returns early with an error,
-    /// its earlier changes stay; use [`replace`](Self::replace) if you need all or nothing.
+    /// All edits made in one call take effect together: immediately in DNS, and within milliseconds
+    /// in the kernel. Use [`sync`](Self::sync) to wait for the kernel. Nothing is rolled back if
+    /// `change` returns early with an error; use [`replace`](Self::replace) if you need all or
+    /// nothing.
     ///
-    /// Whatever an earlier data plane has left is removed if it is not described. So after a
-    /// restart the first update must be complete, unless [`Config::is_paused`] is set.
+    /// Anything left behind by a previous data plane is removed unless it is described, so the
+    /// first update after a restart must be complete. If that is not possible, set
+    /// [`Config::is_paused`].
     ///
-    /// DNS queries wait while `change` runs, and it must not call this data plane.
+    /// `change` runs under a lock: it holds up DNS queries and must not call back into this data plane.
     pub fn update<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
         let mut state = self.shared.write_state();
         let result = change(&mut state);
@@ -154,37 +157,38 @@ impl DataPlane {
         result
     }
 
-    /// Replaces everything that is described, or changes nothing.
+    /// Replaces the whole description atomically.
     ///
-    /// The result depends only on `description`, not on what was described before. Whatever is the
-    /// same in both is left alone in the kernel, so repeating a call is harmless. It takes time in
-    /// proportion to the whole description, and DNS queries wait meanwhile; for frequent changes in a
-    /// large cluster, use [`update`](Self::update).
+    /// The result depends only on `description`, not on what came before. Kernel objects that do
+    /// not change are left alone, so repeating a call is harmless. The cost is proportional to the
+    /// size of the description and DNS queries wait for it, so prefer [`update`](Self::update) for
+    /// frequent changes in a large cluster.
     ///
     /// # Errors
     ///
-    /// An object that a `set_` method of [`State`] would reject, or objects that contradict each other.
+    /// Fails, changing nothing, if a `set_` method of [`State`] would reject one of the objects or
+    /// if two objects conflict.
     pub fn replace(&self, description: Description) -> Result<(), ReplaceError> {
         let mut state = self.shared.write_state();
         let replacement = state.replaced_by(description)?;
         let previous = std::mem::replace(&mut *state, replacement);
 
-        // Freeing a large state takes a while, and needs no lock.
+        // Freeing a large state takes a while, so release the lock first.
         drop(state);
         self.shared.notify_described();
         drop(previous);
         Ok(())
     }
 
-    /// Reads the description. `query` must not call this data plane.
+    /// Reads the description. `query` must not call back into this data plane.
     pub fn read<R>(&self, query: impl FnOnce(&State) -> R) -> R {
         query(&self.shared.read_state())
     }
 
-    /// Waits until the kernel has all earlier updates, or has refused a part of them.
+    /// Waits until all previous updates have been applied to the kernel, and reports any that failed.
     ///
-    /// A paused data plane answers after [`resume`](Self::resume). One without any update, or a
-    /// stopped one, answers with a failure.
+    /// On a paused data plane, this waits for [`resume`](Self::resume). If the data plane has
+    /// stopped or has never been updated, the report contains a failure.
     pub async fn sync(&self) -> Arc<Report> {
         let (reply, report) = oneshot::channel();
         let _ = self.requests.send(Request::Sync(reply));
@@ -195,33 +199,35 @@ impl DataPlane {
         })
     }
 
-    /// The MTU, gateways and DNS server of a workload. `None` until a [`sync`](Self::sync) after
-    /// its description has returned.
+    /// Returns a workload's MTU, gateways and DNS server. They are available once the workload has
+    /// been described and a subsequent [`sync`](Self::sync) has returned.
     #[must_use]
     pub fn settings(&self, workload: impl Into<WorkloadId>) -> Option<WorkloadSettings> {
         let topology = self.shared.topology.borrow();
         topology.as_ref()?.settings(&workload.into())
     }
 
-    /// The present report. It changes when a failure appears or is repaired, and when the
-    /// [`profile`](Report::profile) changes.
+    /// Subscribes to the current report, which changes whenever a failure appears or is repaired,
+    /// or the [`profile`](Report::profile) changes.
     #[must_use]
     pub fn reports(&self) -> watch::Receiver<Arc<Report>> {
         self.reports.clone()
     }
 
-    /// Why sockets may not [stay open](Config::socket_hold_time) for the next data plane: the first
-    /// failure of their keeper since the start of this one.
+    /// Returns the socket keeper's first error, if it has had one. After such an error, sockets may
+    /// not [stay open](Config::socket_hold_time) across a restart.
     #[must_use]
     pub fn keeper_failure(&self) -> Option<String> {
         self.shared.keeper_failure.reason()
     }
 
-    /// Whether the kernel of another host returns an echo through the tunnel within half a second.
-    /// It does while its data plane is paused or has ended, but not after a reboot.
+    /// Sends an echo through the tunnel to `host` and returns whether a reply arrived within half a
+    /// second. The remote kernel replies even if its data plane is paused or has exited, but not
+    /// after a reboot.
     ///
-    /// `None` if no echo is possible: this data plane has made no pass yet, or one of the two
-    /// hosts has no ingress network that the kernel forwards.
+    /// Returns `None` if the probe cannot be made, either because this data plane has not
+    /// configured the kernel yet or because one of the hosts has no kernel-forwarded ingress
+    /// network.
     pub async fn echo(&self, host: impl Into<HostId>) -> Option<bool> {
         let (reply, answer) = oneshot::channel();
         let request = EchoRequest {
@@ -265,7 +271,7 @@ impl DataPlane {
     /// blocked tunnel within about 30 s, and each ends with its cause. This call only formats the
     /// latest results.
     ///
-    /// What the data plane has failed to configure is in its [`reports`](Self::reports) instead.
+    /// Failures to configure the kernel appear in [`reports`](Self::reports) instead.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         self.findings_with(&DefaultView)
@@ -298,8 +304,8 @@ impl DataPlane {
     /// The bytes that this host has sent through the tunnel to each other host, in all networks.
     /// Each call reads the kernel's counters.
     ///
-    /// They include the headers of the tunnel, which count once for packets that are segmented
-    /// later, and not the probes. A counter starts at 0 after a reboot, and for a new VTEP.
+    /// The counts exclude probes and include tunnel headers, counted once for a packet that is
+    /// segmented later. A counter restarts at 0 after a reboot or when the peer's VTEP changes.
     #[must_use]
     pub fn sent_bytes(&self) -> BTreeMap<HostId, u64> {
         let Some(topology) = self.shared.topology.borrow().clone() else {
@@ -327,25 +333,26 @@ impl DataPlane {
         topology.as_ref()?.underlay.interface.clone()
     }
 
-    /// Begins to answer DNS queries and to forward the networks in user space, although the data
-    /// plane is [paused](Config::is_paused). The kernel stays unchanged.
+    /// Starts serving DNS and forwarding user-space networks while the data plane is still
+    /// [paused](Config::is_paused). The kernel is not touched.
     ///
-    /// Call it after a restart, as soon as you have described what the last data plane knew.
-    /// Earlier, a waiting query would get the answer that its name does not exist.
+    /// Call this after a restart, as soon as you have restored the previous description. If you
+    /// call it sooner, queued DNS queries are told that their names do not exist.
     pub fn serve(&self) {
         let _ = self.requests.send(Request::Serve);
     }
 
-    /// Ends the pause of [`Config::is_paused`]: the description is complete.
+    /// Declares the description complete, so that a [paused](Config::is_paused) data plane starts
+    /// applying it.
     pub fn resume(&self) {
         let _ = self.requests.send(Request::Resume);
     }
 
-    /// Begins a new session in encrypted networks, with the time of a clock that you trust.
+    /// Starts a new nonce session for encrypted networks, based on a clock that you trust.
     ///
-    /// Call it whenever this host connects to your control plane, if hosts can be restored from
-    /// snapshots with their memory: such a host would otherwise repeat nonces until its clock is
-    /// corrected. It writes a file and waits at most 100 ms for the disk.
+    /// If hosts can be restored from memory snapshots, call this whenever the host connects to your
+    /// control plane. A restored host would otherwise reuse nonces until its clock is corrected.
+    /// The call writes a file and blocks for at most 100 ms waiting for the disk.
     pub fn set_cluster_time(&self, time: SystemTime) {
         let seal_session = self.shared.seal_session.lock();
         seal_session
@@ -360,16 +367,16 @@ impl DataPlane {
         self.gateway
     }
 
-    /// DNS queries by outcome and dropped packets by reason. Call it in the network namespace in
-    /// which the data plane was started.
+    /// Returns counts of DNS queries by outcome and of dropped packets by reason. Must be called
+    /// from the network namespace in which the data plane was started.
     #[must_use]
     pub fn stats(&self) -> DataPlaneStats {
         let user_plane = self.shared.user_plane.stats();
         self.shared.counters.read(user_plane.as_ref())
     }
 
-    /// Stops the data plane, and waits until it changes nothing any more and has closed its
-    /// sockets or left them to the next one. Dropping it does the same without waiting.
+    /// Stops the data plane and waits until it has finished changing the kernel and has closed or
+    /// handed over its sockets. Dropping the handle does the same without waiting.
     pub async fn stop(&self) {
         let _ = self.requests.send(Request::Stop);
 
@@ -378,8 +385,8 @@ impl DataPlane {
     }
 }
 
-/// Runs the driver on a thread with a runtime of its own. So its work never delays the caller's
-/// timers, and all its threads inherit the caller's network namespace.
+/// Runs the driver on a dedicated thread and runtime, so that its work never delays the caller's
+/// timers and all its threads inherit the caller's network namespace.
 fn spawn_driver(
     shared: Arc<Shared>,
     requests: mpsc::UnboundedReceiver<Request>,
@@ -390,6 +397,8 @@ fn spawn_driver(
         .thread_name(THREAD_NAME)
         .build()?;
     let (report_sender, reports) = watch::channel(Arc::default());
+
+    // The tracing context is thread-local, so it has to be carried over explicitly.
     let subscriber = tracing::dispatcher::get_default(Clone::clone);
     let span = tracing::Span::current();
 
@@ -399,13 +408,13 @@ fn spawn_driver(
         let _span = span.enter();
         let driver = driver::run(Arc::clone(&shared), requests, &report_sender, &lock);
 
-        // Otherwise the last report would keep saying that all is well.
+        // Report a panic, or the last report would keep saying that all is well.
         if catch_unwind(AssertUnwindSafe(|| runtime.block_on(driver))).is_err() {
             let failure = DataPlaneFailure::of_host("the data plane has panicked and stopped");
             report_sender.send_replace(Arc::new(Report::aborted(failure)));
         }
 
-        // `stop` returns when the sender is dropped, so everything else must end before.
+        // `stop` returns as soon as the sender is dropped, so drop it last.
         drop(runtime);
         shared.user_plane.stop();
         drop(lock);

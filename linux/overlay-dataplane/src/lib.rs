@@ -1,4 +1,5 @@
-//! The overlay network of one host: you describe it, and this crate makes the kernel match.
+//! Overlay networking for one Linux host: you describe the cluster, and this crate configures the
+//! kernel to match and repairs any drift.
 //!
 //! ```text
 //!   your control plane ── update ──▶ State ──▶ ┌───────────────────────────────────┐
@@ -15,13 +16,13 @@
 //! | [`Host`] | a host of the cluster, this one included |
 //! | [`Network`] | subnets, VNI and keys |
 //! | [`Service`] | a name, virtual IPs and published ports |
-//! | [`Endpoint`] | a workload of any host in one network, and whether it is ready |
-//! | [`Workload`] | the interfaces that a network namespace or virtual machine of this host gets |
+//! | [`Endpoint`] | a local or remote workload's addresses in one network, and whether it is ready |
+//! | [`Workload`] | a local network namespace or virtual machine, and its interfaces |
 //! | [`AccessPolicy`] | who may connect to a service or workload, and where it may connect |
 //! | [`Description`] | all of these together, for [`DataPlane::replace`] |
 //!
-//! [`DataPlane`] runs on a thread of its own, and its async methods work with any runtime. It logs
-//! with `tracing`. The README has a complete example.
+//! Start with [`DataPlane`]. It runs on its own thread, so its async methods work with any runtime,
+//! and it logs through `tracing`. The README has a complete example.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -8,25 +8,25 @@ use overlay_linux::userns::UserNsError;
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum LabError {
-    /// An ordinary user is not allowed to create namespaces.
+    /// The system does not allow unprivileged users to create namespaces.
     #[error(transparent)]
     UserNamespace(#[from] UserNsError),
-    /// The kernel refused a namespace, a thread or a socket.
+    /// A namespace, thread or socket could not be created.
     #[error("{what}: {source}")]
     System {
         what: &'static str,
         source: io::Error,
     },
-    /// The kernel refused a link.
+    /// A link operation failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The kernel refused a part of the configuration.
+    /// Part of the link configuration could not be applied.
     #[error("the links of the lab: {report}")]
     Links { report: String },
-    /// The lab has a host of this name already.
+    /// A host with this name already exists.
     #[error("the lab has a host {name} already")]
     Exists { name: String },
-    /// The lab has no host of this name.
+    /// There is no host with this name.
     #[error("the lab has no host {name}")]
     NoHost { name: String },
 }

@@ -1,4 +1,4 @@
-//! A stand-in for a virtual machine that starts in a millisecond.
+//! A lightweight stand-in for a virtual machine.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -49,8 +49,8 @@ pub struct GuestSettings {
 }
 
 impl Guest {
-    /// Opens the TAP device with this name in `host`. A missing one is created, is not set up, and
-    /// is deleted with the guest.
+    /// Starts a guest behind the TAP device `device` in `host`. If the device does not exist, it is
+    /// created (but not brought up) and is deleted along with the guest.
     ///
     /// # Errors
     ///
@@ -70,11 +70,11 @@ impl Guest {
         })
     }
 
-    /// Configures the interface, and sets it up.
+    /// Configures the guest's interface and brings it up.
     ///
     /// # Errors
     ///
-    /// The kernel refused a setting, such as a gateway outside of the subnets.
+    /// Fails if the kernel rejects a setting, such as a gateway outside the subnets.
     pub fn configure(&self, settings: &GuestSettings) -> Result<(), LabError> {
         let name = interface_name(INTERFACE)?;
         let mut link = Link::existing()
@@ -96,7 +96,7 @@ impl Guest {
         reconcile(&netlink, &desired)
     }
 
-    /// The network namespace, in which the guest's programs run.
+    /// The guest's network namespace.
     #[must_use]
     pub const fn netns(&self) -> &Arc<NetNs> {
         &self.netns

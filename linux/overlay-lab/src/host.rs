@@ -10,10 +10,10 @@ use overlay_linux::netns::NetNs;
 use crate::error::{LabError, interface_name, system_error};
 use crate::process::{Process, Spawner};
 
-/// A host of a [`Lab`](crate::Lab). Clones are the same host.
+/// A handle to a host in a [`Lab`](crate::Lab). Clones refer to the same host.
 ///
-/// The host exists until the last clone is dropped and it is removed from the lab. Then its
-/// processes are killed.
+/// The host exists until it has been removed from the lab and the last handle is dropped. Its
+/// processes do not outlive it.
 ///
 /// ```no_run
 /// use std::{net::TcpListener, process::Command};
@@ -37,11 +37,10 @@ pub struct Host {
 }
 
 impl Host {
-    /// Creates two hosts outside of a lab, whose interfaces are connected directly. Use it for
-    /// benchmarks: the switch of a lab costs time.
+    /// Creates two hosts connected back to back, without a lab. This suits benchmarks, where the
+    /// lab's switch would add overhead.
     ///
-    /// It needs the right to create network namespaces; see
-    /// [`overlay_linux::userns::enter_as_root`].
+    /// Requires permission to create network namespaces; see [`overlay_linux::userns::enter_as_root`].
     ///
     /// ```no_run
     /// use overlay_lab::Host;
@@ -54,7 +53,7 @@ impl Host {
     ///
     /// # Errors
     ///
-    /// The name of the interfaces is invalid, or the kernel refused a namespace or an address.
+    /// Fails if the interface name is invalid, or if a namespace or address cannot be set up.
     pub fn pair(interface: &str, addresses: [IpNet; 2]) -> Result<[Self; 2], LabError> {
         let [first_address, second_address] = addresses;
         let first = Self::named_by_address(first_address)?;
@@ -78,7 +77,7 @@ impl Host {
         Self::create(&address.addr().to_string(), &[address]).map_err(system_error("create a host"))
     }
 
-    /// Creates a host without interfaces except `lo`.
+    /// Creates a host whose only interface is `lo`.
     pub(crate) fn create(name: &str, addresses: &[IpNet]) -> io::Result<Self> {
         let netns = Arc::new(NetNs::create()?);
         let to_enter = Arc::clone(&netns);
@@ -118,32 +117,32 @@ impl Host {
         &self.netns
     }
 
-    /// Runs `work` on this host, on a thread of its own, and waits for it. Sockets that it returns
-    /// stay on this host.
+    /// Runs `work` on a new thread in this host's namespace and waits for the result. Sockets that
+    /// it opens stay in that namespace, whichever thread uses them later.
     ///
     /// # Errors
     ///
-    /// Those of starting a thread. `work` did not run.
+    /// Fails without running `work` if the thread cannot be started.
     pub fn run<R: Send>(&self, work: impl FnOnce() -> R + Send) -> io::Result<R> {
         self.netns.run(work)
     }
 
-    /// Starts a program on this host. It is killed when the returned value is dropped, when the
-    /// host ends, and when this process ends.
+    /// Spawns a process on this host. It is killed when the returned handle or the host is dropped,
+    /// or when the calling process exits.
     ///
     /// # Errors
     ///
-    /// Those of [`Command::spawn`].
+    /// See [`Command::spawn`].
     pub fn spawn(&self, command: Command) -> io::Result<Process> {
         self.spawner.spawn(command).map(Process::from)
     }
 
-    /// Starts a program like the first process of a computer: with this host's network and name,
-    /// and with processes, mounts and IPC objects of its own.
+    /// Spawns a process as if it were the host's init: with this host's network and hostname, in
+    /// new PID, mount and IPC namespaces.
     ///
-    /// When it ends, the kernel kills all processes that it has started. It is killed when the
-    /// returned value is dropped, and when this process ends. As process 1, it gets no other
-    /// signals unless it handles them.
+    /// When the process exits, the kernel kills all its descendants. It is killed itself when the
+    /// returned handle is dropped or the calling process exits. As PID 1, it ignores other signals
+    /// unless it installs handlers for them.
     ///
     /// ```no_run
     /// # let host = overlay_lab::Lab::new()?.add_host("server", &[])?;
@@ -155,8 +154,8 @@ impl Host {
     ///
     /// # Errors
     ///
-    /// Those of [`Command::spawn`]; the kernel refused a namespace, or to mount `/proc`, as in some
-    /// containers.
+    /// See [`Command::spawn`]. Also fails if the namespaces cannot be created or `/proc` cannot be
+    /// mounted, as is the case in some containers.
     pub fn spawn_isolated(&self, command: Command) -> io::Result<Process> {
         Process::spawn_isolated(Arc::clone(&self.netns), self.name.clone(), command)
     }

@@ -35,18 +35,18 @@ pub struct HttpClient {
     timeout: Duration,
 }
 
-/// The outcome of a request of an [`HttpClient`].
+/// The result of one [`HttpClient`] request.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Outcome {
-    /// Where the request was sent to.
+    /// The address that the request was sent to.
     pub server: SocketAddr,
-    /// When it began.
+    /// When the request started.
     pub started: SystemTime,
-    /// The time until the end of the answer, or until the error.
+    /// How long the request took to complete or fail.
     pub duration: Duration,
-    /// The body of the answer. The error is `TimedOut` after the timeout, and `InvalidData` if the
-    /// answer is incomplete, is not UTF-8, is longer than 64 KiB, or has a status other than 200.
+    /// The response body. The error is `TimedOut` after the timeout, and `InvalidData` if the
+    /// response is incomplete, is not UTF-8, exceeds 64 KiB, or has a status other than 200.
     pub body: io::Result<String>,
 }
 
@@ -59,8 +59,8 @@ pub struct Load {
 }
 
 impl HttpClient {
-    /// A client that requests `path`, such as `/`. `timeout` limits each request, from connecting
-    /// to the end of the answer.
+    /// Creates a client that requests `path`, such as `/`. `timeout` covers a whole request, from
+    /// connecting to the last byte of the response.
     pub fn new(path: impl Into<String>, timeout: Duration) -> Self {
         Self {
             path: path.into(),
@@ -91,12 +91,12 @@ impl HttpClient {
         }
     }
 
-    /// Sends a request every `period` (at least 1 ms), to the servers in turn. Each request has its
-    /// own thread, so a slow answer does not delay the next one.
+    /// Sends a request every `period` (at least 1 ms), cycling through `servers`. Each request runs
+    /// on its own thread, so a slow response does not delay the next request.
     ///
     /// # Errors
     ///
-    /// Those of starting a thread.
+    /// Fails if the background thread cannot be started.
     pub fn start(&self, servers: Vec<SocketAddr>, period: Duration) -> io::Result<Load> {
         let (running, is_running) = channel();
         let (sender, outcomes) = channel();
@@ -106,7 +106,7 @@ impl HttpClient {
         thread::Builder::new()
             .name("lab-load".to_owned())
             .spawn(move || {
-                // Counted from the beginning, so that delays do not add up.
+                // Schedule relative to the start so that delays do not accumulate.
                 let begin = Instant::now();
                 let mut due = Duration::ZERO;
 
@@ -145,7 +145,7 @@ impl HttpClient {
         let mut stream = TcpStream::connect_timeout(&server, self.remaining_time(begin)?)?;
         stream.set_write_timeout(Some(self.remaining_time(begin)?))?;
 
-        // With HTTP/1.0 the server does not send the body in chunks.
+        // HTTP/1.0 rules out chunked encoding, which we would otherwise have to parse.
         let request = format!("GET {} HTTP/1.0\r\nHost: {server}\r\n\r\n", self.path);
         stream.write_all(request.as_bytes())?;
 
@@ -172,20 +172,19 @@ impl HttpClient {
 }
 
 impl Load {
-    /// Sends no further requests and waits for those that are pending. Returns all outcomes, in the
-    /// order in which they began.
+    /// Stops sending and waits for the requests in flight. Returns all outcomes, ordered by start time.
     #[must_use]
     pub fn finish(self) -> Vec<Outcome> {
         drop(self.running);
 
-        // The channel ends when the threads of all pending requests have dropped their senders.
+        // The channel closes once every request thread has dropped its sender.
         let mut outcomes: Vec<Outcome> = self.outcomes.into_iter().collect();
         outcomes.sort_by_key(|outcome| outcome.started);
         outcomes
     }
 }
 
-/// Returns the body of a complete answer.
+/// Validates a response and returns its body.
 fn parse(answer: Vec<u8>) -> io::Result<String> {
     let answer = String::from_utf8(answer).map_err(invalid)?;
     let Some((head, body)) = answer.split_once("\r\n\r\n") else {

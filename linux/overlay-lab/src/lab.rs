@@ -49,14 +49,16 @@ struct Port {
 }
 
 impl Lab {
-    /// Creates a lab without hosts.
+    /// Creates an empty lab.
     ///
-    /// If the user is not allowed to create network namespaces, the process first enters a user
-    /// namespace. Then it must have only one thread: create the lab at the start of `main`.
+    /// If the process lacks permission to create network namespaces, it first enters a user
+    /// namespace. Only a single-threaded process can do that, so create the lab at the start of
+    /// `main`.
     ///
     /// # Errors
     ///
-    /// [`LabError::UserNamespace`] names the remedy if the system does not allow it.
+    /// Returns [`LabError::UserNamespace`], which explains the fix, if the system forbids user
+    /// namespaces.
     pub fn new() -> Result<Self, LabError> {
         let switch = match NetNs::create() {
             Ok(switch) => switch,
@@ -78,12 +80,13 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Adds a host with the interface `eth1`. With the name of a removed host, it gets that one's MAC
-    /// address, like a computer that boots again.
+    /// Adds a host with one interface, `eth1`. Reusing the name of a removed host also reuses its
+    /// MAC address, as if the machine had rebooted.
     ///
     /// # Errors
     ///
-    /// [`LabError::Exists`]; the kernel refused the namespace or an address.
+    /// Fails if the name is taken ([`LabError::Exists`]), or if the namespace or an address cannot
+    /// be set up.
     pub fn add_host(&mut self, name: &str, addresses: &[IpNet]) -> Result<Host, LabError> {
         let host = Host::create(name, addresses).map_err(system_error("create a host"))?;
 
@@ -94,12 +97,12 @@ impl Lab {
         Ok(host)
     }
 
-    /// Adds an interface in a namespace that this lab has not created, such as that of a container.
-    /// `name` is the name for [`disconnect`](Self::disconnect) and the other methods.
+    /// Connects an existing namespace, such as a container's, to the switch. `name` identifies it
+    /// in [`disconnect`](Self::disconnect) and the other methods.
     ///
     /// # Errors
     ///
-    /// [`LabError::Exists`]; the kernel refused the interface.
+    /// Fails if the name is taken ([`LabError::Exists`]) or the interface cannot be created.
     pub fn connect(&mut self, name: &str, interface: NetnsLink) -> Result<(), LabError> {
         if self.ports.contains_key(name) {
             return Err(LabError::Exists {
@@ -117,7 +120,7 @@ impl Lab {
         self.ports.insert(name.to_owned(), port);
 
         if let Err(error) = self.apply() {
-            // A port that stayed in the list would make every later change fail, too.
+            // Roll back, or the broken port would make every later change fail too.
             self.ports.remove(name);
             let _ = self.apply();
             return Err(error);
@@ -125,44 +128,43 @@ impl Lab {
         Ok(())
     }
 
-    /// Pulls the cable of a host: its interface has no carrier until
-    /// [`reconnect`](Self::reconnect).
+    /// Unplugs a host: its interface has no carrier until [`reconnect`](Self::reconnect) is called.
     ///
     /// # Errors
     ///
-    /// [`LabError::NoHost`]; the kernel refused.
+    /// Fails if the host is unknown ([`LabError::NoHost`]) or the kernel rejects the change.
     pub fn disconnect(&mut self, name: &str) -> Result<(), LabError> {
         self.port(name)?.is_connected = false;
         self.apply()
     }
 
-    /// Connects a host again.
+    /// Plugs a disconnected host back in.
     ///
     /// # Errors
     ///
-    /// [`LabError::NoHost`]; the kernel refused.
+    /// Fails if the host is unknown ([`LabError::NoHost`]) or the kernel rejects the change.
     pub fn reconnect(&mut self, name: &str) -> Result<(), LabError> {
         self.port(name)?.is_connected = true;
         self.apply()
     }
 
-    /// Deletes the interface of a host, and the host unless a [`Host`] still refers to it.
+    /// Deletes a host's interface. The host itself disappears once no [`Host`] handle refers to it.
     ///
     /// # Errors
     ///
-    /// [`LabError::NoHost`]; the kernel refused.
+    /// Fails if the host is unknown ([`LabError::NoHost`]) or the kernel rejects the change.
     pub fn remove_host(&mut self, name: &str) -> Result<(), LabError> {
         self.port(name)?;
         self.ports.remove(name);
         self.apply()
     }
 
-    /// Delays and drops frames between a host and the switch, in both directions.
-    /// [`LinkQuality::PERFECT`] ends this.
+    /// Adds delay and loss between a host and the switch, in both directions. Pass
+    /// [`LinkQuality::PERFECT`] to restore the link.
     ///
     /// # Errors
     ///
-    /// [`LabError::NoHost`]; the kernel refused.
+    /// Fails if the host is unknown ([`LabError::NoHost`]) or the kernel rejects the change.
     pub fn set_quality(&mut self, name: &str, quality: LinkQuality) -> Result<(), LabError> {
         let port = self.port(name)?;
         if quality == LinkQuality::PERFECT {
@@ -192,7 +194,8 @@ impl Lab {
         Ok(())
     }
 
-    /// The namespace of the switch, for captures: each host has a port there.
+    /// The switch's namespace. Every host has a port there, which makes it the place to capture
+    /// packets.
     #[must_use]
     pub const fn switch(&self) -> &Arc<NetNs> {
         &self.switch
@@ -204,7 +207,7 @@ impl Lab {
         })
     }
 
-    /// The index of a link of the switch.
+    /// Looks up an interface index in the switch's namespace.
     fn index_of(&self, link: &LinkName) -> Result<u32, LabError> {
         match self.netlink.interface(link.as_str())? {
             Some(interface) => Ok(interface.index),
@@ -214,7 +217,7 @@ impl Lab {
         }
     }
 
-    /// Changes the links of the switch to those that the ports need.
+    /// Reconciles the switch's links with `self.ports`.
     fn apply(&self) -> Result<(), LabError> {
         let bridge = interface_name("switch")?;
         let mut desired = Desired::default();
@@ -243,7 +246,7 @@ impl Lab {
 }
 
 impl Port {
-    /// The name of one of its links in the switch.
+    /// The name of one of this port's links in the switch's namespace.
     fn name(&self, prefix: &str) -> Result<LinkName, LabError> {
         interface_name(&format!("{prefix}{}", self.number))
     }

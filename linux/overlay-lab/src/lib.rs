@@ -1,7 +1,7 @@
-//! Hosts, links and clients for tests of network programs.
+//! Virtual hosts, links and clients for testing networked software.
 //!
-//! Each host is a network namespace of this process with an interface `eth1`. A switch connects
-//! them, without access to the real network. Ordinary users need no root privileges.
+//! Each host is a network namespace owned by this process, with one interface, `eth1`. A switch
+//! connects the hosts to each other but not to the real network. Root is not required.
 //!
 //! ```text
 //!   ┌─ host a ─┐      ┌───── switch ─────┐      ┌─ host b ─┐
@@ -16,11 +16,10 @@
 //! | [`Host`] | runs functions, threads and programs in its namespace |
 //! | [`Guest`] | a namespace behind a TAP device, in place of a virtual machine |
 //! | [`LinkQuality`] | delay and loss |
-//! | [`Process`] | a program that is killed when the value is dropped |
+//! | [`Process`] | a child process that is killed on drop |
 //! | [`HttpClient`] | requests, one at a time or at a fixed rate, with their durations and errors |
 //!
-//! Everything is removed when the values are dropped, and by the kernel when the process ends,
-//! however it ends.
+//! Everything is cleaned up on drop, or by the kernel if the process crashes or is killed.
 #![forbid(unsafe_code)]
 
 mod error;

@@ -1,5 +1,7 @@
-//! Programs on a host. The kernel kills a child when the thread that started it ends, so each host
-//! has a thread for this.
+//! Child processes that cannot outlive their host.
+//!
+//! The parent-death signal fires when the *thread* that spawned a child exits, so each host keeps a
+//! long-lived thread for spawning.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -12,7 +14,7 @@ use overlay_linux::netns::NetNs;
 use overlay_linux::userns::{Namespaces, unshare};
 use overlay_linux::{mount, process};
 
-/// A running program, used like a [`Child`]. It is killed when this value is dropped.
+/// A [`Child`] process that is killed on drop.
 ///
 /// ```no_run
 /// # let host = overlay_lab::Lab::new()?.add_host("server", &[])?;
@@ -26,13 +28,13 @@ use overlay_linux::{mount, process};
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// The thread that has started it, if that is not the host's.
+    /// Keeps the spawning thread alive, for a process that does not use the host's.
     _spawner: Option<Spawner>,
 }
 
 impl Process {
-    /// Starts the first process of new PID, mount, host name and IPC namespaces. A thread cannot
-    /// leave them, so each such process needs its own thread.
+    /// Spawns the first process of new PID, mount, UTS and IPC namespaces. The spawning thread
+    /// stays tied to those namespaces, so each such process needs its own thread.
     pub(crate) fn spawn_isolated(
         netns: Arc<NetNs>,
         hostname: String,
@@ -83,7 +85,7 @@ impl Drop for Process {
     }
 }
 
-/// A thread that starts programs. When it ends, the kernel kills them.
+/// A thread that spawns processes. The kernel kills them when the thread exits.
 #[derive(Debug)]
 pub(crate) struct Spawner {
     requests: Sender<Request>,

@@ -1,4 +1,4 @@
-//! Forwards the frames between a host's port and the bridge: later, or not at all.
+//! Emulates delay and loss by relaying frames between a host's port and the bridge in user space.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,10 +17,10 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 /// Delay and loss of a link, the same in both directions.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LinkQuality {
-    /// Time that each frame needs in addition.
+    /// Extra one-way latency.
     pub delay: Duration,
-    /// Share of the frames that are lost: 0 to 1. The frames of a test run are not the same each
-    /// time, so neither are the lost ones.
+    /// The fraction of frames to drop, from 0 to 1. Which frames are dropped is not reproducible,
+    /// because the traffic differs from run to run.
     pub loss: f64,
 }
 
@@ -31,18 +31,18 @@ impl LinkQuality {
         loss: 0.0,
     };
 
-    /// A link with this delay, and this share of lost frames.
+    /// Describes a link with the given delay and loss rate.
     #[must_use]
     pub const fn new(delay: Duration, loss: f64) -> Self {
         Self { delay, loss }
     }
 }
 
-/// The thread that forwards the frames of a link. It ends when this value is dropped.
+/// The thread that forwards a link's frames. It stops on drop.
 #[derive(Debug)]
 pub(crate) struct Relay {
     quality: Arc<Mutex<LinkQuality>>,
-    /// Closing it ends the thread.
+    /// The write end of a pipe that the thread polls; closing it stops the thread.
     running: Option<OwnedFd>,
 }
 
@@ -58,7 +58,7 @@ impl Relay {
         *self.quality.lock().unwrap_or_else(PoisonError::into_inner) = quality;
     }
 
-    /// Forwards frames between two interfaces of a namespace, which are named by their indexes.
+    /// Starts forwarding between two interfaces in `netns`, given by index.
     pub(crate) fn start(
         &mut self,
         netns: &NetNs,
@@ -80,7 +80,7 @@ impl Relay {
         thread::Builder::new()
             .name("lab-link".to_owned())
             .spawn(move || {
-                // An error of poll would repeat without end.
+                // An error here is permanent, so retrying would only spin.
                 let _ = forward(&sockets, &stopped, &quality);
             })?;
 
@@ -154,7 +154,8 @@ fn forward(
     }
 }
 
-/// The length of the next frame; `None` if there is none now. Fails if a TAP device was deleted.
+/// Reads a frame and returns its length, or `None` if none is waiting. Fails if a TAP device was
+/// deleted.
 fn read_frame(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<Option<usize>> {
     match read(socket, buffer) {
         Err(Errno::EBADFD) => Err(Errno::EBADFD.into()),
@@ -162,14 +163,13 @@ fn read_frame(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<Option<usize>>
     }
 }
 
-/// Rounded up to milliseconds: a poll of 0 ms would return before the frame is due.
+/// Rounds up to whole milliseconds, because a timeout of 0 would spin until the frame is due.
 fn poll_timeout(duration: Duration) -> PollTimeout {
     let milliseconds = duration.as_micros().div_ceil(1000);
     PollTimeout::try_from(milliseconds).unwrap_or(PollTimeout::MAX)
 }
 
-/// A header of 10 bytes for offloads, an Ethernet header with a VLAN tag, and the longest IP
-/// packet.
+/// Room for the 10-byte offload header, an Ethernet header with a VLAN tag, and the largest IP packet.
 const MAX_FRAME_LEN: usize = 10 + 18 + 65_536;
-/// Further frames are lost.
+/// The queue limit; frames beyond it are dropped.
 const MAX_FRAMES: usize = 4096;

@@ -1,4 +1,4 @@
-//! Enters a network namespace with other files in `/etc`, as `ip netns exec` does.
+//! Enters a network namespace with substitute files in `/etc`, like `ip netns exec`.
 
 use std::fs;
 use std::io;
@@ -12,15 +12,17 @@ use nix::sched::{CloneFlags, setns};
 use crate::netns::NetNs;
 use crate::userns::{self, Namespaces};
 
-/// Moves the calling thread into `netns`, and into a new mount namespace in which each of these
-/// paths has this content. Paths that do not exist are left out. Nothing changes for other threads.
+/// Moves the calling thread into `netns` and into a new mount namespace, in which each path in
+/// `files` is overlaid with the given content. Paths that do not exist are skipped. Other threads
+/// are unaffected.
 ///
-/// A process without privileges first joins the user namespace that owns `netns`. That works if its
-/// user has created that namespace, and if it has only one thread.
+/// An unprivileged process first joins the user namespace that owns `netns`. This requires that the
+/// process is single-threaded and that its user created that namespace.
 ///
 /// # Errors
 ///
-/// Those of `setns(2)`, `unshare(2)` and `mount(2)`. The thread may have changed some namespaces.
+/// See `setns(2)`, `unshare(2)` and `mount(2)`. After an error, the thread may already be in some
+/// of the new namespaces.
 pub fn enter_with_files(netns: &NetNs, files: &[(&Path, &str)]) -> io::Result<()> {
     match netns.enter() {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -30,11 +32,12 @@ pub fn enter_with_files(netns: &NetNs, files: &[(&Path, &str)]) -> io::Result<()
         result => result?,
     }
 
-    // The host's later unmounts must arrive here, or a shell would keep its file systems busy.
+    // Use slave propagation so that the host's later unmounts apply here too. Otherwise a
+    // long-running shell would keep those file systems busy.
     userns::unshare(Namespaces::MOUNT)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
 
-    // The contents are in a file system that is only mounted until they are bound.
+    // Stage the contents in a temporary tmpfs. The bind mounts keep it alive after it is detached.
     let staging = Path::new(STAGING_DIR);
     crate::mount::tmpfs(staging, MAX_BYTES)?;
     for (index, (path, content)) in files.iter().enumerate() {
@@ -63,7 +66,7 @@ nix::ioctl_none!(
     0x1
 );
 
-/// Every host has this directory, and no file of `/etc` is a link into it.
+/// Safe to cover briefly: it exists on every host, and none of the overlaid files is a symlink into it.
 const STAGING_DIR: &str = "/proc";
 const MAX_BYTES: u64 = 1 << 20;
 /// An unused argument of `mount(2)`.

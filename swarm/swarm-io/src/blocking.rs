@@ -6,8 +6,8 @@ use tokio::task::spawn_blocking;
 
 /// Runs `work` on tokio's pool of blocking threads and returns its result.
 ///
-/// A panic in `work` continues in the caller, as if it had called `work` directly. If the future is
-/// dropped, work that has started still runs to its end.
+/// A panic in `work` propagates to the caller, as if it had called `work` directly. If the future
+/// is dropped, work that has already started still runs to completion.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match spawn_blocking(work).await.map_err(|it| it.try_into_panic()) {
         Ok(result) => result,

@@ -5,7 +5,7 @@
 //! | `tokio::spawn` | [`TaskGroup`] | a detached task outlives its owner, and nobody notices its panic |
 //! | `block_in_place` | [`blocking`] | it panics in a `LocalSet` and in a current-thread runtime |
 //! | `std::fs` | [`files`] | a slow disk must not stall heartbeats, and a read error is not a missing file |
-//! | `sleep` in an endless loop | [`tick`], [`Pacer`] | each wake-up costs an idle node, and each single change a busy one |
+//! | `sleep` in an endless loop | [`tick`], [`Pacer`] | an idle node should wake up rarely, and a busy one should batch its changes |
 #![forbid(unsafe_code)]
 
 mod alarm;

@@ -7,10 +7,11 @@ use tokio::{
     sync::oneshot,
 };
 
-/// A runtime with one thread. Dropping it ends the thread and its tasks.
+/// A single-threaded tokio runtime on a dedicated thread. Dropping it stops the thread and its tasks.
 ///
-/// Tokio runs tasks in the order in which they wake up. A task that answers probes would therefore
-/// wait behind thousands of sessions, and its node would be declared dead just when it is busiest.
+/// Tokio runs tasks in the order in which they wake up. On a shared runtime, a task that answers
+/// probes would wait behind thousands of sessions, and its node would be declared dead just when it
+/// is busiest.
 ///
 /// ```
 /// # async fn example() -> std::io::Result<()> {
@@ -25,11 +26,11 @@ pub struct OwnThread {
 }
 
 impl OwnThread {
-    /// Starts the thread, in the network namespace of the calling one.
+    /// Starts the thread in the caller's network namespace.
     ///
     /// # Errors
     ///
-    /// The process can have no further thread or file descriptor.
+    /// Fails if the process has run out of threads or file descriptors.
     pub fn start(name: &str) -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let (handle_sender, handle) = std::sync::mpsc::channel();
@@ -60,7 +61,7 @@ impl OwnThread {
     ) -> T {
         match self.runtime.spawn(future).await {
             Ok(output) => output,
-            // It cannot have been cancelled, because the runtime lives as long as `self`.
+            // The task cannot have been cancelled, because the runtime lives as long as `self`.
             Err(error) => resume_unwind(error.into_panic()),
         }
     }

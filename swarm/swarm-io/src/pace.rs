@@ -1,4 +1,4 @@
-//! Keeps loops cheap: periodic ones share their wake-ups, and those that follow changes batch them.
+//! Keeps loops cheap: periodic loops share their wake-ups, and event-driven loops batch their work.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -20,8 +20,11 @@ pub async fn tick(period: Duration) {
     sleep_until(earliest + Duration::from_nanos(rest.try_into().unwrap_or_default())).await;
 }
 
-/// A token bucket for a loop that reacts to changes. The first few steps follow at once, so a single
-/// change is not delayed. If the changes do not end, each step handles all that have accumulated.
+/// A token bucket for a loop that reacts to changes.
+///
+/// The first few iterations run immediately, so an isolated change is not delayed. Under a steady
+/// stream of changes the loop slows down, and each iteration handles everything that has
+/// accumulated.
 ///
 /// ```
 /// # async fn example(mut changes: tokio::sync::watch::Receiver<u32>) {
@@ -36,23 +39,23 @@ pub async fn tick(period: Duration) {
 /// ```
 #[derive(Debug, Default)]
 pub struct Pacer {
-    /// When the bucket is full again.
+    /// When the bucket will be full again.
     refilled: Option<Instant>,
-    /// How late the last pause has ended.
+    /// How far recent pauses overran, which indicates CPU contention.
     lateness: Duration,
 }
 
-/// A pause that ends 10 ms late makes the next one 1 s longer.
+/// Overrunning a pause by 10 ms adds 1 s to the interval, up to its cap.
 const LATENESS_FACTOR: u32 = 100;
-/// So late is any timer.
+/// Timers fire up to this late even on an idle machine, so that much is not a sign of load.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(2);
 
 impl Pacer {
-    /// The number of steps that can follow each other without a pause.
+    /// The number of steps that can run back to back without a pause.
     pub const BURST: u32 = 8;
 
     /// Waits until the next step is allowed. In the long run, steps are `interval` apart, or up to
-    /// four times as far while the process has to wait for a processor. Cancel-safe.
+    /// four times that while the process is starved of CPU. Cancel-safe.
     pub async fn wait(&mut self, interval: Duration) {
         let interval = (interval + self.lateness * LATENESS_FACTOR).min(interval * 4);
         let now = Instant::now();
@@ -61,13 +64,14 @@ impl Pacer {
         let debt = refilled - now;
         let pause = debt.saturating_sub(interval * (Self::BURST - 1));
         if !pause.is_zero() {
-            // The debt may be from a longer interval.
+            // Cap the pause, because the debt may have built up under a longer interval.
             let end = now + pause.min(interval);
             sleep_until(end).await;
             self.lateness = (self.lateness / 2).max(end.elapsed().saturating_sub(TIMER_RESOLUTION));
         } else {
             self.lateness /= 2;
         }
+
         self.refilled = Some(refilled.min(now + interval * Self::BURST) + interval);
     }
 }

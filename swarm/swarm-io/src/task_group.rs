@@ -1,4 +1,4 @@
-//! Background tasks that end with their owner.
+//! Background tasks that cannot outlive their owner.
 
 use std::{
     any::Any,
@@ -63,7 +63,7 @@ impl TaskGroup {
         }))
     }
 
-    /// Returns a handle with which tasks can spawn further tasks.
+    /// Returns a handle that tasks can use to spawn more tasks.
     #[must_use]
     pub fn spawner(&self) -> Spawner {
         Spawner(Arc::downgrade(&self.0))
@@ -116,7 +116,7 @@ impl Drop for TaskGroup {
 }
 
 impl Spawner {
-    /// Runs a job that is expected to end. `name` identifies it if it panics.
+    /// Runs a job that is expected to finish. `name` identifies it if it panics.
     ///
     /// If the group has stopped, the future is dropped and the task's result is `None`.
     pub fn spawn<T: Send + 'static>(
@@ -211,6 +211,7 @@ impl Shared {
         };
 
         let abort = self.tasks().as_mut().map(|tasks| {
+            // Reap finished tasks, which a `JoinSet` keeps until they are joined.
             while tasks.try_join_next().is_some() {}
             tasks.spawn_on(task, &self.runtime)
         });

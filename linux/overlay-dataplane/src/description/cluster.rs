@@ -4,10 +4,10 @@ use super::{
     Endpoint, Host, HostId, Network, NetworkId, PortKey, Service, ServiceId, Workload, WorkloadId,
 };
 
-/// Everything that a data plane knows, as one value for [`DataPlane::replace`](crate::DataPlane::replace).
+/// The complete desired state as a single value, for [`DataPlane::replace`](crate::DataPlane::replace).
 ///
-/// All fields except [`workloads`](Self::workloads) can be the same on every host, so a control plane
-/// can build them once and send them around with the feature `serde`.
+/// All fields except [`workloads`](Self::workloads) can be the same on every host, so a control
+/// plane can build them once and distribute them using the `serde` feature.
 ///
 /// ```
 /// use overlay_dataplane::{Description, Endpoint, Host, Interface, Network, Vni};
@@ -40,8 +40,9 @@ pub struct Description {
     pub endpoints: BTreeMap<WorkloadId, Vec<Endpoint>>,
     /// The workloads of this host.
     ///
-    /// They contain open namespaces, which mean nothing to another host or process, so `serde` skips
-    /// this field. Fill it in before you call `replace`, or the workloads are disconnected.
+    /// Workloads hold open namespace handles, which mean nothing to another process, so `serde`
+    /// skips this field. Fill it in before calling `replace`, or the workloads will be
+    /// disconnected.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub workloads: BTreeMap<WorkloadId, Workload>,
 }

@@ -1,4 +1,4 @@
-//! The settings that stay the same while a data plane runs.
+//! Settings that are fixed for the lifetime of a data plane.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -21,13 +21,13 @@ use crate::HostId;
 pub struct Config {
     /// The id of this host.
     pub host: HostId,
-    /// The source address of this host's tunnels. One of its interfaces must have it. Behind 1:1
-    /// NAT it is the private address, and [`Host::vtep`](crate::Host::vtep) the public one.
+    /// The source address of this host's tunnels, which must be assigned to a local interface.
+    /// Behind 1:1 NAT, this is the private address and [`Host::vtep`](crate::Host::vtep) is the
+    /// public one.
     pub addr: IpAddr,
-    /// The directory for the file `session`, which prevents that a nonce of an encrypted network is
-    /// used twice, for the last path MTU, and for the mounts that keep virtual machines
-    /// connected. Use the same one after a restart. It is created if it
-    /// does not exist.
+    /// Where to keep state across restarts: the `session` file that prevents nonce reuse in
+    /// encrypted networks, the last known path MTU, and the mounts that keep virtual machines
+    /// connected. The directory is created if necessary. Always use the same one.
     pub state_dir: PathBuf,
     /// The address and subnet of the gateway bridge, through which workloads reach other networks.
     /// `None`, the default, selects a free subnet: see [`gateway_network`].
@@ -37,29 +37,34 @@ pub struct Config {
     /// The DNS servers for names outside of the cluster. `None`, the default, means those in the
     /// host's `/etc/resolv.conf`.
     pub dns_servers: Option<Vec<IpAddr>>,
-    /// The time between two comparisons with the kernel. 5 s. Most changes by other programs are
-    /// repaired earlier, because the kernel announces them. With more than 16 namespaces, the
-    /// host is read only after an announced change, or after at most 2 minutes. What the kernel
-    /// does not announce in a workload's namespace (most sysctls, permanent neighbours and
-    /// `gso_max_size`) is then compared with every second to twelfth reading.
+    /// How often to check the kernel for drift. Defaults to 5 s.
+    ///
+    /// Most changes made by other software are repaired sooner, because the kernel sends a
+    /// notification. With more than 16 namespaces, the host's configuration is read back only after
+    /// a notification, or every 2 minutes at the latest. Settings in a workload's namespace that
+    /// produce no notification (most sysctls, permanent neighbours and `gso_max_size`) are then
+    /// checked on every second to twelfth such read.
     pub check_interval: Duration,
-    /// Whether the kernel stays unchanged until [`resume`](crate::DataPlane::resume) is called.
-    /// False: the first update is applied. Set it if, after a restart, you learn the state in
-    /// several steps. Otherwise workloads would lose what you have not described yet.
-    /// DNS and the networks in user space wait, too; see [`serve`](crate::DataPlane::serve).
+    /// Whether to leave the kernel untouched until [`resume`](crate::DataPlane::resume) is called.
+    /// Defaults to `false`.
+    ///
+    /// Set this if you rebuild the description in several steps after a restart, because the first
+    /// update would otherwise remove whatever you have not described yet. DNS and user-space
+    /// networks are paused too; see [`serve`](crate::DataPlane::serve).
     pub is_paused: bool,
-    /// How long the sockets of DNS and of the networks in user space stay open after this data plane
-    /// has ended, also by a crash. Queries and packets wait in them for the next one.
+    /// How long to keep the DNS and user-space network sockets open after this data plane stops or
+    /// crashes. Queries and packets queue up in them until the next data plane takes over.
     ///
-    /// A child process holds them: `/bin/sh`, which then runs `sleep`. With `None`, the default,
-    /// there is no such process; queries are refused, and packets are lost.
+    /// The sockets are held by a child process (`/bin/sh`, then `sleep`). With the default, `None`,
+    /// there is no such process, so queries are refused and packets are lost during a restart.
     pub socket_hold_time: Option<Duration>,
-    /// Whether encryption may start with this host's clock if `state_dir` is empty. True.
+    /// Whether the first nonce session may be based on the local clock when `state_dir` is empty.
+    /// Defaults to `true`.
     ///
-    /// Other hosts accept only sessions that are newer than the last one, and sessions follow the
-    /// clock. So a clock that is far ahead once would lock out a later installation on this host.
-    /// If it is false, encrypted networks wait for
-    /// [`set_cluster_time`](crate::DataPlane::set_cluster_time).
+    /// Sessions are derived from the time, and peers only accept one that is newer than the last. A
+    /// clock that was once far ahead would therefore lock this host out after a reinstall. When
+    /// this is `false`, encrypted networks wait for
+    /// [`set_cluster_time`](crate::DataPlane::set_cluster_time) instead.
     pub trusts_clock: bool,
 }
 

@@ -3,10 +3,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::{MacAddr, Phase};
 use crate::{HostId, NetworkId, ServiceId};
 
-/// A workload of any host in one network. Describe those of this host, too.
+/// A workload's presence in one network. Both local and remote workloads need endpoints.
 ///
-/// An endpoint makes the workload reachable from other hosts, and gives it its names and its place
-/// in a service.
+/// An endpoint makes the workload reachable from other hosts, and defines its DNS names and service
+/// membership.
 ///
 /// ```
 /// use overlay_dataplane::{Endpoint, Interface, Phase};
@@ -24,7 +24,7 @@ pub struct Endpoint {
     pub host: HostId,
     /// The network, and the workload's addresses in it.
     pub interface: Interface,
-    /// The service that it is a member of.
+    /// The service that the workload belongs to.
     pub service: Option<ServiceId>,
     /// Leaves the endpoint out of its service's DNS names and load balancers. It keeps its own names,
     /// and access policies still treat it as a member.
@@ -33,14 +33,15 @@ pub struct Endpoint {
     /// Its own DNS name; `None` means the workload's id. A name of the form `SERVICE.N.TEXT` is
     /// also found as `N.SERVICE`.
     pub name: Option<String>,
-    /// Further DNS names, which it can share with other endpoints.
+    /// Additional DNS names, which may be shared with other endpoints.
     #[cfg_attr(feature = "serde", serde(default))]
     pub aliases: Vec<String>,
-    /// DNS names that count only if no service, alias or endpoint has them, such as its host name.
+    /// Fallback DNS names, such as the workload's hostname. They are used only if no service, alias
+    /// or endpoint has the same name.
     #[cfg_attr(feature = "serde", serde(default))]
     pub hostnames: Vec<String>,
-    /// Whether it is found by name and gets new connections of its service. It may change in any
-    /// direction. Its own addresses are reachable in all phases.
+    /// Controls whether the endpoint appears in DNS and receives new connections to its service.
+    /// Any transition is allowed, and the endpoint's own addresses are reachable in every phase.
     pub phase: Phase,
 }
 
@@ -81,7 +82,7 @@ impl Endpoint {
         }
     }
 
-    /// Makes it a member of a service.
+    /// Makes the endpoint a member of a service.
     #[must_use]
     pub fn member_of(mut self, service: impl Into<ServiceId>) -> Self {
         self.service = Some(service.into());
@@ -90,7 +91,8 @@ impl Endpoint {
 }
 
 impl Interface {
-    /// An interface with one address. Its MAC address is 02:42 and the last four bytes of that.
+    /// Creates an interface with one address. The MAC address is `02:42` followed by the last four
+    /// bytes of `addr`.
     #[must_use]
     pub fn new(network: impl Into<NetworkId>, addr: IpAddr) -> Self {
         let last_bytes = match addr {

@@ -15,39 +15,39 @@ use std::{
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Host {
-    /// The address to which other hosts send its VXLAN packets, and from which they receive them.
-    /// It is the host's [`Config::addr`](crate::Config::addr), or the public address behind 1:1
-    /// NAT.
+    /// The host's tunnel address as other hosts see it: its [`Config::addr`](crate::Config::addr),
+    /// or its public address if it is behind 1:1 NAT.
     pub vtep: IpAddr,
-    /// The address of its control plane, if that is another one. Workloads reach the
-    /// [control ports](crate::State::set_control_ports) at neither address.
+    /// The host's control plane address, if it differs from `vtep`. Workloads are blocked from the
+    /// [control ports](crate::State::set_control_ports) on both.
     pub control_addr: Option<IpAddr>,
-    /// Its own address in the [ingress network](crate::NetworkKind::Ingress). A host without one
-    /// is not a part of the routing mesh.
+    /// The host's address in the [ingress network](crate::NetworkKind::Ingress). A host without one
+    /// does not take part in the routing mesh.
     pub ingress_addr: Option<Ipv4Addr>,
-    /// Whether it has failed for good. Established connections to its workloads are then reset,
-    /// instead of waiting for their timeout.
+    /// Whether the host has definitely failed. Established connections to its workloads are then
+    /// reset rather than left to time out.
     #[cfg_attr(feature = "serde", serde(default))]
     pub is_down: bool,
-    /// What its data plane says about itself.
+    /// The profile reported by the host's own data plane.
     #[cfg_attr(feature = "serde", serde(default))]
     pub profile: HostProfile,
 }
 
-/// What a data plane has found out about its host: [`Report::profile`](crate::Report::profile).
+/// What a data plane has detected about its host; see [`Report::profile`](crate::Report::profile).
 ///
-/// Send it to the other hosts, and put it into their [`Host::profile`]. With the default value,
-/// published ports work over IPv4 only, and the control ports are closed to workloads only at
-/// [`Host::vtep`] and [`Host::control_addr`]. A false value affects nothing but these two things and
+/// Distribute it to the other hosts as [`Host::profile`]. With the default profile, published ports
+/// work over IPv4 only, and workloads are blocked from the control ports only at [`Host::vtep`] and
+/// [`Host::control_addr`]. An incorrect profile affects only those two things and
 /// [echoes](crate::DataPlane::echo).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HostProfile {
-    /// Whether it accepts IPv6 over the ingress network.
+    /// Whether the host accepts IPv6 over the ingress network.
     pub(crate) ipv6: bool,
-    /// Whether clients can reach it over IPv6.
+    /// Whether clients can reach the host over IPv6.
     pub(crate) has_ipv6_address: bool,
-    /// Whether it may forward the ingress network in user space, and then returns no echoes.
+    /// Whether the host may be forwarding the ingress network in user space, where echoes go
+    /// unanswered.
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) lacks_kernel_vxlan: bool,
     /// The addresses of its external interfaces, up to [`Self::MAX_ADDRESSES`].
@@ -79,7 +79,7 @@ impl Host {
         }
     }
 
-    /// Sets its address in the ingress network.
+    /// Sets the host's address in the ingress network.
     #[must_use]
     pub const fn with_ingress_addr(mut self, addr: Ipv4Addr) -> Self {
         self.ingress_addr = Some(addr);

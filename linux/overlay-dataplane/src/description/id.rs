@@ -1,4 +1,4 @@
-//! The ids of the described objects. The caller chooses them; any text is valid.
+//! Object ids, which are arbitrary strings chosen by the caller.
 
 use std::{borrow::Borrow, fmt, sync::Arc};
 
@@ -6,12 +6,12 @@ macro_rules! id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         ///
-        /// Any text is valid. Clones share it.
+        /// Any string is valid, and cloning is cheap.
         #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// The text of the id.
+            /// Returns the id as a string slice.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -80,8 +80,8 @@ id! {
 }
 
 id! {
-    /// The id of a workload. It is unique in the cluster, and the same in its
-    /// [`Workload`](crate::Workload) and its [`Endpoint`](crate::Endpoint)s.
+    /// The cluster-wide id of a workload, shared by its [`Workload`](crate::Workload) and its
+    /// [`Endpoint`](crate::Endpoint)s.
     WorkloadId
 }
 

@@ -5,8 +5,8 @@ use overlay_core::seal::{Algorithm, KeyError, KeyId, SealKey};
 /// The keys of an encrypted network. `Debug` does not show them, but `serde` writes them in plain
 /// text.
 ///
-/// To replace a key without losing packets, take three steps, each on all hosts before the next
-/// one: accept the new key, send with it, forget the old key.
+/// To rotate a key without losing packets, first accept the new key, then send with it, and finally
+/// drop the old one. Complete each step on all hosts before starting the next.
 ///
 /// ```
 /// use overlay_dataplane::{Algorithm, Keyring};
@@ -32,7 +32,7 @@ impl Keyring {
     ///
     /// # Errors
     ///
-    /// The key does not have [`Algorithm::key_len`] bytes.
+    /// Fails if the key is not [`Algorithm::key_len`] bytes long.
     pub fn new(algorithm: Algorithm, id: u16, key: &[u8]) -> Result<Self, KeyError> {
         let empty = Self {
             algorithm,
@@ -42,11 +42,11 @@ impl Keyring {
         empty.accept(id, key)
     }
 
-    /// Adds a key that decrypts. It replaces a key with the same id.
+    /// Adds a key for decrypting incoming packets, replacing any key with the same id.
     ///
     /// # Errors
     ///
-    /// The key does not have [`Algorithm::key_len`] bytes.
+    /// Fails if the key is not [`Algorithm::key_len`] bytes long.
     pub fn accept(mut self, id: u16, key: &[u8]) -> Result<Self, KeyError> {
         SealKey::new(self.algorithm, key)?;
         self.keys.insert(id, key.to_vec());

@@ -1,4 +1,4 @@
-//! The values with which a caller describes the cluster. They are plain data.
+//! The plain data types that callers use to describe the cluster.
 
 mod cluster;
 mod config;

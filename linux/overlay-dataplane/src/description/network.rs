@@ -18,24 +18,25 @@ use super::Keyring;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Network {
-    /// The VNI of its VXLAN packets. No two networks may have the same.
+    /// The VXLAN network identifier, which must be unique among networks.
     pub vni: Vni,
-    /// Its IPv4 and IPv6 subnets. An interface gets the prefix length of the subnet that contains
-    /// its address. A subnet may grow while the network is in use.
+    /// The IPv4 and IPv6 subnets. An interface takes its prefix length from the subnet that
+    /// contains its address. A subnet may be enlarged while the network is in use.
     pub subnets: Vec<IpNet>,
-    /// The name for DNS: `web` is also found as `web.NAME`. `None` means the network's id.
+    /// The network's DNS suffix, so that `web` also resolves as `web.NAME`. Defaults to the
+    /// network's id.
     pub name: Option<String>,
     /// What the network is for.
     #[cfg_attr(feature = "serde", serde(default))]
     pub kind: NetworkKind,
-    /// The keys, if it is encrypted. Its packets are then forwarded by this process, so they stop
-    /// while no data plane runs. It never sends or accepts a packet without encryption.
+    /// The keys, if the network is encrypted. Encrypted traffic is forwarded by this process, so it
+    /// stops while no data plane is running. There is never a fallback to plaintext.
     pub keys: Option<Keyring>,
-    /// Who forwards its packets if it is not encrypted.
+    /// Where packets are forwarded if the network is not encrypted.
     #[cfg_attr(feature = "serde", serde(default))]
     pub forwarding: Forwarding,
-    /// An upper limit for the MTU of the path between the hosts in bytes. The hosts measure that
-    /// MTU, so it is rarely needed.
+    /// An upper limit, in bytes, on the path MTU between hosts. Rarely needed, because the hosts
+    /// discover the path MTU automatically.
     pub path_mtu: Option<u16>,
 }
 
@@ -44,29 +45,31 @@ pub struct Network {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum NetworkKind {
-    /// Its workloads reach each other, and other networks through the gateway bridge.
+    /// Workloads can reach each other and, through the gateway bridge, the outside world.
     #[default]
     Normal,
-    /// A workload that has only networks of this kind reaches nothing outside of them.
+    /// No outside access: a workload that is only in internal networks cannot reach anything beyond
+    /// them.
     Internal,
-    /// It carries the connections of published ports between the hosts. There is at most one. Each
-    /// host needs an [address](super::Host::ingress_addr) in its first IPv4 subnet, and so does
-    /// each workload of a service with published ports. Workloads get no device for it. That subnet
-    /// is at most a /8.
+    /// Carries connections to published ports between hosts. There can be at most one.
+    ///
+    /// Every host needs an [address](super::Host::ingress_addr) in the first IPv4 subnet, which
+    /// must be no larger than a /8. So does every workload of a service with published ports,
+    /// although workloads have no device in this network.
     Ingress,
 }
 
-/// Who forwards the packets of a [`Network`].
+/// Where a [`Network`]'s packets are forwarded.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum Forwarding {
-    /// The kernel if it supports VXLAN, and otherwise this process.
+    /// In the kernel if it supports VXLAN, otherwise in user space.
     #[default]
     Auto,
-    /// A VXLAN device of the kernel. Packets flow also while no data plane runs.
+    /// By a kernel VXLAN device, so traffic flows even while no data plane is running.
     Kernel,
-    /// A thread of this process.
+    /// By a thread in this process.
     UserSpace,
 }
 

@@ -8,8 +8,9 @@ use ipnet::IpNet;
 use super::{AccessPolicy, NamedPort, Protocol, PublishedPort, ServicePolicy};
 use crate::NetworkId;
 
-/// A group of workloads with one name. Its members are the [`Endpoint`](super::Endpoint)s that name
-/// it. Its name, VIPs and ports exist while it has a member that is not
+/// A named group of workloads, made up of the [`Endpoint`](super::Endpoint)s that refer to it.
+///
+/// The service's name, VIPs and ports are active as long as it has a member that is not
 /// [`Gone`](super::Phase::Gone).
 ///
 /// ```
@@ -24,17 +25,17 @@ use crate::NetworkId;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Service {
-    /// Its DNS name. `tasks.NAME` resolves to the addresses of its ready members.
+    /// The DNS name. `tasks.NAME` resolves to the addresses of the ready members.
     pub name: String,
-    /// Its virtual IPs in each network. Connections to one go to a ready member, and are refused if
-    /// there is none. In a network without a VIP, the name resolves to the members.
+    /// The virtual IPs in each network. Connections to a VIP go to a ready member, or are refused
+    /// if there is none. In a network without a VIP, the name resolves directly to the members.
     #[cfg_attr(feature = "serde", serde(default))]
     pub vips: BTreeMap<NetworkId, Vec<IpAddr>>,
-    /// Further DNS names in each network.
+    /// Additional DNS names in each network.
     #[cfg_attr(feature = "serde", serde(default))]
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
-    /// The application that it belongs to. If services of several stacks have the same alias, a
-    /// workload finds the one of its own stack.
+    /// The application that the service belongs to. If services in several stacks share an alias, a
+    /// workload resolves it to the service in its own stack.
     pub stack: Option<String>,
     /// Ports that are open on every host. They are served by the members in the
     /// [ingress network](super::NetworkKind::Ingress), which see the client's own address.

@@ -7,19 +7,19 @@ use std::{
 use super::{AccessPolicy, Interface, LinkName, NetNs, PortKey, PublishOn, PublishedPort};
 use crate::{NetworkId, ServiceId};
 
-/// A program in a network namespace of this host, such as a container, or a
-/// [virtual machine](Self::tap).
+/// Something on this host that is connected to overlay networks: a network namespace, such as a
+/// container's, or a [virtual machine](Self::tap).
 ///
-/// It gets the devices `eth0`, `eth1`, … for its networks, one more on the gateway bridge with the
-/// default route, the VIPs of its networks, and a DNS server at
+/// A workload is given one device per network (`eth0`, `eth1`, …) and one on the gateway bridge,
+/// which carries the default route. It can use the VIPs of its networks and a DNS server at
 /// [`dns::SERVER_ADDR`](crate::dns::SERVER_ADDR). Other workloads find it through its
 /// [`Endpoint`](super::Endpoint)s.
 ///
-/// Several workloads may share a namespace, and come and go while it runs. They need different
-/// networks and [`interface_names`](Self::interface_names). They share the device on the gateway
-/// bridge, and the names and VIPs of all their networks. Each has its own service and ports. The
-/// one whose interface has the lowest name comes first in DNS lookups, and is the source of
-/// connections to other networks. Internal workloads come after all others.
+/// Several workloads may share a namespace, and can be added and removed while it is in use,
+/// provided their networks and [`interface_names`](Self::interface_names) differ. They share the
+/// gateway device and the names and VIPs of all their networks, but each has its own service and
+/// ports. The workload whose interface name sorts first takes precedence in DNS lookups and
+/// supplies the source address of outbound connections; internal workloads always sort last.
 ///
 /// ```no_run
 /// use overlay_dataplane::{Interface, NetNs, Workload};
@@ -31,37 +31,38 @@ use crate::{NetworkId, ServiceId};
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Workload {
-    /// What is connected to the networks.
+    /// The namespace or TAP device to connect.
     pub kind: WorkloadKind,
-    /// Its networks, in the order of its devices. As in Docker, DNS lookups try them in the order of
-    /// their [names](crate::Network::name), and internal networks last.
+    /// The workload's networks, in device order. As in Docker, DNS lookups search the networks in
+    /// order of their [names](crate::Network::name), with internal networks last.
     pub interfaces: Vec<Interface>,
-    /// The name of its device in each network. Without an entry it is `eth0`, `eth1`, … by the
-    /// position in `interfaces`. The ingress network has no device, and does not count.
+    /// The device name for each network. Defaults to `eth0`, `eth1`, … by position in `interfaces`,
+    /// skipping the ingress network, which has no device.
     pub interface_names: BTreeMap<NetworkId, LinkName>,
-    /// The name of its device on the gateway bridge. `None` means the `ethN` after its last
-    /// interface. If the namespace already has that device, it keeps its name.
+    /// The name of the device on the gateway bridge. Defaults to the next `ethN` after the last
+    /// interface. A gateway device that already exists in the namespace is not renamed.
     pub gateway_interface_name: Option<LinkName>,
-    /// The address of its DNS server, in 127.0.0.0/8. 127.0.0.11 by default. Workloads
-    /// of one namespace that have the same address share a server.
+    /// The address of the workload's DNS server, within 127.0.0.0/8. Defaults to 127.0.0.11.
+    /// Workloads with the same namespace and address share one server.
     pub dns_addr: Ipv4Addr,
-    /// The service that it belongs to. Its DNS queries prefer the names of that service's stack.
+    /// The service that the workload belongs to. Its DNS queries prefer names from that service's
+    /// stack.
     pub service: Option<ServiceId>,
-    /// Ports that are open on this host only, and are served by this workload. Workloads of one
-    /// namespace may [share](Self::can_share_port) a port. It is served by the one that comes first
-    /// in DNS lookups, and stays open until the last one is removed.
+    /// Ports that this workload publishes on this host only. Workloads in one namespace may
+    /// [share](Self::can_share_port) a port, which is then served by the one that takes precedence
+    /// in DNS lookups and stays open until the last one is removed.
     pub host_ports: Vec<PublishedPort>,
-    /// Whether the workload's runtime holds sockets at `host_ports`, as Podman does. Then the data
-    /// plane opens none to reserve them, and takes the ports although a program listens there.
+    /// Whether the workload's runtime binds `host_ports` itself, as Podman does. If so, the data
+    /// plane neither reserves the ports nor treats the runtime's sockets as a conflict.
     pub runtime_holds_ports: bool,
-    /// Where each of `host_ports` is open. Without an entry it is open at all addresses.
+    /// Where each of the `host_ports` is exposed. Ports without an entry are open on all addresses.
     pub publish_on: BTreeMap<PortKey, PublishOn>,
-    /// Its DNS servers for names outside of the cluster. If the list is empty, it uses those of
-    /// the [`Config`](crate::Config::dns_servers).
+    /// Upstream DNS servers for names outside the cluster. If empty, the servers from the
+    /// [`Config`](crate::Config::dns_servers) are used.
     ///
     /// A server can be anywhere the workload has a route to, including its own networks. If the
-    /// workload is itself one of them, it skips all those in its networks, so that the queries which
-    /// it forwards do not come back.
+    /// workload is itself on the list, all servers in its networks are skipped to avoid a
+    /// forwarding loop.
     pub dns_servers: Vec<IpAddr>,
     /// The DNS servers of other networks that its namespace is in, such as a container engine's
     /// bridge. They are asked from inside the namespace for every name that the cluster does not
@@ -69,28 +70,29 @@ pub struct Workload {
     /// [`dns_addr`](Self::dns_addr), as Docker's is. The workload's own queries to them are redirected
     /// to our server, so their order in its `resolv.conf` does not matter.
     pub namespace_dns_servers: Vec<IpAddr>,
-    /// Whether it may send only from its own addresses. True for a virtual machine, false for a
-    /// namespace.
+    /// Whether the workload may send only from its own addresses. Defaults to `true` for a virtual
+    /// machine and `false` for a namespace.
     ///
     /// No workload can use an address of another endpoint in its network. One that is not guarded
     /// may use any other address, as a router or the holder of a floating address must. Both checks
     /// run outside the workload's namespace, so `CAP_NET_ADMIN` does not get around them.
     pub is_guarded: bool,
-    /// What the host's processes reach through it. It must be the default for a virtual machine.
+    /// What host processes can reach through this workload. A virtual machine must keep the default.
     pub host_access: HostAccess,
 
-    /// Its policy, if it is not [that of its service](super::Service::access). Set it also if the
-    /// workload must stay protected after its service is removed.
+    /// An access policy that overrides [the service's](super::Service::access). Also set this if
+    /// the workload must stay protected after its service is removed.
     ///
-    /// Workloads of one namespace share their way out, so the `allow_to` of each limits all. A virtual
-    /// machine with `allow_from` receives no multicast, broadcast or link-local traffic.
+    /// Workloads in one namespace share their outbound path, so each one's `allow_to` restricts
+    /// them all. A virtual machine with `allow_from` receives no multicast, broadcast or link-local
+    /// traffic.
     pub access: Option<AccessPolicy>,
 }
 
-/// What the processes of the host reach through a [`Workload`].
+/// What processes on the host can reach through a [`Workload`].
 ///
-/// They connect from the address of the gateway bridge. Nothing is opened to other machines, to
-/// containers of the host's engine or to other workloads. The host gets IPv6 routes only if it
+/// Their connections come from the gateway bridge's address. Nothing is exposed to other machines,
+/// to the host's own containers or to other workloads. IPv6 routes are added only if the host
 /// serves published ports over IPv6.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
@@ -98,15 +100,15 @@ pub enum HostAccess {
     /// Only the workload, at its address on the gateway bridge.
     #[default]
     GatewayOnly,
-    /// The workload, also at its addresses in networks that are not internal. An address is left out
-    /// if the host already has a route to it other than its default route.
+    /// The workload, including its addresses in non-internal networks. An address is skipped if the
+    /// host already has a route to it other than the default route.
     Addresses,
-    /// All workloads and VIPs of its networks, on any host. Give it an otherwise empty namespace,
-    /// which becomes a router with SNAT to the workload's addresses.
+    /// Every workload and VIP in the workload's networks, on any host. Use an otherwise empty
+    /// namespace, which becomes a router that SNATs to the workload's addresses.
     ///
-    /// Port 53 of its IPv4 address answers the host's queries for the names of all such networks, and
-    /// forwards nothing. A subnet that overlaps with a route of the host is left out, and reported
-    /// as a failure of the workload.
+    /// The host can resolve names in all such networks at port 53 of the router's IPv4 address;
+    /// other queries are not forwarded. A subnet that overlaps one of the host's routes is skipped
+    /// and reported as a failure of the workload.
     Networks,
 }
 
@@ -125,15 +127,16 @@ pub enum WorkloadKind {
     },
 }
 
-/// What a workload has got from the data plane. See [`DataPlane::settings`](crate::DataPlane::settings).
+/// The network settings assigned to a workload. See
+/// [`DataPlane::settings`](crate::DataPlane::settings).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct WorkloadSettings {
-    /// The MTU of its first overlay interface in bytes; without one, that of the gateway bridge.
+    /// The MTU of the first overlay interface in bytes, or the gateway bridge's if there is none.
     pub mtu: u16,
-    /// The next hops of its default routes, IPv4 first. Empty if it has no way out. A virtual
-    /// machine always has them, because it reaches its DNS server through them.
+    /// The next hops of the default routes, IPv4 first. Empty for a workload without outside
+    /// access, except for virtual machines, which need a gateway to reach their DNS server.
     pub gateways: Vec<IpAddr>,
     /// The address of its DNS server.
     pub dns_server: IpAddr,
@@ -142,7 +145,7 @@ pub struct WorkloadSettings {
 impl Workload {
     pub(crate) const DEFAULT_DNS_ADDR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
-    /// A workload with these interfaces.
+    /// Describes a workload in a network namespace.
     #[must_use]
     pub fn new(
         netns: impl Into<Arc<NetNs>>,
@@ -151,18 +154,17 @@ impl Workload {
         Self::of_kind(WorkloadKind::Namespace(netns.into()), interfaces)
     }
 
-    /// A virtual machine behind a TAP device. It has one interface with an IPv4 address, and may
-    /// have a second one in the ingress network.
+    /// Describes a virtual machine behind a TAP device. It must have one interface with an IPv4
+    /// address, and may have a second in the ingress network.
     ///
-    /// Configure the guest with the MAC address and the addresses of its interface, the prefix
-    /// lengths of their subnets, and its [`settings`](crate::DataPlane::settings). The monitor may
-    /// open the device before or after it is attached. The names of devices and
-    /// [`dns_addr`](Self::dns_addr) are not visible to the guest.
+    /// Configure the guest statically with the interface's MAC and IP addresses, the prefix lengths
+    /// of their subnets, and its [`settings`](crate::DataPlane::settings). The VMM may open the
+    /// device before or after it is attached. Device names and [`dns_addr`](Self::dns_addr) are not
+    /// visible to the guest.
     ///
-    /// The data plane sets the device up, and sets it down again when the workload is removed,
-    /// unless it was up before. While it is attached, the host's programs receive nothing through
-    /// it. Traffic continues while no data plane runs, as long as the mount namespace of this
-    /// process exists.
+    /// The data plane brings the device up, and restores its previous state when the workload is
+    /// removed. While it is attached, host processes receive nothing through it. Traffic keeps
+    /// flowing when no data plane is running, as long as this process's mount namespace exists.
     ///
     /// ```
     /// use overlay_dataplane::{Interface, Workload};
@@ -181,11 +183,12 @@ impl Workload {
         )
     }
 
-    /// Like [`tap`](Self::tap), for a device in another network namespace, such as the one that
-    /// Firecracker's jailer gets with `--netns`.
+    /// Like [`tap`](Self::tap), but for a device in another network namespace, such as the one
+    /// passed to Firecracker's jailer with `--netns`.
     ///
-    /// The device stays there, and that namespace needs no other connection. Its programs receive no
-    /// IP packets from the guest. The data plane keeps it alive until the workload is removed.
+    /// The device is not moved, and the namespace needs no other connectivity. Processes in it
+    /// receive no IP packets from the guest. The data plane keeps the namespace alive until the
+    /// workload is removed.
     #[must_use]
     pub fn tap_in(
         netns: impl Into<Arc<NetNs>>,
@@ -196,7 +199,7 @@ impl Workload {
         Self::of_kind(WorkloadKind::Tap { device, netns }, interfaces)
     }
 
-    /// Its namespace; `None` for a virtual machine.
+    /// Returns the workload's namespace, or `None` for a virtual machine.
     #[must_use]
     pub const fn netns(&self) -> Option<&Arc<NetNs>> {
         match &self.kind {
@@ -205,8 +208,8 @@ impl Workload {
         }
     }
 
-    /// Whether a workload in `netns` may have a host port that this one has, too. That requires the
-    /// same namespace, target port and addresses.
+    /// Whether a workload in `netns` may share one of this workload's host ports. Both must have
+    /// the same namespace, target port and addresses.
     #[must_use]
     pub fn can_share_port(
         &self,

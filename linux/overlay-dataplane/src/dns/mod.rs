@@ -1,15 +1,15 @@
-//! The DNS server that each workload has in its network namespace.
+//! The embedded DNS server in each workload's network namespace.
 //!
-//! It answers the names of services and workloads in the workload's networks, from the same
-//! endpoints that the load balancer uses ([the names](overlay_lb::swarm::dns)). It forwards other
-//! names to the upstream servers, several at a time, and returns the first usable answer. Names of
-//! the cluster are never forwarded, and the queries of internal workloads never leave their networks.
+//! The server resolves the [names](overlay_lb::swarm::dns) of services and workloads in the
+//! workload's networks, using the same endpoints as the load balancer. Other queries are raced
+//! across the upstream servers, and the first usable response wins. Cluster names are never
+//! forwarded, and queries from internal workloads never leave their networks.
 //!
 //! A namespace can also be in networks of a container engine, which has its own DNS server for them.
 //! That server is then asked first for every name that the cluster does not have.
 //!
-//! It listens on another port than 53, so that a program of the workload can listen at
-//! `0.0.0.0:53`. DNAT rules change the port.
+//! The server does not bind port 53, so that the workload remains free to listen on `0.0.0.0:53`.
+//! DNAT rules redirect queries to the real port.
 
 mod host;
 mod origin;
@@ -43,11 +43,11 @@ use self::{
 };
 use crate::{Config, NetNs, Workload};
 
-/// The default address of the DNS server inside of each workload. It is the same as Docker's.
+/// The default address of the DNS server inside each workload, the same as in Docker.
 pub const SERVER_ADDR: Ipv4Addr = Workload::DEFAULT_DNS_ADDR;
 
-/// The port of the server's sockets. DNAT rules send the queries for port 53 there. IANA has
-/// reserved it, so other programs do not listen on it.
+/// The port that the server really listens on; DNAT rules redirect port 53 to it. IANA lists it as
+/// reserved, so it is unlikely to clash with an application.
 pub const SERVER_PORT: u16 = 1011;
 
 const DNS_PORT: u16 = 53;
@@ -64,7 +64,7 @@ pub(crate) struct ServerId {
     pub(crate) addr: Ipv4Addr,
 }
 
-/// A workload, as its DNS server needs to know it.
+/// What a DNS server needs to know about the workload that it serves.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct DnsClient {
     pub(crate) netns: Arc<NetNs>,
@@ -72,7 +72,8 @@ pub(crate) struct DnsClient {
     pub(crate) upstream_servers: Option<Vec<Upstream>>,
     /// The servers of its namespace's other networks.
     pub(crate) namespace_servers: Vec<IpAddr>,
-    /// Its addresses and VIPs. If the host uses it as a resolver, it must not get its own queries.
+    /// The workload's addresses and VIPs. If the host uses this workload as its resolver,
+    /// forwarding to them would loop.
     pub(crate) own_addresses: Vec<IpAddr>,
 }
 
@@ -93,8 +94,8 @@ struct RunningServer {
 }
 
 impl ServerId {
-    /// The name under which the keeper has one of its sockets. That keeps the namespace alive, so no
-    /// other one gets the inode.
+    /// The name under which the keeper holds one of this server's sockets. The inode is a safe key
+    /// because a held socket keeps its namespace alive, so the number cannot be reused.
     fn socket_name(self, kind: &str) -> String {
         format!("dns {kind} {} {}", self.namespace, self.addr)
     }

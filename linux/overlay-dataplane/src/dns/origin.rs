@@ -1,4 +1,4 @@
-//! In which network namespace the socket for an upstream server is opened.
+//! Chooses the network namespace from which to contact an upstream server.
 
 use std::{
     io,
@@ -22,15 +22,16 @@ pub(crate) struct Upstream {
     origin: Origin,
 }
 
-/// From where a server is asked.
+/// Where queries to an upstream server are sent from.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Origin {
     /// From the host's namespace.
     Host,
     /// From the workload's namespace, with this source address if it is given.
     Namespace(Option<IpAddr>),
-    /// From the workload's namespace if that has a way of its own to the server, such as a VPN. From
-    /// the host if the route leads there anyway, through this interface on the gateway bridge.
+    /// From the workload's namespace if it has its own route to the server, such as a VPN. If the
+    /// route uses this gateway interface, the query would pass through the host anyway and is sent
+    /// from there.
     ByRoute(LinkName),
 }
 
@@ -40,8 +41,9 @@ impl Upstream {
         Self { addr, origin }
     }
 
-    /// The server of another network of the namespace. Our queries have to get past the rules that
-    /// redirect those of the workload.
+    /// Describes the DNS server of another network that the namespace is in. Our queries use a
+    /// special source address or port to bypass the rules that redirect the workload's queries to
+    /// us.
     pub(super) fn of_other_network(addr: IpAddr) -> Self {
         let source = (addr.is_ipv4() && addr.is_loopback()).then_some(FORWARDER_ADDR.into());
         let mut server = Self::new(addr, Origin::Namespace(source));
@@ -63,7 +65,7 @@ impl Upstream {
         self.socket(udp)
     }
 
-    /// Runs in the workload's namespace. Returns `None` if the host has to ask.
+    /// Runs in the workload's namespace. Returns `None` if the query should be sent from the host.
     fn open_inside(&self, udp: bool) -> io::Result<Option<Socket>> {
         let socket = self.socket(udp)?;
         match &self.origin {

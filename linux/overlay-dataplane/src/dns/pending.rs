@@ -1,8 +1,9 @@
-//! The UDP queries that wait for an upstream server.
+//! Preserves in-flight UDP queries across a restart.
 //!
-//! They have left the socket, and their clients would repeat them only after seconds. So they are
-//! written to a file in memory that the keeper holds, and the next data plane forwards them again.
-//! All servers share that file, so that it costs a workload no descriptor.
+//! A query that is waiting for an upstream server has already been read from its socket, and the
+//! client would take seconds to retry it. Such queries are therefore recorded in a memfd held by
+//! the socket keeper, and the next data plane forwards them again. All servers share the file to
+//! avoid spending a descriptor per workload.
 //!
 //! ```text
 //!   slot: length of the query (2; 0 if free) │ client's port (2) │ client's address (4) │
@@ -35,7 +36,7 @@ struct Slots {
     count: u64,
     free: Vec<Slot>,
     used: BTreeMap<Slot, ServerId>,
-    /// The queries of the last data plane whose servers have not started yet.
+    /// Queries inherited from the previous data plane whose servers have not started yet.
     inherited: BTreeMap<ServerId, Vec<PendingQuery>>,
 }
 
@@ -43,7 +44,7 @@ struct Slots {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct Slot(u64);
 
-/// A query that the last data plane has not answered.
+/// A query that the previous data plane left unanswered.
 #[derive(Debug)]
 pub(super) struct PendingQuery {
     pub(super) slot: Slot,
@@ -52,7 +53,7 @@ pub(super) struct PendingQuery {
 }
 
 impl PendingQueries {
-    /// Continues with the file of the last data plane.
+    /// Takes over the previous data plane's file, if there is one.
     pub(super) fn claim(keeper: &SocketKeeper) -> Self {
         let mut slots = Slots {
             file: keeper.claim(NAME).map(|(fd, kept)| (fd.into(), kept)),
@@ -73,12 +74,13 @@ impl PendingQueries {
         Self(Arc::new(Mutex::new(slots)))
     }
 
-    /// The queries that this server has not answered in the last data plane.
+    /// Takes the queries that `server` left unanswered in the previous data plane.
     pub(super) fn take_inherited(&self, server: ServerId) -> Vec<PendingQuery> {
         self.slots().inherited.remove(&server).unwrap_or_default()
     }
 
-    /// `None` if the query is not recorded. It is forwarded all the same.
+    /// Records a query. Returns `None` if that is not possible, in which case the query can still
+    /// be forwarded but will not survive a restart.
     pub(super) fn insert(
         &self,
         server: ServerId,
@@ -115,7 +117,7 @@ impl PendingQueries {
         self.slots().remove(slot);
     }
 
-    /// Removes the queries of all other servers, which will never answer them.
+    /// Drops the queries of servers that no longer exist and so will never answer them.
     pub(super) fn retain(&self, is_kept: impl Fn(&ServerId) -> bool) {
         let mut slots = self.slots();
         slots.inherited.retain(|server, _| is_kept(server));
@@ -171,7 +173,7 @@ impl Slot {
     }
 }
 
-/// `None` if the slot is free.
+/// Parses a slot, returning `None` if it is free.
 fn parse(slot: Slot, bytes: &[u8]) -> Option<(ServerId, PendingQuery)> {
     let (len, rest) = bytes.split_first_chunk::<2>()?;
     let (port, rest) = rest.split_first_chunk::<2>()?;
@@ -196,8 +198,8 @@ fn parse(slot: Slot, bytes: &[u8]) -> Option<(ServerId, PendingQuery)> {
     Some((server, query))
 }
 
-/// The name under which the keeper has the file.
+/// The name under which the keeper holds the file.
 const NAME: &str = "dns pending";
 const HEADER_LEN: usize = 20;
-/// A query with the longest name has 271 bytes, and its options few more.
+/// Enough for a query with the longest possible name (271 bytes) plus options.
 const SLOT_LEN: usize = 512;

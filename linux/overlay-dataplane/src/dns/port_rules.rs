@@ -11,16 +11,16 @@ use overlay_linux::nft::{
 
 use super::{DNS_PORT, FORWARDER_ADDR, SERVER_PORT};
 
-/// Adds the rules for the servers at these addresses to a table of a workload's namespace. Each
-/// comes with the other servers in that namespace to which it forwards.
+/// Adds the redirect rules to a table in a workload's namespace. `servers` maps the address of each
+/// of our servers to the other servers in the namespace that it forwards to.
 pub(crate) fn add_port_rules(
     rules: &mut Ruleset,
     table: TableKey,
     servers: &BTreeMap<Ipv4Addr, &[IpAddr]>,
 ) {
-    // Docker redirects 127.0.0.11:53 to its own server with the priority -100. Our chain then comes
-    // first, so that only the queries which we forward reach that server. Otherwise it does not, and
-    // a workload can redirect its queries itself.
+    // Docker redirects 127.0.0.11:53 to its own server at priority -100. If the namespace has other
+    // servers, run just before that, so that Docker's sees only the queries that we forward.
+    // Otherwise keep the standard priority, which lets a workload redirect its own queries.
     let mut chain = if servers.values().any(|others| !others.is_empty()) {
         let forwarded = Rule::new().when(Field::IpSource, IpAddr::from(FORWARDER_ADDR));
         Chain::base(BaseChain::nat(Hook::Output, -101)).rule(forwarded.verdict(Verdict::Accept))
@@ -38,8 +38,8 @@ pub(crate) fn add_port_rules(
         }
     }
 
-    // The C library believes the first server in `resolv.conf` that denies a name, and Podman lists
-    // them in a random order. So the workload's queries for the other servers come to ours, too.
+    // The C library stops at the first server in `resolv.conf` that returns NXDOMAIN, and Podman
+    // lists the servers in random order, so we intercept queries to the other servers too.
     //
     // We reach those servers through another port. A packet mark would not do: conntrack would
     // confuse our flows with the workload's whenever a source port is used again.
@@ -52,8 +52,8 @@ pub(crate) fn add_port_rules(
     rules.table(table).chain("dns", chain);
 }
 
-/// Whether queries for port 53 of this server in the namespace come to ours instead. The real server
-/// is then behind [`SERVER_PORT`].
+/// Whether we intercept queries to port 53 of this server. If so, the real server is reachable at
+/// [`SERVER_PORT`].
 pub(super) const fn is_redirected(server: IpAddr) -> bool {
     server.is_ipv4() && !server.is_loopback()
 }

@@ -1,14 +1,14 @@
-//! Reads the host's `/etc/resolv.conf`, and writes that of a workload.
+//! Reads the host's `/etc/resolv.conf` and generates one for workloads.
 
 use std::{fs, io, net::IpAddr};
 
 use super::SERVER_ADDR;
 
-/// The text for a workload's `/etc/resolv.conf`.
+/// Generates the contents of a workload's `/etc/resolv.conf`.
 ///
-/// If `search` is empty, the workload gets the host's search domains. The domain `.` means none.
-/// `ndots:0` is added to the options unless they contain `ndots`, so that a name of the cluster is
-/// tried before the search domains.
+/// If `search` is empty, the host's search domains are used; pass `.` for none at all. Unless
+/// `options` sets `ndots`, `ndots:0` is added so that cluster names are tried before the search
+/// domains.
 ///
 /// ```
 /// use overlay_dataplane::dns::resolv_conf;

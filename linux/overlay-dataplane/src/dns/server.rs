@@ -34,14 +34,14 @@ use super::{
     upstream::Upstreams,
 };
 
-/// Maximum number of forwarded queries at a time; further ones get the response code `REFUSED`.
+/// Maximum number of forwarded queries in flight; any more are answered with `REFUSED`.
 const MAX_FORWARDED_QUERIES: usize = 1024;
 /// Maximum number of TCP clients at a time; further connections are closed.
 const MAX_TCP_CLIENTS: usize = 1024;
 /// Maximum number of queries that are read before the answers are sent.
 const MAX_BATCH: usize = 32;
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed call of the operating system.
+/// Back-off after a socket error, so that a persistent error does not spin.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
 /// Answers a question with the names that the workload can resolve now.
@@ -50,7 +50,7 @@ pub(crate) type Resolver = dyn Fn(Question<'_>) -> Answer + Send + Sync;
 struct Server {
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
-    /// Number of queries so far: selects the first address of an answer.
+    /// Counts queries, to rotate the addresses in responses round-robin.
     rotation: AtomicU64,
     forwarding: Semaphore,
     id: ServerId,
@@ -63,7 +63,7 @@ struct Forwarding {
     query: Query,
     packet: Vec<u8>,
     client: SocketAddr,
-    /// Its place among the pending queries.
+    /// Where the query is recorded so that it survives a restart.
     slot: Option<Slot>,
 }
 
@@ -77,8 +77,8 @@ enum Verdict {
     Ignore,
 }
 
-/// Returns the task of a server, with the sockets that it had in the last data plane. When the task is
-/// aborted, it closes all sockets: each would keep the namespace alive.
+/// Returns the future that runs a server, reusing its sockets from the previous data plane.
+/// Dropping the future closes them all, since any open socket would keep the namespace alive.
 pub(super) fn start(
     id: ServerId,
     netns: Arc<NetNs>,
@@ -88,7 +88,7 @@ pub(super) fn start(
     resolver: Arc<Resolver>,
     upstreams: watch::Receiver<Arc<Upstreams>>,
 ) -> impl Future<Output = ()> + use<> {
-    // The caller closes what is not claimed when this returns.
+    // Claim the sockets outside the future, because unclaimed ones may be closed before it is polled.
     let mut sockets = ServerSockets::claim(keeper, id);
     let unanswered = pending.take_inherited(id);
 
@@ -160,7 +160,7 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, unanswered: Vec<
             received = socket.try_recv_from(&mut buffer);
         }
 
-        // Clients repeat queries whose answers are lost.
+        // A lost response is harmless because the client retries.
         let _ = send_all(&socket, &replies);
         replies.clear();
     }
@@ -186,7 +186,7 @@ impl Forwarding {
     }
 }
 
-/// Sends several answers with one system call, which takes half of the time of one call for each.
+/// Sends a batch of responses with `sendmmsg`, which takes half the time of one call each.
 fn send_all(socket: &UdpSocket, replies: &[(Vec<u8>, SocketAddr)]) -> nix::Result<()> {
     let packets: Vec<[IoSlice<'_>; 1]> = replies
         .iter()
@@ -231,20 +231,21 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener, mut sockets: Serv
 }
 
 async fn serve_client(server: Arc<Server>, mut stream: TcpStream, _kept: Kept) {
-    // If the server ends for good, the connection is reset. After an orderly close, the kernel would
-    // keep the socket and its namespace until the client closes, too.
+    // Reset the connection if the server is removed while it is open. After an orderly close, the
+    // kernel would keep the socket, and with it the namespace, until the client closed its end.
     let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
     let _ = answer_queries(&server, &mut stream).await;
     let _ = SockRef::from(&stream).set_linger(None);
 
-    // The keeper closes its copy a little later.
+    // The keeper still holds a copy of the socket, so closing ours would not send a FIN yet.
     let _ = SockRef::from(&stream).shutdown(Shutdown::Write);
 }
 
-/// A query stays in the socket until it is answered, so the next data plane finds it there.
+/// Serves one TCP connection. Each query is only peeked at until it has been answered, so that
+/// after a restart the next data plane still finds it in the socket.
 async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<()> {
     loop {
-        // Over TCP, each message follows its length (RFC 1035 §4.2.2).
+        // Over TCP, each message has a two-byte length prefix (RFC 1035 §4.2.2).
         let mut prefix = [0; 2];
         timeout(TCP_IDLE_TIMEOUT, peek_exact(stream, &mut prefix)).await??;
         let mut message = vec![0; prefix.len() + usize::from(u16::from_be_bytes(prefix))];
@@ -264,11 +265,13 @@ async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<(
     }
 }
 
-/// Fills the buffer with the next bytes of the stream, and leaves them there.
+/// Like `read_exact`, but without consuming the bytes.
 async fn peek_exact(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<()> {
     loop {
         let ready = stream.ready(Interest::READABLE).await?;
         let peeked = stream.try_io(Interest::READABLE, || {
+            // Treat a short read as `WouldBlock`, so that tokio clears readiness and waits for more
+            // data.
             if recv(stream.as_raw_fd(), buffer, MsgFlags::MSG_PEEK)? < buffer.len() {
                 return Err(io::ErrorKind::WouldBlock.into());
             }

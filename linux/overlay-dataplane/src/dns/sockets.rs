@@ -1,5 +1,5 @@
-//! The sockets of a workload's DNS server. The keeper has a copy of each, so queries wait in them
-//! while no data plane runs.
+//! The sockets of a workload's DNS server. The keeper holds a copy of each, so queries queue up in
+//! them while no data plane is running.
 
 use std::{
     io,
@@ -30,7 +30,7 @@ pub(super) struct ServerSockets {
     inherited_connections: Vec<(OwnedFd, Kept)>,
 }
 
-/// The sockets at which a server receives new clients.
+/// A server's listening sockets.
 #[derive(Debug)]
 pub(super) struct Listeners {
     pub(super) udp: UdpSocket,
@@ -39,7 +39,7 @@ pub(super) struct Listeners {
 }
 
 impl ServerSockets {
-    /// Takes those that this server had in the last data plane.
+    /// Claims the sockets that this server had in the previous data plane.
     pub(super) fn claim(keeper: &SocketKeeper, id: ServerId) -> Self {
         let connection = id.socket_name(CONNECTION);
         Self {
@@ -51,7 +51,7 @@ impl ServerSockets {
         }
     }
 
-    /// The inherited listeners, or new ones. Waits while another socket has the port.
+    /// Returns the inherited listeners or binds new ones, retrying for as long as the port is in use.
     pub(super) async fn listen(&mut self, netns: &NetNs) -> Listeners {
         let mut has_warned = false;
         loop {
@@ -66,7 +66,7 @@ impl ServerSockets {
         }
     }
 
-    /// The TCP connections that the last data plane had accepted.
+    /// Takes the TCP connections that the previous data plane had accepted.
     pub(super) fn take_connections(&mut self) -> Vec<(TcpStream, Kept)> {
         let mut connections = Vec::new();
         for (fd, kept) in self.inherited_connections.drain(..) {

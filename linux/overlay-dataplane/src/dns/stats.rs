@@ -7,24 +7,24 @@ use std::{
 
 use overlay_lb::swarm::dns::ResponseCode;
 
-/// The queries to all servers of a data plane.
+/// Query counts, summed over all servers of a data plane.
 #[derive(Debug, Default)]
 pub(crate) struct QueryCounters([AtomicU64; Outcome::NAMES.len()]);
 
-/// How a query has ended.
+/// The result of a query.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Outcome {
     /// The name exists in the cluster.
     Answered,
     /// The name does not exist, in the cluster or upstream.
     NotFound,
-    /// An upstream server knows the name.
+    /// An upstream server resolved the name.
     Forwarded,
-    /// No upstream server has given a usable answer.
+    /// No upstream server returned a usable response.
     UpstreamFailed,
-    /// The name is not of the cluster, and the workload has no upstream server.
+    /// The name is outside the cluster, and the workload has no upstream server.
     NoUpstream,
-    /// Too many queries wait for upstream servers.
+    /// Too many queries are already waiting for upstream servers.
     Overloaded,
     /// The packet is not a query that the server understands.
     Malformed,

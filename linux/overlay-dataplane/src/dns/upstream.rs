@@ -1,5 +1,5 @@
-//! Forwards queries to the upstream servers. Each server gets the query a little later than the one
-//! before, or as soon as that has failed; the first usable answer counts.
+//! Forwards queries to the upstream servers with staggered starts. The next server is tried after a
+//! short delay, or as soon as one fails, and the first usable response wins.
 
 use std::{
     io,
@@ -20,9 +20,9 @@ use tokio::{
 
 use super::origin::{Origin, Upstream};
 
-/// Delay of each server after the one before.
+/// The head start that each server has over the next.
 const UPSTREAM_STAGGER: Duration = Duration::from_millis(100);
-/// Time for the whole query. Docker waits 4 s for each server, one after the other.
+/// The timeout for all servers together. Docker waits 4 s for each server in turn.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The search domain of Podman's bridges. Clients try each short name with it first.
 const PODMAN_DOMAIN: &str = ".dns.podman";
@@ -62,11 +62,11 @@ impl External {
 }
 
 impl Upstreams {
-    /// The first usable answer, or else the last negative one; `None` if no server answers. `packet`
-    /// contains the query.
+    /// Forwards `packet`, the raw form of `query`. Returns the first usable response, or failing
+    /// that the last error response, or `None` if no server responds.
     pub(super) async fn forward(&self, query: &Query, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
-        // These are not asked concurrently, because an external server would deny the names of the
-        // namespace's other networks.
+        // Ask the namespace's servers first rather than concurrently, because an external server
+        // could win the race with NXDOMAIN for a name that only they can resolve.
         let local = self.ask_namespace(query, packet, udp).await;
         if let Some(answer) = &local
             && !may_be_external(query, answer)
@@ -83,7 +83,7 @@ impl Upstreams {
         }
     }
 
-    /// A usable answer of the servers in the namespace.
+    /// Queries the servers inside the namespace, and returns the response if it is conclusive.
     pub(super) async fn ask_namespace(
         &self,
         query: &Query,
@@ -98,8 +98,9 @@ impl Upstreams {
     }
 }
 
-/// Whether the external servers may have a name for which a server in the namespace gave this answer.
-/// That server may have other upstream servers, or none if its network is internal.
+/// Whether the external servers are worth trying after this response from a server in the
+/// namespace. Its NXDOMAIN is not the last word, because it may have different upstreams, or none
+/// if its network is internal.
 fn may_be_external(query: &Query, answer: &[u8]) -> bool {
     let name = query.question().name.trim_end_matches('.');
     query.code_in(answer) == Some(ResponseCode::NxDomain) && !name.ends_with(PODMAN_DOMAIN)
@@ -144,7 +145,7 @@ async fn ask(
     last_answer
 }
 
-/// After the two other codes, another server may still know the name.
+/// Whether a response is conclusive. After `SERVFAIL` or `REFUSED`, another server may do better.
 fn is_final(code: ResponseCode) -> bool {
     !matches!(code, ResponseCode::ServFail | ResponseCode::Refused)
 }

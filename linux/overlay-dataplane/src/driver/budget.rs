@@ -1,19 +1,19 @@
-//! Limits the share of time that one kind of pass takes.
+//! Limits the fraction of time spent on one kind of pass.
 //!
-//! Passes are charged by the clock, including their waits for a processor and for the kernel's locks.
-//! So an overloaded host runs fewer passes, each of which applies more.
+//! Passes are charged wall-clock time, including time spent waiting for a CPU or for kernel locks.
+//! An overloaded host therefore runs fewer passes, each of which applies more changes.
 
 use std::time::{Duration, Instant};
 
-/// Permits passes at once after single changes, and spaces them out if the changes never end.
+/// Lets a pass run immediately after an isolated change, but spaces passes out under constant churn.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    /// Passes take one part in this many of the time.
+    /// Passes may use `1 / divisor` of the time.
     divisor: u32,
-    /// The time that passes may take in advance.
+    /// How much time passes may use before they are throttled.
     burst: Duration,
     max_delay: Duration,
-    /// When the passes up to now have had exactly their share.
+    /// When the time spent so far will have been paid off.
     balanced: Option<Instant>,
 }
 
@@ -35,7 +35,7 @@ impl Budget {
         balanced: None,
     };
 
-    /// Records a pass that has ended.
+    /// Charges a completed pass to the budget.
     pub(crate) fn spend(&mut self, now: Instant, pass: Duration) {
         let debt = self.debt(now) + pass * self.divisor;
         let max_debt = self.max_delay.saturating_add(self.burst * self.divisor);

@@ -28,14 +28,16 @@ use crate::{
     user_plane::UserPlaneHandle,
 };
 
-/// Programs the kernel as for a host with two workloads in a namespace, published ports, VIPs and networks of each
-/// kind. It does so in namespaces that are deleted afterwards.
+/// Tests whether the kernel supports everything that a data plane needs.
+///
+/// The test configures a sample host, with workloads, published ports, VIPs and several kinds of
+/// network, in scratch namespaces that are deleted afterwards.
 ///
 /// Requires `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`, or a user namespace.
 ///
 /// # Errors
 ///
-/// The links, sysctls and nf_tables rules that the kernel refuses.
+/// Returns the links, sysctls and nf_tables rules that the kernel rejected.
 pub fn check_kernel() -> Result<(), Vec<DataPlaneFailure>> {
     match program_example() {
         Ok(failures) if failures.is_empty() => Ok(()),
@@ -83,7 +85,7 @@ fn program_host(
         .map_err(DataPlaneFailure::of_host)?;
     let mut reconciler = Reconciler::new(user_plane.clone(), Arc::default());
 
-    // Published ports of two workloads in one namespace have rules of their own.
+    // Two workloads that publish ports from one namespace need extra rules, so cover those too.
     let mut second = Workload::new(workload, []);
     second
         .host_ports
@@ -112,7 +114,7 @@ pub(crate) fn create_netns() -> Result<Arc<NetNs>, DataPlaneFailure> {
     Ok(Arc::new(netns))
 }
 
-/// Creates the host's uplink. It exists as long as the neighbour's namespace.
+/// Creates the host's uplink, a veth pair that lasts as long as the neighbour's namespace.
 pub(crate) fn create_uplink(
     host: &NetNs,
     neighbour: &Arc<NetNs>,
@@ -129,7 +131,7 @@ pub(crate) fn create_uplink(
     }
 }
 
-/// Two hosts. Each runs a member of one service, which is in three overlay networks.
+/// Describes two hosts, each running one member of a service that spans three overlay networks.
 pub(crate) fn example_state(netns: Arc<NetNs>) -> Result<State, Box<dyn Error + Send + Sync>> {
     let gateway = GatewayAddresses::new(GatewayBridge::DEFAULT_ADDRESS, &[]);
     let own_netns = NetNs::current()?;

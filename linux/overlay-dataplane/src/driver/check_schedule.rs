@@ -1,18 +1,18 @@
-//! Decides whether a regular check has to read the kernel.
+//! Decides whether a periodic check needs to read the kernel's state.
 //!
-//! Reading takes about 1 ms for each workload. On a host with many workloads or peers, it would be nearly all
-//! the work of an idle data plane. The kernel announces most changes, so such a host is read only
-//! after an announcement, and now and then for the rest, which are some sysctls.
+//! Reading takes about 1 ms per workload, which on a large host would be nearly all the work of an
+//! idle data plane. Since the kernel sends notifications for most changes, such a host is read only
+//! after a notification, and occasionally to catch the few sysctls that change silently.
 
 use std::time::Duration;
 
 use overlay_linux::notifications::SettingChanges;
 use tokio::time::Instant;
 
-/// The state of the host's namespace since the last check that has read it.
+/// Tracks what has happened in the host's namespace since it was last read.
 #[derive(Debug)]
 pub(crate) struct CheckSchedule {
-    /// `None` if the kernel refused the subscription. Then each check reads.
+    /// `None` if subscribing failed, in which case every check reads the kernel.
     settings: Option<SettingChanges>,
     /// Whether a pass has changed something, or has failed to.
     has_changes: bool,
@@ -28,8 +28,8 @@ impl CheckSchedule {
         }
     }
 
-    /// Whether this check must read the kernel, whatever has happened in the workloads' namespaces.
-    /// It forgets the changes up to now.
+    /// Returns whether the host's namespace is due to be read, and resets the recorded changes.
+    /// Workload namespaces are not considered.
     pub(crate) fn take_is_due(&mut self) -> bool {
         let has_new_settings = self.settings.as_ref().is_none_or(SettingChanges::drain);
         let has_changes = std::mem::take(&mut self.has_changes);
@@ -40,12 +40,12 @@ impl CheckSchedule {
         self.has_changes = true;
     }
 
-    /// Records a check that has read the kernel for this time.
+    /// Schedules the next unprompted read, given how long this one took.
     pub(crate) fn record_read(&mut self, duration: Duration) {
         self.next_read = Instant::now() + (duration * PAUSE_FACTOR).min(MAX_PAUSE);
     }
 }
 
-/// Checks without a reason take 0.05 % of the time.
+/// Limits unprompted reads to 0.05 % of the time.
 const PAUSE_FACTOR: u32 = 2000;
 const MAX_PAUSE: Duration = Duration::from_secs(120);

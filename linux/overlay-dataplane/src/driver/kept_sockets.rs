@@ -10,7 +10,7 @@ use overlay_linux::keeper::SocketKeeper;
 
 use crate::{Config, DataPlaneFailure};
 
-/// The keeper's first failure. Nothing repairs it before the next data plane.
+/// The keeper's first failure. It is never cleared, because only a restart repairs the keeper.
 #[derive(Debug, Default)]
 pub(crate) struct KeeperFailure(OnceLock<String>);
 
@@ -28,11 +28,11 @@ impl KeeperFailure {
     }
 }
 
-/// Takes over the sockets of the last data plane. Without a keeper everything works, but requests
-/// fail during a restart.
+/// Takes over the previous data plane's sockets. Failing to start a keeper is not fatal: it only
+/// means that requests are lost during the next restart.
 pub(crate) fn take_over(config: &Config, failure: &KeeperFailure) -> SocketKeeper {
     let Some(hold_time) = config.socket_hold_time else {
-        // An earlier keeper would block the ports.
+        // A keeper left over from a previous run would keep our ports bound.
         let _ = close(&config.state_dir);
         return SocketKeeper::default();
     };
@@ -45,7 +45,7 @@ pub(crate) fn take_over(config: &Config, failure: &KeeperFailure) -> SocketKeepe
     })
 }
 
-/// Closes the sockets that a stopped data plane has left.
+/// Closes the sockets left behind by a stopped data plane.
 pub(crate) fn close(state_dir: &Path) -> Result<(), DataPlaneFailure> {
     SocketKeeper::remove(&file(state_dir))
         .map_err(|error| DataPlaneFailure::of_host(error).in_part("keeper of sockets"))

@@ -10,11 +10,12 @@ use tokio::{
 
 use crate::driver::budget::Budget;
 
-/// The kernel's notifications. They do not say which program has made a change.
+/// Watches the kernel's change notifications, which are triggered by our own changes as well as
+/// foreign ones.
 pub(crate) struct KernelChanges {
-    /// `None` if the kernel refused the subscription. Then only the periodic checks remain.
+    /// `None` if subscribing failed, which leaves only the periodic checks.
     notifications: Option<AsyncFd<Notifications>>,
-    /// When a pass has to look for foreign changes that were hidden among our own.
+    /// When to run a follow-up pass, in case foreign changes were hidden among our own.
     confirmation: Option<Instant>,
     budget: Budget,
 }
@@ -40,8 +41,9 @@ impl KernelChanges {
     /// Waits until there may be foreign changes, and until the budget permits a pass.
     pub(crate) async fn changed(&mut self) {
         while !self.wait_for_confirmation_or_notification().await {
-            // The kernel announces some effects of our own changes later, such as the carrier of a
-            // new link. A pass for those would delay the next workload, and one is planned anyway.
+            // Some effects of our own changes are reported late, such as a new link gaining
+            // carrier. Reacting to those would delay the next workload, so leave them to the
+            // follow-up pass if one is already scheduled.
             let changes = self.discard_notifications();
             if changes.nftables || self.confirmation.is_none() {
                 self.confirmation = Some(Instant::now());
@@ -79,13 +81,14 @@ impl KernelChanges {
         self.confirmation = None;
     }
 
-    /// Records the duration of a pass that a notification has caused.
+    /// Charges a pass that was triggered by a notification to the repair budget.
     pub(crate) fn spend(&mut self, pass: Duration) {
         self.budget.spend(Instant::now().into_std(), pass);
     }
 
-    /// Discards the notifications about the changes of a pass. Foreign changes may be among them,
-    /// so another pass follows, unless only rules have changed and all of these changes were ours.
+    /// Discards the notifications caused by our last pass. Foreign changes may be mixed in, so this
+    /// schedules a follow-up pass unless only rules changed and all those changes are known to be
+    /// ours.
     pub(crate) fn ignore_own_changes(&mut self, rules_are_unchanged: impl FnOnce() -> bool) {
         let changes = self.discard_notifications();
 
@@ -112,5 +115,5 @@ impl KernelChanges {
     }
 }
 
-/// The time from a pass that has changed links until the one that looks for foreign changes.
+/// The delay between a pass that changed links and its follow-up pass.
 const CONFIRMATION_DELAY: Duration = Duration::from_millis(200);

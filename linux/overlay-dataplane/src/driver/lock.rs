@@ -41,7 +41,7 @@ pub(crate) enum LockError {
 impl NamespaceLock {
     /// Locks the calling thread's namespace.
     pub(crate) fn acquire() -> Result<Self, LockError> {
-        // A process that cannot change anything must not be in the way of one that can.
+        // An unprivileged process cannot change anything, so it must not lock out one that can.
         let probe = Nft::open().and_then(|mut nft| nft.is_unchanged());
         if probe.is_err_and(|error| DataPlaneFailure::of_host(error).permission_denied) {
             return Ok(Self(None));
@@ -74,8 +74,9 @@ impl NamespaceLock {
         Ok(Self(listener))
     }
 
-    /// Discards the connections with which other processes have identified us. Without this, a
-    /// second daemon in a restart loop would eventually fill the backlog and be let through.
+    /// Drains the connections that other processes made to identify the lock holder. Otherwise a
+    /// second daemon in a restart loop would eventually fill the backlog, take us for an impostor
+    /// and start.
     pub(crate) fn discard_connections(&self) {
         if let Some(listener) = &self.0
             && listener.set_nonblocking(true).is_ok()
@@ -89,7 +90,7 @@ impl NamespaceLock {
     }
 }
 
-/// The process id of the holder, if it listens as root or as our user.
+/// Returns the lock holder's PID if it is running as root or as our own user.
 fn trusted_holder() -> io::Result<Option<i32>> {
     // A blocking socket would wait forever for an impostor whose backlog is full.
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;

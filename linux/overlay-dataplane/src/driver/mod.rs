@@ -1,4 +1,5 @@
-//! Decides when the kernel is compared with the description, and how thoroughly.
+//! Schedules reconciliation. Each run of the reconciler is called a *pass*, and its cause
+//! determines how much kernel state it reads back.
 //!
 //! | cause | the pass reads |
 //! |---|---|
@@ -69,7 +70,7 @@ use crate::{
 pub(crate) struct Shared {
     pub(crate) config: Config,
     state: RwLock<State>,
-    /// Whether there has been an update. Before that, a pass would delete everything.
+    /// Whether the caller has described anything yet. Until then, a pass would delete everything.
     is_described: AtomicBool,
     pub(crate) changed: Notify,
     /// The topology of the last pass.
@@ -89,7 +90,7 @@ pub(crate) struct Shared {
     pub(crate) keeper_failure: KeeperFailure,
 }
 
-/// A request of the handle. The driver stops when the handle is dropped, too.
+/// A request from the handle. Dropping the handle has the same effect as `Stop`.
 #[derive(Debug)]
 pub(crate) enum Request {
     Sync(oneshot::Sender<Arc<Report>>),
@@ -160,7 +161,7 @@ impl Shared {
         tunnels
     }
 
-    /// Reads the kernel's counters of connections, and returns the totals. It blocks.
+    /// Reads the kernel's connection counters and returns the totals. Blocks.
     pub(crate) fn read_connections(&self) -> Vec<Connections> {
         let mut map = self
             .connections
@@ -171,7 +172,8 @@ impl Shared {
         if let Some(topology) = topology {
             let increases = map.read(&topology);
 
-            // Updates, and the DNS queries behind them, wait while the state is locked.
+            // Take the state lock in short batches, because it holds up updates and the DNS queries
+            // queued behind them.
             map.expire();
             for batch in increases.chunks(CONNECTIONS_PER_LOCK) {
                 map.record(batch, &self.read_state(), &topology);
@@ -202,7 +204,7 @@ impl Shared {
         self.changed.notify_one();
     }
 
-    /// Looks for a jump of the clock, and returns the session that is valid afterwards.
+    /// Returns the current nonce session, after checking whether the clock has jumped.
     fn seal_session(&self) -> Option<Session> {
         let mut session = self
             .seal_session
@@ -251,17 +253,17 @@ struct Driver<'a> {
     reports: &'a watch::Sender<Arc<Report>>,
     lock: &'a NamespaceLock,
     tasks: Tasks,
-    /// Callers of `sync` who wait for the next pass.
+    /// Callers of `sync` that are waiting for the next pass.
     waiting: Vec<oneshot::Sender<Arc<Report>>>,
     stage: Stage,
     kernel: KernelChanges,
     updates: Budget,
-    /// The passes since the last one that has read the kernel.
+    /// The number of passes since the kernel was last read.
     updates_in_a_row: u32,
     next_check: Instant,
     schedule: CheckSchedule,
     dns_servers: DnsServers,
-    /// The topology version for which `dns_servers` run.
+    /// The topology version that `dns_servers` reflects.
     dns_version: u64,
     /// `None` before the first pass, and after a panic in one.
     passes: Option<Passes>,
@@ -270,11 +272,11 @@ struct Driver<'a> {
 /// How much the data plane does with its description.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Stage {
-    /// Nothing: it may be incomplete.
+    /// Nothing, because the description may be incomplete.
     Paused,
-    /// It answers DNS queries and forwards packets.
+    /// Answers DNS queries and forwards packets, but leaves the kernel alone.
     Serving,
-    /// It also changes the kernel.
+    /// Also configures the kernel.
     Running,
 }
 
@@ -292,8 +294,8 @@ enum Cause {
 impl Driver<'_> {
     async fn run(&mut self) {
         while let Some(cause) = self.next_cause().await {
-            // Other programs often make several changes. Updates do not wait: those that arrive
-            // during a pass are served together by the next one.
+            // Foreign changes tend to come in bursts, so wait for the rest. Updates need no such
+            // delay, because those that arrive during one pass are batched into the next.
             if cause == Cause::Notification {
                 sleep(DEBOUNCE).await;
             }
@@ -308,7 +310,7 @@ impl Driver<'_> {
             }
             let is_described = self.shared.is_described.load(Ordering::SeqCst);
 
-            // Waiting for the regular check keeps a task that always panics from spinning.
+            // Restart panicked tasks only on the timer, so that one that always panics cannot spin.
             if cause == Cause::Timer && self.tasks.take_panics() {
                 self.start_tasks();
                 self.dns_version = 0;
@@ -324,7 +326,7 @@ impl Driver<'_> {
                 let _ = self.run_in_background(Passes::forward).await;
             }
 
-            // The other sockets of the last data plane belong to workloads that have ended.
+            // Any inherited socket that is still unclaimed belongs to a workload that is gone.
             if is_described {
                 self.shared.keeper.close_unclaimed();
             }
@@ -347,11 +349,12 @@ impl Driver<'_> {
             .ensure("probes", || probes::start(Arc::clone(&self.shared)));
     }
 
-    /// Waits for a reason to run a pass. `None` means that the data plane stops.
+    /// Waits for a reason to run a pass. Returns `None` when the data plane should stop.
     async fn next_cause(&mut self) -> Option<Cause> {
         let is_running = self.stage == Stage::Running;
         let may_repair = is_running && self.passes.is_some();
         let may_check = is_running && self.shared.is_described.load(Ordering::SeqCst);
+
         let mut clock_checks = interval(CLOCK_CHECK_INTERVAL);
         clock_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         clock_checks.reset();
@@ -365,8 +368,8 @@ impl Driver<'_> {
                     sleep_until(next_pass).await;
                 }
 
-                // Updates go first. A pass that reads the kernel would take them for damage, and
-                // then compare every rule and search conntrack.
+                // Give updates priority. A pass that reads the kernel would mistake a pending
+                // update for drift, and go on to compare every rule and scan conntrack.
                 let prefers_updates = self.updates_in_a_row < MAX_UPDATES_IN_A_ROW;
                 tokio::select! {
                     biased;
@@ -393,7 +396,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Returns false if the data plane stops.
+    /// Returns `false` if the data plane should stop.
     fn handle_request(&mut self, request: Request) -> bool {
         match request {
             Request::Sync(reply) => self.waiting.push(reply),
@@ -442,7 +445,7 @@ impl Driver<'_> {
             cause = Cause::Update;
         }
 
-        // This pass reads the kernel, so it covers all notifications up to now.
+        // Any pass other than an update reads the kernel, which covers all notifications so far.
         if cause == Cause::Update {
             self.updates_in_a_row = self.updates_in_a_row.saturating_add(1);
         } else {
@@ -462,12 +465,14 @@ impl Driver<'_> {
             Cause::Update => self.updates.spend(Instant::now().into_std(), elapsed),
             Cause::Notification => self.kernel.spend(elapsed),
             Cause::Timer => {
-                // On an overloaded host, the checks must not add to the load.
+                // Back off when checks are slow, so that they do not add to the load of a
+                // struggling host.
                 let pause = self.shared.config.check_interval.max(elapsed * 20);
                 self.next_check = Instant::now() + pause;
                 self.schedule.record_read(elapsed);
             }
         }
+
         if report.changes > 0 || !report.failures.is_empty() {
             self.schedule.record_change();
         }
@@ -477,6 +482,7 @@ impl Driver<'_> {
             self.kernel
                 .ignore_own_changes(|| reconciler.is_some_and(Reconciler::rules_are_unchanged));
         }
+
         if elapsed > SLOW_PASS {
             tracing::info!(
                 ?elapsed,
@@ -509,7 +515,7 @@ impl Driver<'_> {
         answer.await.unwrap_or(false)
     }
 
-    /// Runs a pass on another thread, because this one answers DNS queries.
+    /// Runs a pass on a blocking thread, because this thread has to keep answering DNS queries.
     async fn run_in_background<R: Send + 'static>(
         &mut self,
         pass: impl FnOnce(&mut Passes, &Shared) -> R + Send + 'static,
@@ -528,7 +534,7 @@ impl Driver<'_> {
         Ok(outcome)
     }
 
-    /// Logs each failure once, and wakes those who watch the reports.
+    /// Logs new failures and notifies the report's subscribers.
     fn publish(&self, report: &Report) {
         let previous = Arc::clone(&self.reports.borrow());
         if previous.has_same_findings(report) {
@@ -548,14 +554,14 @@ impl Driver<'_> {
     }
 }
 
-/// The sockets are handed over before the fields close them, however the driver ends.
+/// Hands the sockets over before the fields' destructors close them, even after a panic.
 impl Drop for Driver<'_> {
     fn drop(&mut self) {
         self.shared.keeper.hand_over();
     }
 }
 
-/// What one pass keeps for the next one.
+/// State carried from one pass to the next.
 struct Passes {
     reconciler: Reconciler,
     routers: Routers,
@@ -625,7 +631,8 @@ impl Passes {
         }
     }
 
-    /// Takes a snapshot of the description. The topology is built again only if it may differ.
+    /// Takes a snapshot of the description, rebuilding the topology only if its inputs may have
+    /// changed.
     fn desired_state(&mut self, shared: &Shared) -> Result<DesiredState, DataPlaneFailure> {
         let underlay = match &self.built {
             Some(built) => built.underlay.clone(),
@@ -672,12 +679,12 @@ const CONNECTIONS_PER_LOCK: usize = 256;
 
 /// Bounds the work of each pass while the description is broken.
 const MAX_REPORTED_CONTRADICTIONS: usize = 100;
-/// Endless updates must not keep the kernel from being checked.
+/// Keeps a constant stream of updates from starving the drift checks.
 const MAX_UPDATES_IN_A_ROW: u32 = 16;
 /// Changes by other programs within this time are repaired by one pass.
 const DEBOUNCE: Duration = Duration::from_millis(3);
-/// Longer passes are logged: workloads wait for them, and clients are sent to workloads that have
-/// ended.
+/// Passes slower than this are logged, because they delay new workloads and leave clients directed
+/// to workloads that have exited.
 const SLOW_PASS: Duration = Duration::from_secs(2);
-/// The time between two searches for a jump of the host's clock, while no pass runs.
+/// How often to check for a clock jump between passes.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);

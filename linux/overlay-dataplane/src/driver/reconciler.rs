@@ -1,9 +1,9 @@
-//! One pass: changes what differs between the kernel and the desired state.
+//! A single reconciliation pass, which brings the kernel in line with the desired state.
 //!
-//! Each part (links, the host's rules, each workload's rules) remembers what it has applied, and
-//! sends only the differences. A part that does not know the kernel's state reads it. That is the
-//! case at the start, after a failure, and after a call of a `forget_` method. So a lost update, a
-//! change by another program and a restart are all repaired in the same way.
+//! Each part (links, the host's rules, each workload's rules) caches what it last applied and sends
+//! only the differences. Without a valid cache (at startup, after a failure, or after a `forget_`
+//! call) it reads the kernel instead. Lost updates, foreign changes and restarts are thus all
+//! repaired by the same code.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -31,7 +31,7 @@ use crate::{
     user_plane::{UserNetworks, UserPlaneHandle},
 };
 
-/// Brings the kernel to the desired state, one pass after the other.
+/// Runs passes and holds what they cache.
 #[derive(Debug)]
 pub(crate) struct Reconciler {
     links: HostLinks,
@@ -44,13 +44,13 @@ pub(crate) struct Reconciler {
     stale_flows: Arc<StaleFlows>,
 }
 
-/// The last pass that ran to its end.
+/// The most recent pass that ran to completion.
 #[derive(Debug)]
 struct LastPass {
     desired: DesiredState,
     report: Report,
-    /// Whether it was complete except for single workloads, and no other program can have changed
-    /// anything since.
+    /// Whether the next pass can build on this one: it had no host-wide failure, and there has been
+    /// no sign of a foreign change since.
     is_trusted: bool,
 }
 
@@ -83,8 +83,8 @@ impl Reconciler {
         self.namespaces.start_check(self.links.netlink());
     }
 
-    /// Whether a check would be expensive, and there is no sign that it would find anything: neither
-    /// the host's rules nor a workload's namespace have changed.
+    /// Whether a periodic check can be skipped because it would be expensive and neither the host's
+    /// rules nor any workload's namespace appear to have changed.
     pub(crate) fn can_skip_check(&mut self) -> bool {
         let Some(netlink) = self.links.netlink() else {
             return false;
@@ -134,7 +134,8 @@ impl Reconciler {
         report.gateway_addresses = desired.topology.gateway_addresses();
         report.find_incomplete_workloads(&desired.topology);
 
-        // While a change was failing, connections may have been made by the former rules.
+        // While a change was failing, the outdated rules may have created flows that we are not
+        // aware of.
         let has_recovered = last.is_none_or(|last| {
             let mut failures = last.report.failures.iter();
             failures.any(|failure| !report.failures.contains(failure))
@@ -154,25 +155,25 @@ impl Reconciler {
         report
     }
 
-    /// Forwards the networks of the user-space data plane over the links that exist, and changes
-    /// nothing in the kernel. The next [`sync`](Self::sync) repeats and reports what fails.
+    /// Starts user-space forwarding over the existing links without changing the kernel. Failures
+    /// are ignored, because the next [`sync`](Self::sync) retries and reports them.
     pub(crate) fn forward(&mut self, desired: &DesiredState) {
         self.user_networks.sync(desired, &mut Report::default());
     }
 
-    /// Applies changed endpoints. This is the frequent case, and it does not build the host's
-    /// chains. Returns `None` if more has changed, or if the kernel has to be read.
+    /// The fast path for the common case that only endpoints changed, which avoids rebuilding the
+    /// host's chains. Returns `None` if a full pass is needed.
     fn sync_tables(&mut self, last: &LastPass, desired: &DesiredState) -> Option<Report> {
         if desired.topology != last.desired.topology {
             return None;
         }
         let before = &last.desired.tables;
 
-        // The conflicts with other programs are still the same.
+        // Start from the previous report, because its port conflicts still apply.
         let mut report = last.report.clone();
         report.changes = 0;
 
-        // A new port needs a reservation, which only the other kind of pass makes.
+        // A new port has to be reserved, which only a full pass does.
         let changed_ports = before.ports.changed_keys(&desired.tables.ports);
         if !changed_ports
             .iter()
@@ -210,8 +211,9 @@ impl Reconciler {
     ) -> Result<Report, LinkError> {
         let mut report = Report::default();
 
-        // Rules can name only links that exist. But the kernel needs long to delete a link, so if
-        // no link is new, the rules forget ended workloads first.
+        // Rules can only refer to existing links, so links normally come first. But deleting a link
+        // is slow, so when no link is being added, update the rules first to stop traffic to
+        // removed workloads sooner.
         let rules_first = last.is_some_and(|last| {
             last.is_trusted && desired.topology.needs_no_new_links(&last.desired.topology)
         });
@@ -219,12 +221,14 @@ impl Reconciler {
             self.sync_rules(desired, &mut report);
         }
 
+        // Held until the end of the pass, because closing these sockets now would wait for the kernel.
         let _released = self.namespaces.release(&desired.topology, &mut report);
         if let Some(last) = last.filter(|last| last.is_trusted) {
             let before = &last.desired.topology;
             self.namespaces.sync_shrunk(before, desired, &mut report);
         }
 
+        // Install access policies before the links, so that a workload is never reachable without them.
         self.namespaces.protect(desired);
         self.sync_links(desired, &mut report)?;
         if !rules_first {
@@ -245,7 +249,8 @@ impl Reconciler {
             return;
         }
 
-        // Only now, or the host would route for anyone until it has the boundary.
+        // Enable forwarding only once the boundary is in place, or the host would briefly route for
+        // anyone.
         match ip_forwarding::enable(&desired.topology) {
             Ok(changes) => report.changes += changes,
             Err(error) => report.add_failure(FailedObject::Host, error),
@@ -271,13 +276,15 @@ impl Reconciler {
     }
 }
 
-/// Deletes all links, routes and rules of a data plane from the calling thread's network namespace,
-/// and releases the TAP devices and the kept sockets that it has recorded in its [`state_dir`](crate::Config::state_dir).
-/// IP forwarding is turned off again if only the data plane needed it; other sysctls stay. Returns what
-/// could not be deleted.
+/// Removes everything that a data plane has set up in the calling thread's network namespace, and
+/// returns any failures.
 ///
-/// [Stop](crate::DataPlane::stop) the data plane first. While one is running in the namespace, this
-/// deletes nothing, and returns a failure after waiting 2 s for it.
+/// This deletes its links, routes and rules, and releases the TAP devices and kept sockets recorded
+/// in [`state_dir`](crate::Config::state_dir). IP forwarding is turned off again if only the data
+/// plane needed it; other sysctls are left as they are.
+///
+/// [Stop](crate::DataPlane::stop) the data plane first. If one is still running in the namespace
+/// after 2 s, this returns a failure without deleting anything.
 #[must_use]
 pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
     let _lock = match NamespaceLock::acquire() {
@@ -289,11 +296,12 @@ pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
     let mut failures: Vec<_> = errors.into_iter().map(DataPlaneFailure::of_host).collect();
     failures.extend(kept_sockets::close(state_dir).err());
 
+    // Turn forwarding off before deleting the rules that restrict it.
     if let Err(error) = ip_forwarding::restore() {
         failures.push(DataPlaneFailure::of_host(error));
     }
 
-    // The rules go before the links, so that no new connection is sent to a link that is being deleted.
+    // Delete rules before links, so that no new connection is sent to a link that is going away.
     let cleared = Nft::open().and_then(|mut nft| {
         nft.clear()?;
         nft.accept_forwarding(&[])
@@ -318,7 +326,7 @@ pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
     failures
 }
 
-/// Each other host adds entries that a check has to read.
+/// Up to this many peers, a check is considered cheap. Each peer adds entries that have to be read.
 const FEW_PEERS: usize = 16;
 
 #[cfg(test)]

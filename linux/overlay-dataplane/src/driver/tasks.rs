@@ -1,4 +1,4 @@
-//! The tasks that run beside the passes, and their panics.
+//! Supervises the background tasks that run alongside the passes.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl Tasks {
         &mut self.running
     }
 
-    /// Waits until a task panics, and records that. It is safe to cancel.
+    /// Waits until a task panics and records the failure. Cancel-safe.
     pub(super) async fn next_panic(&mut self) {
         loop {
             match self.running.join_next().await {

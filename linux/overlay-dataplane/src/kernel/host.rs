@@ -1,5 +1,4 @@
-//! Queries about the calling thread's network namespace, for the control plane. They change
-//! nothing.
+//! Read-only queries about the calling thread's network namespace, for use by control planes.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +18,7 @@ use crate::{
     model::{gateway::GatewayBridge, underlay::is_reachable},
 };
 
-/// The networks of a host that the subnets of overlay networks should avoid. Both lists are sorted.
+/// Address ranges that the host already uses and overlay subnets should avoid. Both lists are sorted.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct NetworksInUse {
@@ -31,13 +30,13 @@ pub struct NetworksInUse {
     pub routed: Vec<IpNet>,
 }
 
-/// The address and subnet that the gateway bridge has or will get.
+/// Returns the address and subnet that the gateway bridge has, or would be given.
 ///
-/// If an earlier data plane has left the bridge, its address stays, because workloads may still use
-/// it. Otherwise it is `configured`, or else the first of the [`gateway_candidates`] that overlaps
-/// neither with the [`networks_in_use`] nor with `avoided`: the addresses of the other hosts, and
-/// the subnets of the overlay networks. If there is none, routed networks are ignored, and then
-/// `avoided` too.
+/// A bridge left by a previous data plane keeps its address, because workloads may still depend on
+/// it. Otherwise the result is `configured`, or the first of the [`gateway_candidates`] that
+/// overlaps neither the [`networks_in_use`] nor `avoided` (pass the other hosts' addresses and the
+/// overlay subnets). If no candidate is free, the search is repeated ignoring routed networks, and
+/// then ignoring `avoided` as well.
 #[must_use]
 pub fn gateway_network(configured: Option<Ipv4Net>, avoided: &[IpNet]) -> Ipv4Net {
     if let Some(gateway) = existing_gateway_network().or(configured) {
@@ -48,16 +47,16 @@ pub fn gateway_network(configured: Option<Ipv4Net>, avoided: &[IpNet]) -> Ipv4Ne
     select_gateway(&in_use, avoided)
 }
 
-/// The addresses that the gateway bridge can get by default, in Docker's order: the first one of
-/// 172.18.0.0/16 to 172.31.0.0/16, and of each /20 subnet of 192.168.0.0/16.
+/// The default choices for the gateway bridge's address, in Docker's order: the first address of
+/// each subnet from 172.18.0.0/16 to 172.31.0.0/16, then of each /20 in 192.168.0.0/16.
 pub fn gateway_candidates() -> impl Iterator<Item = Ipv4Net> {
     let large = (18..=31).map(|second| Ipv4Net::new_assert(Ipv4Addr::new(172, second, 0, 1), 16));
     let small = (0..16).map(|n| Ipv4Net::new_assert(Ipv4Addr::new(192, 168, n * 16, 1), 20));
     large.chain(small)
 }
 
-/// The networks that the host uses, with its `dns_servers`. The subnet of the [`gateway_network`]
-/// is not among them.
+/// Returns the networks that the host uses, including its `dns_servers` but not the
+/// [`gateway_network`].
 ///
 /// # Errors
 ///
@@ -69,7 +68,7 @@ pub fn networks_in_use(dns_servers: &[IpAddr]) -> Result<NetworksInUse, LinkErro
     Ok(networks_of_others(&interfaces, &routes, dns_servers))
 }
 
-/// The networks of these interfaces and routes, without those of the data plane's own links.
+/// Collects the networks of these interfaces and routes, ignoring the data plane's own links.
 pub(crate) fn networks_of_others(
     interfaces: &[Interface],
     routes: &[Route],
@@ -91,23 +90,24 @@ pub(crate) fn networks_of_others(
         if !route.dev.as_ref().is_some_and(|it| own_links.contains(it)) {
             of_others.push(route.clone());
         } else if route.via.is_some() {
-            // The host may use a DNS server in a network that is exposed to it.
+            // The host may use a DNS server inside an overlay network that we expose to it. That
+            // must not make the network conflict with itself.
             dns_servers.retain(|server| !route.dest.contains(server));
         }
     }
     select_networks(&addresses, &of_others, &dns_servers)
 }
 
-/// Whether all addresses of a network are private: those of RFC 1918, the shared address space of
-/// RFC 6598, or unique local ones (RFC 4193).
+/// Whether a network lies entirely in private address space: RFC 1918, the shared range of RFC
+/// 6598, or unique local addresses (RFC 4193).
 #[must_use]
 pub fn is_private(net: IpNet) -> bool {
     PRIVATE_NETWORKS.iter().any(|it| it.contains(&net))
 }
 
-/// The names of the interfaces on which clients and other hosts can arrive. These are all that are
-/// up, also tunnels such as WireGuard's, except for the loopback device, ports of bridges and the
-/// data plane's own links.
+/// Returns the interfaces on which traffic from clients and other hosts can arrive: every interface
+/// that is up, including tunnels such as WireGuard, except loopback, bridge ports and the data
+/// plane's own links.
 #[must_use]
 pub fn external_interfaces(interfaces: &[Interface]) -> BTreeSet<String> {
     interfaces
@@ -117,8 +117,8 @@ pub fn external_interfaces(interfaces: &[Interface]) -> BTreeSet<String> {
         .collect()
 }
 
-/// The index of the link with this name; `None` if there is none. A link that is created again has
-/// another index. The cost does not depend on the number of links.
+/// Returns the index of the named link, or `None` if it does not exist. A recreated link has a new
+/// index. The cost does not depend on the number of links.
 ///
 /// # Errors
 ///
@@ -162,7 +162,7 @@ fn select_gateway(in_use: &NetworksInUse, avoided: &[IpNet]) -> Ipv4Net {
         .unwrap_or(GatewayBridge::DEFAULT_ADDRESS)
 }
 
-/// The first candidate that overlaps with no network of these lists.
+/// The first candidate that does not overlap any of the listed networks.
 fn free_gateway(lists: &[&[IpNet]]) -> Option<Ipv4Net> {
     gateway_candidates().find(|candidate| {
         let subnet = IpNet::V4(candidate.trunc());
@@ -187,7 +187,8 @@ fn select_networks(addresses: &[IpNet], routes: &[Route], dns_servers: &[IpAddr]
     // An overlay network with this subnet would hide the gateway from its workloads.
     attached.insert(GatewayBridge::IPV6_SUBNET.into());
 
-    // This leaves out default routes, and the large parts into which VPNs split them.
+    // Considering only private ranges skips default routes, and the /1 halves that VPNs split them
+    // into.
     let mut routed = BTreeSet::new();
     for route in routes {
         if is_private(route.dest) && !attached.contains(&route.dest) {

@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// A route of the host to overlay addresses.
+/// A host route to overlay addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HostRoute<'t> {
     /// The namespace that is its next hop.
@@ -38,7 +38,8 @@ pub(crate) struct HostRoute<'t> {
     mtu: Option<u16>,
 }
 
-/// The routes by their destinations. None of them hides a network that the host uses itself.
+/// The host's routes by destination, omitting any that would shadow a network that the host already
+/// uses.
 pub(crate) fn routes(topology: &Topology) -> BTreeMap<IpNet, HostRoute<'_>> {
     let mut routes = BTreeMap::new();
     for namespace in topology.namespaces.values() {
@@ -65,8 +66,9 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology) {
         let next_hop = topology.gateway.interface(namespace.bridge_addr, version);
         let device = gateway_link_name(&namespace.netns);
 
-        // A namespace answers the bridge's address through our interface, whichever default route it
-        // has. IPv6 packets below its minimum MTU would never be sent.
+        // Use the bridge's address as the source, because the namespace replies to it through our
+        // interface whatever its default route is. The MTU is clamped because IPv6 does not work
+        // below its minimum.
         desired.routes.insert(Route {
             src: Some(topology.gateway.own(version).addr()),
             mtu: mtu.map(|mtu| match version {

@@ -1,4 +1,4 @@
-//! The nf_tables rules of the host's namespace. They are read only if their content is not known.
+//! The nf_tables rules in the host's namespace, updated incrementally where possible.
 
 use std::collections::BTreeSet;
 
@@ -21,15 +21,15 @@ use crate::{
     },
 };
 
-/// Applies the rules, and remembers them.
+/// Applies the host's rules and caches what was applied.
 #[derive(Debug, Default)]
 pub(crate) struct HostRules {
     nft: Option<Nft>,
     /// `None` if the rules in the kernel have to be read.
     applied: Option<Rules>,
-    /// Why a firewall has no rules that accept the traffic of workloads.
+    /// Why the rules that accept workload traffic could not be added to the host's firewall.
     firewall_failure: Option<DataPlaneFailure>,
-    /// Whether a comparison with the kernel has changed the rules of published ports.
+    /// Whether a full comparison had to change the rules for published ports.
     has_repaired_ports: bool,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct HostRules {
 /// turned into rules and elements only where they have changed.
 #[derive(Debug)]
 struct Rules {
-    /// Everything but those parts.
+    /// The rules that are not generated from the fields below.
     tables: Ruleset,
     indexes: LinkIndexes,
     guards: SourceGuards,
@@ -71,8 +71,8 @@ impl HostRules {
         nft.is_unchanged().unwrap_or(false)
     }
 
-    /// Applies the rules of a state with one transaction, and returns whether that has worked. Its
-    /// links must exist.
+    /// Applies the rules for `state` in one transaction and returns whether that succeeded. The
+    /// links that they refer to must already exist.
     pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) -> bool {
         let indexes = LinkIndexes::read(&state.topology);
         let desired = Rules {
@@ -99,9 +99,8 @@ impl HostRules {
         self.applied.is_some()
     }
 
-    /// Changes only the elements that follow from endpoints: those of the `changed` ports, and the
-    /// addresses on other hosts. Returns the number of changes; `None` if nothing was changed,
-    /// because the kernel has to be read.
+    /// Updates only the set elements derived from endpoints: the `changed` ports and the remote
+    /// addresses. Returns the number of changes, or `None` if a full comparison is needed instead.
     pub(crate) fn update_elements(
         &mut self,
         changed: &BTreeSet<&PortKey>,
@@ -134,12 +133,12 @@ impl HostRules {
         Some(changes)
     }
 
-    /// Applies the differences to the known rules. Returns the number of changes; `None` if the
-    /// kernel has to be read.
+    /// Applies the difference from the cached rules. Returns the number of changes, or `None` if a
+    /// full comparison is needed instead.
     fn update(&mut self, desired: &Rules) -> Option<usize> {
         let applied = self.applied.take()?;
 
-        // An update neither creates nor deletes tables and sets.
+        // An incremental update cannot create or delete tables and sets.
         if !set_names(&applied.tables).eq(set_names(&desired.tables)) {
             return None;
         }
@@ -156,6 +155,7 @@ impl HostRules {
             }
         }
 
+        // Build partial rulesets that contain only the ports, guards and addresses that differ.
         let mut from = applied.tables;
         let mut to = desired.tables.clone();
         for port in changed {
@@ -175,8 +175,8 @@ impl HostRules {
         try_update(self.nft.as_mut()?, &from, &to)
     }
 
-    /// Compares all rules with the kernel, also those in the host's firewall. Returns the number of
-    /// changes.
+    /// Compares all our rules with the kernel, including those in the host's firewall, and returns
+    /// the number of changes made.
     fn reconcile(&mut self, desired: &Rules) -> Result<usize, NftError> {
         let mut ruleset = desired.tables.clone();
         for port in desired.ports.keys() {

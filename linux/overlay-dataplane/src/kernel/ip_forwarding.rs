@@ -71,7 +71,8 @@ pub(crate) fn enable(topology: &Topology) -> io::Result<usize> {
 
     let mut changes = 0;
     for ip in topology.gateway.ip_versions() {
-        // The second reading makes sure that a 1 that was written in the meantime stays.
+        // Read the sysctl again, so as not to overwrite a 1 that was written since the topology was
+        // built.
         if forwarding.setting(ip.version) == Setting::Off
             && Setting::read(host_path(ip.version)) == Setting::Off
         {
@@ -95,8 +96,8 @@ pub(crate) fn restore() -> io::Result<()> {
     Ok(())
 }
 
-/// Changes the setting of the whole host, and undoes what the kernel does on that occasion: it
-/// overwrites the setting of every interface, and whether ICMP redirects are accepted.
+/// Sets forwarding for the whole host, then undoes the side effects: the kernel also overwrites the
+/// per-interface settings and `accept_redirects`.
 fn set_all(before: &IpForwarding, version: IpVersion, value: &str) -> io::Result<()> {
     let accept_redirects = fs::read_to_string(ACCEPT_REDIRECTS)?;
     write(host_path(version), value)?;
@@ -109,7 +110,7 @@ fn set_all(before: &IpForwarding, version: IpVersion, value: &str) -> io::Result
 }
 
 impl Setting {
-    /// The file is missing if the kernel has no IPv6, or does not know the setting.
+    /// Reads a sysctl. A missing file (no IPv6, or an older kernel) means off.
     fn read(path: &str) -> Self {
         match fs::read_to_string(path).as_deref().map(str::trim) {
             Ok("0") | Err(_) => Self::Off,
@@ -131,7 +132,7 @@ const fn host_path(version: IpVersion) -> &'static str {
     }
 }
 
-/// A single interface can forward IPv6 since Linux 6.17.
+/// The path of the per-interface sysctl. For IPv6 it exists only since Linux 6.17.
 fn interface_path(version: IpVersion, interface: &str) -> String {
     match version {
         IpVersion::V4 => format!("/proc/sys/net/ipv4/conf/{interface}/forwarding"),

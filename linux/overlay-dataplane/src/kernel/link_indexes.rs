@@ -1,4 +1,4 @@
-//! The kernel's indexes of our links, by which nf_tables rules send frames to them.
+//! Interface indexes, which nf_tables rules need in order to forward frames to our links.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,13 @@ use crate::{
     },
 };
 
-/// The links of a topology that exist. If one is missing, the report already says why.
+/// The indexes of a topology's links. Missing links are skipped; their failure has already been
+/// reported.
 #[derive(Debug)]
 pub(crate) struct LinkIndexes(BTreeMap<LinkName, u32>);
 
 impl LinkIndexes {
-    /// Looks them up in the calling thread's namespace.
+    /// Looks up the indexes in the calling thread's namespace.
     pub(crate) fn read(topology: &Topology) -> Self {
         let mut names = Vec::new();
         if let Some(ingress) = &topology.ingress {

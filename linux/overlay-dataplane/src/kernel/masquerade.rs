@@ -1,4 +1,4 @@
-//! The host's source NAT. Workloads reach networks outside the cluster with the host's address.
+//! Masquerades traffic from workloads to networks outside the cluster.
 
 use overlay_linux::{
     link::IpVersion,

@@ -5,11 +5,10 @@
 //!                         └─▶ one VXLAN datagram for each VTEP of the flood list ─▶ its workloads
 //! ```
 //!
-//! The [flood list](crate::model::tables::FloodList) of a network has the other hosts with an endpoint in
-//! it. A VXLAN device gets it as FDB entries for the all-zero MAC address, and the user-space data
-//! plane finds it in its forwarding table. Group memberships are not tracked: the kernel of each
-//! workload drops what it has not joined. ARP and neighbour discovery are answered locally, and are
-//! never flooded.
+//! A network's [flood list](crate::model::tables::FloodList) contains the other hosts that have an
+//! endpoint in it. It becomes all-zero FDB entries on a VXLAN device, and is part of the forwarding
+//! table in user space. Group membership is not tracked, so each workload's stack drops what it has
+//! not joined. ARP and neighbour discovery are answered locally and never flooded.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -18,8 +17,8 @@ use overlay_linux::link::{IpVersion, Route};
 
 use crate::{LinkName, MacAddr, model::topology::LocalNamespace};
 
-/// The addresses of an interface for which ARP and neighbour discovery are answered. With IPv6 they
-/// include the link-local one: it is the source of multicast to `ff02::/16`, so replies go there.
+/// The addresses to answer ARP and neighbour discovery for. With IPv6 this includes the link-local
+/// address, because multicast to `ff02::/16` is sent from it and replies come back to it.
 pub(crate) fn with_link_local(
     addresses: impl Iterator<Item = IpAddr> + Clone,
     mac: MacAddr,
@@ -28,8 +27,8 @@ pub(crate) fn with_link_local(
     addresses.chain(has_ipv6.then(|| mac.link_local().into()))
 }
 
-/// The routes of a namespace. Programs that do not select an interface use the first overlay
-/// interface with an address of their IP version, and not the gateway.
+/// A namespace's multicast and broadcast routes. They make applications that do not pick an
+/// interface use the first overlay interface of the right IP version, rather than the gateway.
 pub(crate) fn routes(namespace: &LocalNamespace) -> Vec<Route> {
     let mut routes = Vec::new();
 
@@ -57,6 +56,6 @@ fn first_interface(namespace: &LocalNamespace, version: IpVersion) -> Option<&Li
 
 const IPV4_GROUPS: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);
 const LIMITED_BROADCAST: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::BROADCAST), 32);
-/// More specific than the kernel's routes. It still has all groups, because the ninth bit is a
+/// A /9 beats the kernel's /8 routes and still covers every group, because the ninth bit is a
 /// reserved flag (RFC 4291 §2.7).
 const IPV6_GROUPS: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::from_bits(0xff << 120)), 9);

@@ -1,4 +1,4 @@
-//! Reads and prepares whole network namespaces.
+//! Inspects and prepares the network namespaces of workloads.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,8 +18,8 @@ use crate::{
     model::link_names,
 };
 
-/// What the namespace of a workload contains: links of other programs, and what this or an earlier
-/// data plane has put there.
+/// What is already in a workload's namespace: foreign links, and whatever this or a previous data
+/// plane put there.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inventory {
     pub(crate) foreign_links: BTreeSet<LinkName>,
@@ -27,9 +27,9 @@ pub(crate) struct Inventory {
     is_connected: bool,
     /// Our device on the gateway bridge.
     pub(crate) gateway_interface: Option<LinkName>,
-    /// The address of that device from which its MAC address follows.
+    /// The address from which the gateway device's MAC address is derived.
     pub(crate) source_addr: Option<Ipv4Addr>,
-    /// All its addresses, each with the first interface of its workload if that is known.
+    /// All addresses on the gateway device, each with its workload's first interface, if known.
     owners: BTreeMap<Ipv4Addr, Option<LinkName>>,
 }
 
@@ -72,8 +72,9 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// The addresses on the gateway bridge that the workload with this first interface may keep,
-    /// the best one first. A workload without interfaces may have lost them, so any can be its own.
+    /// The existing gateway addresses that the workload whose first interface is `interface` may
+    /// reuse, best match first. A workload without interfaces may have had some before, so any
+    /// address qualifies.
     pub(crate) fn bridge_addresses(&self, interface: Option<&LinkName>) -> Vec<IpAddr> {
         let mut candidates: Vec<_> = self
             .owners
@@ -96,9 +97,9 @@ pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
     netns.run(|| {
         shorten_time_wait_timeout();
 
-        // A new namespace copies the host's settings. With these, the workload would route between
-        // its networks and expose its loopback services without having asked for it. In a namespace
-        // that is already connected, they are the workload's own choice.
+        // A new namespace inherits the host's sysctls, which could make the workload route between
+        // its networks and expose its loopback services. Leave a namespace that is already
+        // connected alone, because there the values are the workload's own choice.
         if !inventory.is_connected {
             for setting in INHERITED_SETTINGS {
                 let _ = fs::write(format!("/proc/sys/net/{setting}"), "0");
@@ -108,11 +109,12 @@ pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
         // The host drops an ARP request whose sender address belongs to another interface.
         let _ = fs::write("/proc/sys/net/ipv4/conf/all/arp_announce", "2");
 
-        // Another workload could redirect traffic with router advertisements. This is the default
-        // for later interfaces. The file is missing without IPv6, and /proc may be read-only.
+        // Another workload could hijack traffic with router advertisements, so ignore them on new
+        // interfaces. Errors are expected: the file is missing without IPv6, and /proc may be
+        // read-only.
         let _ = fs::write("/proc/sys/net/ipv6/conf/default/accept_ra", "0");
 
-        // Docker disables IPv6 in its namespaces, and enables it for single interfaces.
+        // Docker disables IPv6 by default in its namespaces and enables it per interface.
         let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "0");
 
         // The DNS server listens on the loopback device.
@@ -122,11 +124,11 @@ pub(crate) fn prepare(netns: &NetNs, inventory: &Inventory) -> io::Result<()> {
     })?
 }
 
-/// Makes conntrack forget closed TCP connections of this thread's namespace after 10 s instead of
-/// 120 s. With 10,000 connections per second there are then 100,000 such entries, and at most as
-/// many expired ones. The kernel's table has room for 262,144 by default.
+/// Makes conntrack expire closed TCP connections in this thread's namespace after 10 s instead of
+/// 120 s. At 10,000 connections per second that leaves 100,000 such entries, plus at most as many
+/// awaiting collection, which fits the default table size of 262,144.
 pub(crate) fn shorten_time_wait_timeout() {
-    // If this process may not change it, the table is full at 2,000 connections per second.
+    // Best effort: without this, the table fills up at about 2,000 connections per second.
     let _ = fs::write(
         "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_time_wait",
         "10",

@@ -1,4 +1,4 @@
-//! Applies the routes and rules inside of the namespaces of workloads, and remembers them.
+//! Applies the routes and rules inside workload namespaces, and caches what was applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,16 +21,16 @@ use crate::{
     },
 };
 
-/// The namespaces that contain something of ours, by inode.
+/// The namespaces that we have configured, by inode.
 #[derive(Debug, Default)]
 pub(crate) struct Namespaces {
     applied: BTreeMap<u64, AppliedNamespace>,
-    /// The inode of the last namespace that a check has read because it was its turn.
+    /// The inode at which the round-robin check left off.
     last_turn: u64,
 }
 
-/// Namespaces whose last workload is gone. Dropping this closes their last sockets, which waits
-/// until the kernel has freed the deleted rules. So it is best dropped after other work.
+/// The sockets of namespaces whose last workload is gone. Closing them blocks until the kernel has
+/// freed the deleted rules, so drop this as late as possible.
 #[derive(Debug)]
 pub(crate) struct Released {
     _sockets: Vec<Nft>,
@@ -39,16 +39,16 @@ pub(crate) struct Released {
 #[derive(Debug)]
 struct AppliedNamespace {
     inputs: Inputs,
-    /// `None` if the routes have to be read. A failure stays until then, too.
+    /// The result of the last route sync, or `None` if one is needed. Failures are cached too.
     routes: Option<Result<(), DataPlaneFailure>>,
-    /// The version at the last check. The routes were read after that.
+    /// The namespace's version at the last check, taken before its routes were read.
     checked: Option<NamespaceVersion>,
     default_sources: Vec<IpAddr>,
     /// `None` if the rules have to be read.
     rules: Option<WorkloadRules>,
 }
 
-/// Everything but VIPs from which the routes and rules of a namespace follow.
+/// Everything that determines a namespace's routes and rules, apart from VIPs.
 #[derive(Debug)]
 struct Inputs {
     namespace: LocalNamespace,
@@ -78,13 +78,13 @@ impl Namespaces {
         }
     }
 
-    /// Whether there are so few that reading all of them costs little.
+    /// Whether there are few enough namespaces that reading them all is cheap.
     pub(crate) fn are_few(&self) -> bool {
         self.applied.len() <= MIN_NAMESPACES_PER_CHECK
     }
 
-    /// Whether the kernel has announced no change in any of them since the last check, and all have
-    /// their rules. It costs three system calls for each.
+    /// Whether every namespace still has its rules and has seen no change notification since the
+    /// last check. Costs three system calls per namespace.
     pub(crate) fn are_unchanged(&mut self, netlink: &Netlink) -> bool {
         self.applied.values_mut().all(|applied| {
             let version = netlink.version_of(&applied.inputs.namespace.netns);
@@ -95,8 +95,8 @@ impl Namespaces {
         })
     }
 
-    /// Changes of neighbours and of most sysctls are not announced, so each check reads some namespaces
-    /// without a reason.
+    /// Marks the next few namespaces for reading, round-robin. This catches changes to neighbours
+    /// and most sysctls, for which we receive no notification.
     fn forget_next_in_turn(&mut self, netlink: &Netlink) {
         let count = self.applied.len().div_ceil(MAX_CHECKS_PER_ROUND);
         let next = self.applied.range(self.last_turn + 1..);
@@ -108,19 +108,19 @@ impl Namespaces {
         }
     }
 
-    /// Makes the next pass read what the kernel deletes together with links.
+    /// Invalidates the routes and chains that the kernel deletes along with a link.
     pub(crate) fn forget_links(&mut self) {
         for applied in self.applied.values_mut() {
             applied.routes = None;
 
-            // Only these have a chain that names a device.
+            // Only namespaces in the routing mesh have a chain bound to a device.
             if applied.inputs.namespace.mesh_endpoints().next().is_some() {
                 applied.forget_rules();
             }
         }
     }
 
-    /// Deletes our routes and rules from the namespaces that have no workload any more.
+    /// Deletes our routes and rules from namespaces that no longer have a workload.
     pub(crate) fn release(&mut self, topology: &Topology, report: &mut Report) -> Released {
         let mut sockets = Vec::new();
         for (inode, applied) in mem::take(&mut self.applied) {
@@ -132,7 +132,8 @@ impl Namespaces {
             let netns = applied.inputs.namespace.netns;
             report.changes += 1;
 
-            // Opening a socket needs a thread, and closing one may wait for the kernel.
+            // Reuse the open socket: a new one needs a thread to enter the namespace, and closing
+            // it may block.
             let nft = applied.rules.and_then(|mut rules| rules.take_socket());
             let was_open = nft.is_some();
             match clear(&netns, nft) {
@@ -144,8 +145,9 @@ impl Namespaces {
         Released { _sockets: sockets }
     }
 
-    /// Updates the namespaces that have only lost workloads since `before`. Their routes then leave
-    /// a link before it is deleted, and the other workloads are never without a default route.
+    /// Updates the namespaces whose only change since `before` is the loss of workloads. This moves
+    /// routes off a link before it is deleted, so the remaining workloads never lose their default
+    /// route.
     pub(crate) fn sync_shrunk(
         &mut self,
         before: &Topology,
@@ -167,7 +169,7 @@ impl Namespaces {
                 continue;
             }
 
-            // The pass meets the same error again later, and reports it for the workload.
+            // An error will recur later in this pass and be reported against the workload then.
             let applied = self.entry(namespace, topology);
             let rules = applied.rules.get_or_insert_default();
             if let Err(error) = rules.protect(desired, namespace, &applied.default_sources) {
@@ -176,7 +178,7 @@ impl Namespaces {
         }
     }
 
-    /// Applies what differs in all namespaces. The report has the failures of their links.
+    /// Brings all namespaces up to date. `report` must already contain their link failures.
     pub(crate) fn sync(&mut self, desired: &DesiredState, report: &mut Report) {
         let failures = report.failures.iter();
         let failed: BTreeSet<_> = failures.filter_map(|it| it.workload().cloned()).collect();
@@ -198,8 +200,9 @@ impl Namespaces {
         }
     }
 
-    /// Routes over a missing link would fail the other workloads of the namespace, too. `None` if
-    /// no workload is left out, or all would be.
+    /// Returns the namespace without the new workloads whose links failed, because routes over a
+    /// missing link would break its other workloads too. Returns `None` if no workload failed or
+    /// none would remain.
     fn without_failed_newcomers(
         &self,
         namespace: &LocalNamespace,
@@ -314,19 +317,20 @@ impl Inputs {
     }
 }
 
-/// Deletes the policy rules and nf_tables rules that an earlier data plane has left in a namespace.
+/// Deletes the policy rules and nf_tables rules that a previous data plane left in a namespace.
 ///
-/// Call it for a living namespace whose last workload has ended while no data plane ran. The next
-/// data plane deletes its links and their routes, but does not know the namespace.
+/// Call this for a surviving namespace whose last workload was removed while no data plane was
+/// running. The next data plane deletes the links and their routes, but has no handle to the
+/// namespace to do the rest.
 ///
 /// # Errors
 ///
-/// The namespace cannot be entered, or the kernel refuses a deletion.
+/// Fails if the namespace cannot be entered or the kernel rejects a deletion.
 pub fn clear_namespace(netns: &NetNs) -> Result<(), DataPlaneFailure> {
     clear(netns, None).map(drop)
 }
 
-/// Opens the socket if it is not given. Returns the one that has deleted the rules.
+/// Clears a namespace, and returns the nf_tables socket so that the caller decides when to close it.
 fn clear(netns: &NetNs, nft: Option<Nft>) -> Result<Nft, DataPlaneFailure> {
     let mut nft = match nft {
         Some(nft) => nft,
@@ -341,8 +345,8 @@ fn clear(netns: &NetNs, nft: Option<Nft>) -> Result<Nft, DataPlaneFailure> {
 
 /// The number of namespaces whose nf_tables socket can stay open.
 ///
-/// An open socket makes changes of VIPs and checks much faster, but it is the only descriptor of a
-/// workload that we can do without. So near the limit on open files, some namespaces have none.
+/// An open socket makes VIP updates and checks much faster, but it is the only per-workload
+/// descriptor that we can do without, so it is the one to give up near the open-file limit.
 fn room_for_sockets(topology: &Topology) -> usize {
     // Each namespace has a descriptor of its own, and two sockets for DNS.
     let mut needed = RESERVED_DESCRIPTORS + 3 * topology.namespaces.len();
@@ -371,7 +375,7 @@ fn add_failure(report: &mut Report, namespace: &LocalNamespace, failure: &DataPl
 const MAX_CHECKS_PER_ROUND: usize = 12;
 /// Up to this number of namespaces, each check reads all of them. One takes about 1 ms.
 const MIN_NAMESPACES_PER_CHECK: usize = 16;
-/// Descriptors that are left to the rest of the data plane and of the program.
+/// Descriptors set aside for the rest of the data plane and for the application.
 const RESERVED_DESCRIPTORS: usize = 192;
 /// Closing a socket after a transaction waits for an RCU grace period, which several can share.
 const SOCKETS_CLOSED_TOGETHER: usize = 8;

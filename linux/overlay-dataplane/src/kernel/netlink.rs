@@ -31,6 +31,6 @@ pub(crate) fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
     desired.sysctls.insert(key.to_owned(), value.to_owned());
 }
 
-/// The owner of the links that the data plane creates. It must never change: links outlive
-/// programs.
+/// The ownership tag on our links. It must never change, because links outlive the process and a
+/// newer version has to recognize them.
 const OWNER: &str = "overlay-dataplane";

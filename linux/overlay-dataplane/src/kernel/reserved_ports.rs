@@ -1,8 +1,11 @@
-//! Shares the host's ports with its other programs. A program keeps an address and port at which it
-//! already listens. It cannot open a published port later, because we hold a socket for it.
+//! Prevents conflicts between published ports and other processes on the host.
 //!
-//! These sockets get no traffic while the DNAT rules exist. Otherwise they drop it, so that clients
-//! repeat their packets instead of being refused.
+//! A process that is already listening keeps its address and port. For every other published port
+//! we bind a placeholder socket, so that a later `bind` fails instead of silently receiving
+//! nothing.
+//!
+//! The placeholders see no traffic while the DNAT rules are in place. If the rules are missing they
+//! drop it, so that clients retransmit rather than being refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,8 +22,8 @@ use crate::{FailedObject, PortKey, Protocol, Report, model::topology::DesiredSta
 /// The published ports of this host.
 #[derive(Debug, Default)]
 pub(crate) struct ReservedPorts {
-    /// The ports that no other program uses. Those beyond [`max_sockets`] have no socket: they work
-    /// all the same, but a program that opens one later gets no error and no traffic.
+    /// The ports that no other process uses. Beyond [`max_sockets`] they have no placeholder: they
+    /// still work, but a process that binds one later sees neither an error nor any traffic.
     free: BTreeMap<PortKey, Option<Socket>>,
     /// Whether the sockets cover IPv6 too.
     is_dual_stack: bool,
@@ -30,14 +33,14 @@ pub(crate) struct ReservedPorts {
 /// The published ports that other programs use.
 #[derive(Debug, Default)]
 pub(crate) struct PortConflicts {
-    /// Ports that they have at all addresses.
+    /// Ports bound on the wildcard address.
     everywhere: BTreeSet<PortKey>,
-    /// Ports that they have at single addresses. The other addresses are ours.
+    /// Ports bound on specific addresses. We still serve them on all other addresses.
     at_addresses: BTreeSet<(PortKey, IpAddr)>,
 }
 
 impl ReservedPorts {
-    /// Reserves the published ports of the state and releases others.
+    /// Reserves the ports that `state` publishes and releases the rest.
     pub(crate) fn reserve(&mut self, state: &DesiredState) -> &PortConflicts {
         let mut published: BTreeSet<PortKey> = state.tables.ports.keys().copied().collect();
         let workloads = state.topology.workloads.values();
@@ -46,7 +49,8 @@ impl ReservedPorts {
             published.extend(host_ports.map(|port| PortKey::new(port.protocol, port.published)));
         }
 
-        // If IPv6 is not served, a client of `localhost` must be refused there, to try IPv4 next.
+        // Bind IPv6 only while we serve it. Otherwise a client of `localhost` has to be refused on
+        // `::1`, so that it falls back to IPv4.
         if self.is_dual_stack != state.topology.gateway.ipv6 {
             self.is_dual_stack = state.topology.gateway.ipv6;
             self.free.clear();
@@ -91,7 +95,7 @@ impl ReservedPorts {
 }
 
 impl PortConflicts {
-    /// Finds the addresses at which other programs have these ports.
+    /// Finds the addresses on which other processes have bound these ports.
     fn find(ports: &BTreeSet<PortKey>) -> Self {
         let mut conflicts = Self::default();
         if ports.is_empty() {
@@ -102,7 +106,8 @@ impl PortConflicts {
         for &port in ports {
             let addresses = listeners.get(&port).map_or(&[][..], Vec::as_slice);
 
-            // A TCP socket that is bound but does not listen is in no list.
+            // A TCP socket that is bound but not listening does not appear in /proc, so assume the
+            // worst.
             if addresses.is_empty() || addresses.iter().any(IpAddr::is_unspecified) {
                 conflicts.everywhere.insert(port);
             } else {
@@ -114,7 +119,7 @@ impl PortConflicts {
         conflicts
     }
 
-    /// The part of a state that this host can serve.
+    /// Returns `state` without the ports that other processes hold.
     pub(crate) fn apply(&self, state: &DesiredState) -> DesiredState {
         let mut state = state.clone();
         if self.everywhere.is_empty() && self.at_addresses.is_empty() {
@@ -146,7 +151,8 @@ impl PortConflicts {
             report.add_failure(FailedObject::OtherProgram, reason);
         }
 
-        // A local resolver at 127.0.0.53:53 is normal, and no client from outside misses the port.
+        // Loopback conflicts, such as a resolver on 127.0.0.53:53, are normal and do not affect
+        // outside clients.
         for (PortKey { protocol, port, .. }, addr) in &self.at_addresses {
             if !addr.is_loopback() {
                 let reason = format!(
@@ -158,7 +164,7 @@ impl PortConflicts {
     }
 }
 
-/// Opens a socket at all addresses that accepts nothing.
+/// Binds a placeholder socket on the wildcard address that discards all traffic.
 fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
     let kind = match port.protocol {
         Protocol::Tcp => Type::STREAM,
@@ -177,8 +183,9 @@ fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
         socket.set_only_v6(false)?;
     }
 
-    // Nobody reads it, so it drops datagrams when this buffer is full. A filter would cost more:
-    // the kernel compiles each one, and a service may have thousands of UDP ports.
+    // The socket is never read, so a minimal buffer is enough to drop datagrams. A filter would
+    // cost more, because the kernel compiles each one and a service may have thousands of UDP
+    // ports.
     if port.protocol == Protocol::Udp {
         socket.set_recv_buffer_size(0)?;
         socket.bind(&address.into())?;
@@ -192,7 +199,7 @@ fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Reservations use at most a quarter of the files that the process may open.
+/// Limits placeholders to a quarter of the open-file limit.
 fn max_sockets() -> usize {
     let (limit, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     usize::try_from(limit / 4).unwrap_or(usize::MAX)
@@ -224,8 +231,8 @@ fn listeners() -> BTreeMap<PortKey, Vec<IpAddr>> {
     listeners
 }
 
-/// Parses `0: 3500007F:0035 00000000:0000 0A …`. Addresses are words of 32 bits in the processor's
-/// byte order. The state 0A means that a TCP socket listens.
+/// Parses a line such as `0: 3500007F:0035 00000000:0000 0A …`. Addresses are 32-bit words in
+/// native byte order, and state `0A` is `TCP_LISTEN`.
 fn parse_listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (addr, port) = fields.next()?.split_once(':')?;
@@ -246,5 +253,5 @@ fn parse_listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// `BPF_RET | BPF_K`, an instruction of classic BPF. Its argument is the number of bytes to accept.
+/// The classic BPF instruction `BPF_RET | BPF_K`, whose argument is the number of bytes to accept.
 const BPF_RETURN: u16 = 0x06;

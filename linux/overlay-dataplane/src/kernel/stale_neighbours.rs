@@ -1,9 +1,10 @@
-//! Deletes the neighbour entries of local workloads whose address now has another MAC address.
+//! Flushes stale entries from workloads' neighbour caches when an IP address moves to a new MAC
+//! address.
 //!
-//! The kernel would use such an entry for up to a minute. Gratuitous ARP does not help, because ARP
-//! and neighbour discovery never leave a host. So each host remembers the pairs of IP and MAC
-//! address that have left a network. Only if one of these IP addresses returns with another MAC
-//! address, it reads the entries of its workloads in that network.
+//! The kernel would keep using such an entry for up to a minute, and gratuitous ARP does not help
+//! because ARP and neighbour discovery never leave the host. Each host therefore remembers the
+//! IP/MAC pairs that have left a network, and scans its workloads' caches when one of those IP
+//! addresses comes back with a different MAC address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,8 +46,8 @@ struct Neighbours {
 type Pair = (IpAddr, MacAddr);
 
 impl StaleNeighbours {
-    /// Call it when ARP and neighbour discovery get the answers of this state. Otherwise a workload
-    /// could learn the former MAC address again.
+    /// Deletes stale entries. ARP and neighbour discovery must already be answered from `state`, or
+    /// a workload could relearn the old MAC address.
     pub(crate) fn delete(&mut self, state: &DesiredState) {
         let mut known = mem::take(&mut self.0);
 
@@ -56,7 +57,7 @@ impl StaleNeighbours {
                 remote: state.tables.remote_of(id),
             };
 
-            // Without a history, workloads may have entries from the time of an earlier data plane.
+            // With no history, assume that workloads have stale entries from before a restart.
             let (history, may_be_stale) = match known.remove(id) {
                 Some(mut history) => {
                     let may_be_stale = history.advance(present);
@@ -81,7 +82,7 @@ impl History {
         }
     }
 
-    /// Returns whether the entries of all other pairs than the present ones must be deleted now.
+    /// Records the current neighbours, and returns whether the workloads' caches need cleaning.
     fn advance(&mut self, present: Neighbours) -> bool {
         let changed = self.present.changed_pairs(&present);
         self.present = present;
@@ -143,7 +144,7 @@ fn local_pairs(topology: &Topology) -> BTreeMap<&NetworkId, BTreeSet<Pair>> {
     all
 }
 
-/// A failure is only logged, because the kernel corrects the entries by itself after some time.
+/// Failures are only logged, because stale entries eventually expire anyway.
 fn delete_in_network(topology: &Topology, network: &NetworkId, present: &Neighbours) {
     for workload in topology.workloads.values() {
         let mut interfaces = workload.interfaces.iter();
@@ -168,7 +169,8 @@ fn delete_in_workload(
 ) -> Result<(), LinkError> {
     let netlink = Netlink::open_in(&workload.netns).map_err(netlink::open_error)?;
 
-    // A guest knows only the MAC address of its router, which has the entries for both sides.
+    // A guest only ever sees its router's MAC address, so it is the router's two links that need
+    // cleaning.
     let guest_link = workload.tap.as_ref().map(|_| name(GUEST_LINK));
     for link in [&interface.name].into_iter().chain(&guest_link) {
         netlink.retain_learned_neighbours(link, |ip, mac| present.contains((ip, mac)))?;
@@ -176,7 +178,7 @@ fn delete_in_workload(
     Ok(())
 }
 
-/// The most that one network remembers: about 100 KB.
+/// Caps each network's history at about 100 KB. On overflow, the caches are cleaned and it starts over.
 const MAX_FORMER_PAIRS: usize = 2048;
 
 #[cfg(test)]

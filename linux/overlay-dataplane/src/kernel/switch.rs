@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The type of a VNI in the keys of sets. `nft list` cannot show a component of three bytes.
+/// The type used for a VNI in set keys, because `nft list` cannot display a three-byte component.
 pub(crate) const VNI_TYPE: Type = Type::Mark;
 
 /// The table that the switch shares with the [source guards](crate::kernel::boundary::SourceGuards).

@@ -1,8 +1,8 @@
 //! Counts the bytes that this host sends to each VTEP.
 //!
-//! The datagrams of both data planes pass the host's output hook. There a rule looks up their
-//! destination in a set whose elements have counters. So counting costs one lookup per packet, and
-//! the counters outlive this process.
+//! Datagrams from both data planes pass the host's output hook, where a rule looks up their
+//! destination in a set with per-element counters. This costs one lookup per packet, and the
+//! counters survive a restart.
 
 use std::{
     collections::BTreeMap,

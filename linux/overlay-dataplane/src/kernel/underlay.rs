@@ -98,8 +98,8 @@ impl HostIpv6 {
             return Self::Disabled;
         }
 
-        // Interfaces that are down count too, because they may come up later. Those that are
-        // created later get the settings of `default`.
+        // Include interfaces that are down, since they may come up later, and `default`, which
+        // applies to interfaces created later.
         let accept_ra = interfaces
             .iter()
             .filter(|interface| is_external(interface))
@@ -149,12 +149,12 @@ fn leads_to_address(
         .iter()
         .all(|it| uplinks.contains_key(it.name.as_str()));
 
-    // An address without a link of its own is announced to routers, through any interface.
+    // An address on a loopback or dummy device is reached by routing, possibly through any interface.
     is_in_same_lan || are_both_uplinks || matches!(owner.kind.as_str(), "loopback" | "dummy")
 }
 
-/// Classifies bridges by their ports and routes. Names say nothing: Docker, Podman and CNI plugins
-/// all let the user choose them.
+/// Classifies bridges by their ports and routes. Names are no guide, because Docker, Podman and CNI
+/// plugins all let the user choose them.
 fn find_bridges(
     interfaces: &[Interface],
     routes: &[Route],
@@ -168,12 +168,14 @@ fn find_bridges(
         let name = Some(&bridge.name);
         let mut ports = interfaces.iter().filter(|it| it.master.as_ref() == name);
 
-        // Other tables often have a default route through a container that runs a VPN.
+        // Consider only the main table, since others often have a default route through a VPN
+        // container.
         let mut default_routes = routes
             .iter()
             .filter(|it| it.table == Route::MAIN && it.dest.prefix_len() == 0);
 
-        // A host that is itself a container has a veth device as its uplink.
+        // Port types alone are not enough, because a host that is itself a container has a veth as
+        // its uplink.
         let leads_to_machines = ports.any(|port| port.kind != "veth")
             || default_routes.any(|route| route.dev.as_ref() == name)
             || bridge.addresses.iter().any(|net| net.addr() == tunnel_addr);
@@ -200,5 +202,5 @@ fn ipv6_sysctl(device: &str, key: &str) -> Option<u8> {
     text.trim().parse().ok()
 }
 
-/// Assumed while no interface has the address of the tunnels.
+/// The MTU to assume while no interface has the tunnel address.
 const ETHERNET_MTU: u16 = 1500;

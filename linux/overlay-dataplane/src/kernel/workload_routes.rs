@@ -1,14 +1,15 @@
 //! The routes in a workload's namespace.
 //!
-//! The main table belongs to the workload. It gets each route once. If it replaces or deletes one,
-//! for example to send everything through a VPN, we must not undo that.
+//! The main table belongs to the workload, so we install each route only once. If the workload
+//! later replaces or deletes it, for example to send everything through a VPN, we must not undo
+//! that.
 //!
-//! A table that no rule selects has a copy of each route that was given. The kernel deletes the
-//! copy with its link or source address. So a route is given again exactly if the kernel has
-//! removed it, also by a data plane that has restarted.
+//! To remember what was installed, even across a restart, we keep a copy of each route in a table
+//! that no rule selects. The kernel deletes the copy along with its link or source address, so a
+//! route is reinstalled only if it was the kernel that removed it.
 //!
-//! A second such table records which address on the gateway bridge belongs to which workload: it has
-//! a route to the address through the workload's first interface. The next data plane reads it.
+//! A second unused table tells the next data plane which gateway address belongs to which workload,
+//! by means of a route to that address through the workload's first interface.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -29,8 +30,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct SyncedRoutes {
     pub(crate) changes: usize,
-    /// The source addresses of the default routes, whoever has set these. They are read only if the
-    /// namespace has published ports.
+    /// The source addresses of the current default routes, which need not be ours. Only filled in
+    /// if the namespace has published ports.
     pub(crate) default_sources: Vec<IpAddr>,
 }
 
@@ -47,8 +48,8 @@ pub(crate) fn sync(
         .filter_map(|it| address_record(it));
     desired.routes.extend(records.clone());
 
-    // A missing record means that its link is new. The kernel has then deleted the routes with a
-    // source address on the former link from the main table, but has left their copies.
+    // A missing record means that its link was recreated. In that case the kernel has removed the
+    // routes with a source address on the old link from the main table, but left their copies.
     let present = netlink.routes_of_all_tables()?;
     let has_new_link = records.take(1).any(|first| !present.contains(&first));
     let routes = initial_routes(topology, namespace);
@@ -74,7 +75,7 @@ pub(crate) fn sync(
     })
 }
 
-/// Deletes our tables and policy rules. The other routes end with their links.
+/// Deletes our tables and policy rules. The remaining routes disappear with their links.
 pub(crate) fn clear(netlink: &Netlink) -> Result<usize, LinkError> {
     reconcile(netlink, &Desired::default())
 }
@@ -94,8 +95,9 @@ fn address_record(workload: &LocalWorkload) -> Option<Route> {
     Some(Route::on_link(dest, first.name.clone()).in_table(ADDRESS_OWNERS))
 }
 
-/// The user-space data plane answers ARP and neighbour discovery itself, so not while it restarts.
-/// By default the kernel gives up after three seconds, and fails the waiting connections.
+/// Makes address resolution outlast a restart of the user-space data plane, which answers ARP and
+/// neighbour discovery. By default the kernel gives up after three seconds and fails the waiting
+/// connections.
 fn add_neighbour_probes(desired: &mut Desired, topology: &Topology, namespace: &LocalNamespace) {
     let links = namespace
         .workloads
@@ -120,7 +122,8 @@ fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<usize, LinkError> {
         .with_rules(delivery::RULE_PREFERENCES);
     let mut outcome = netlink.reconcile(&ownership, desired)?;
 
-    // The gateway interface belongs to the host's namespace, so its neighbours were not compared.
+    // The gateway interface is managed from the host's namespace, so `reconcile` ignored its
+    // neighbours. Delete those that served as next hops for the deleted routes.
     let mut unused = Vec::new();
     for op in &outcome.done {
         if let Change::DeleteRoute { route } = &op.change
@@ -145,7 +148,7 @@ fn count_changes(outcome: link::Report) -> Result<usize, LinkError> {
 
 /// The source address of packets to a host on the internet; `None` if there is no route.
 fn default_source(netlink: &Netlink, version: IpVersion) -> Option<IpAddr> {
-    // Addresses for documentation (RFC 5737, RFC 3849) have no route of their own.
+    // Documentation addresses (RFC 5737, RFC 3849) should match nothing but the default route.
     let anywhere = match version {
         IpVersion::V4 => Ipv4Addr::new(203, 0, 113, 254).into(),
         IpVersion::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1).into(),
@@ -171,15 +174,16 @@ fn initial_routes(topology: &Topology, namespace: &LocalNamespace) -> Vec<Route>
         let to_gateway = Route::on_link(IpNet::from(gateway), interface.clone());
         let default = Route::default_via(gateway).onlink(interface.clone());
 
-        // A program that asks the routing table for its own address gets the first one, and a UDP
-        // server replies from the address at which it was asked.
+        // Use the first address as the source, so that applications that discover their own address
+        // by a route lookup find that one, and UDP servers reply from the address that they were
+        // contacted on.
         let src = Some(topology.source_addr(namespace, ip.version));
         routes.extend([to_gateway, default].map(|route| Route { src, ..route }));
     }
     routes
 }
 
-/// Adds the routes that have not been given yet, and returns their number.
+/// Installs the routes that have not been installed before, and returns how many there were.
 fn give_routes(
     netlink: &Netlink,
     routes: Vec<Route>,
@@ -194,8 +198,8 @@ fn give_routes(
             continue;
         }
 
-        // The first route to this destination is another program's, unless it is the one given
-        // before. Ours waits until that is gone: its network may be disconnected later.
+        // Don't override someone else's route to this destination. No copy is recorded, so ours is
+        // installed once that route goes away, for example when its network is disconnected.
         let is_taken = same_destination(present, &route).is_some_and(|it| {
             !has_same_path(it, &route)
                 && former_copy.is_none_or(|former| !has_same_path(former, it))
@@ -211,8 +215,8 @@ fn give_routes(
     Ok(count)
 }
 
-/// The steps that take back the routes to subnets that a network has no longer. All other routes
-/// end with their link or source address.
+/// The operations that remove routes to subnets that a network no longer has. All other routes
+/// disappear with their link or source address.
 fn withdrawals(routes: &[Route], present: &[Route]) -> Vec<Op> {
     let mut withdrawn = Vec::new();
     for copy in present.iter().filter(|it| it.table == GIVEN_ROUTES) {
@@ -221,7 +225,7 @@ fn withdrawals(routes: &[Route], present: &[Route]) -> Vec<Op> {
             continue;
         }
 
-        // If the workload has replaced the route, the kernel finds none with this device.
+        // If the workload has replaced the route, the deletion matches nothing and is harmless.
         withdrawn.extend([copy.clone().in_table(Route::MAIN), copy.clone()]);
     }
 
@@ -240,9 +244,10 @@ fn has_same_path(one: &Route, other: &Route) -> bool {
     one.dev == other.dev && one.via == other.via && one.src == other.src
 }
 
-/// The kernel sends one each second.
+/// The number of solicitations, sent one second apart, before resolution fails.
 const NEIGHBOUR_PROBES: &str = "10";
-/// The table with the records. Like those after it, it belongs to us.
+/// The table that records who owns each gateway address. It is the first of the tables that we
+/// reconcile.
 const ADDRESS_OWNERS: u32 = *delivery::TABLES.start() - 1;
-/// The table with the copies.
+/// The table that holds a copy of every route installed in the main table.
 const GIVEN_ROUTES: u32 = ADDRESS_OWNERS - 1;

@@ -1,4 +1,4 @@
-//! The nf_tables rules in a workload's namespace. They are read only if their content is not known.
+//! The nf_tables rules in a workload's namespace, updated incrementally where possible.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Applies the rules of one namespace, and remembers them.
+/// Applies one namespace's rules and caches what was applied.
 #[derive(Debug, Default)]
 pub(crate) struct WorkloadRules {
     /// Opened when it is needed.
@@ -31,7 +31,7 @@ pub(crate) struct WorkloadRules {
     applied: Option<Elements>,
 }
 
-/// The part of the rules that follows from endpoints.
+/// The part of the rules that is derived from endpoints.
 #[derive(Debug)]
 struct Elements {
     /// The VIPs of each network.
@@ -68,7 +68,7 @@ impl WorkloadRules {
         }
     }
 
-    /// Whether no other program has changed rules since the last change.
+    /// Whether the ruleset is untouched since our last transaction.
     pub(crate) fn are_unchanged(&mut self) -> bool {
         self.nft
             .as_mut()
@@ -97,8 +97,8 @@ impl WorkloadRules {
         Ok(changes)
     }
 
-    /// Applies the rules ahead of a protected interface that is about to be created. The namespace's
-    /// programs may be running already, and would be open to everyone for a moment.
+    /// Applies the rules before a protected interface is created. Processes in the namespace may
+    /// already be running, and would otherwise be open to everyone for a moment.
     pub(crate) fn protect(
         &mut self,
         state: &DesiredState,
@@ -113,6 +113,8 @@ impl WorkloadRules {
 
         let elements = Elements::new(state, namespace);
         let mut rules = ruleset(&state.topology, namespace, &elements, default_sources);
+
+        // A netdev chain needs its device, so it has to wait until the link exists.
         if is_missing(gateway_link_name(&namespace.netns)) {
             rules.tables.remove(&TableKey::netdev(GATEWAY_TABLE));
         }
@@ -121,8 +123,8 @@ impl WorkloadRules {
         self.socket(&namespace.netns)?.reconcile(&rules).map(drop)
     }
 
-    /// Changes only the elements that differ. Returns the number of changes; `None` if the kernel has
-    /// to be read.
+    /// Updates only the elements that differ. Returns the number of changes, or `None` if a full
+    /// comparison is needed instead.
     fn update(&mut self, namespace: &LocalNamespace, desired: &Elements) -> Option<usize> {
         let applied = self.applied.take()?;
         if applied.vips.len() != desired.vips.len() {
@@ -183,7 +185,7 @@ fn ruleset(
         serve_forwarded_packets(table);
     }
 
-    // Of several workloads with one DNS server, the first one decides.
+    // Reversed so that the first workload wins when several share a DNS server.
     let workloads = namespace.workloads.iter().rev();
     let dns_servers = workloads.map(|it| (it.dns_addr, it.namespace_dns_servers.as_slice()));
     dns::add_port_rules(&mut rules, TableKey::ip(TABLE), &dns_servers.collect());
@@ -212,8 +214,8 @@ fn ruleset(
     rules
 }
 
-/// Copies the chains for the workload's own connections to the hooks for those that it forwards, as
-/// a router or VPN gateway.
+/// Copies the output chains to the forwarding path, so that VIPs also work for traffic that the
+/// workload forwards as a router or VPN gateway.
 fn serve_forwarded_packets(table: &mut Table) {
     let mut copies = Vec::new();
     for (name, chain) in &table.chains {
@@ -236,8 +238,9 @@ fn serve_forwarded_packets(table: &mut Table) {
     table.chains.extend(copies);
 }
 
-/// Connections through the gateway have the workload's first address as their source, or any other
-/// if it forwards them. The host knows only its address on the bridge.
+/// SNATs outbound connections to the namespace's address on the bridge, the only one that the host
+/// knows. Their original source is the workload's first address, or anything at all if they are
+/// forwarded.
 fn add_gateway_chains(
     table: &mut Table,
     topology: &Topology,
@@ -264,7 +267,7 @@ fn add_gateway_chains(
         snat.rule(to_gateway.clone().then(Statement::SourceNat(source))),
     );
 
-    // The host drops these connections too. This rule only tells the program at once.
+    // The host enforces this too; rejecting here just makes the application fail fast.
     if namespace.is_internal() {
         let refuse = to_gateway
             .when_any_bit(Field::CtState, Field::NEW)
@@ -280,7 +283,7 @@ fn add_gateway_chains(
 fn entries(networks: &[VirtualIps], selected: &[&IpAddr]) -> Ruleset {
     let mut vips = BTreeMap::new();
     for &vip in selected {
-        // If several networks have a VIP, the last one counts, as in `ruleset`.
+        // If several networks have the same VIP, the last one wins, as in `ruleset`.
         if let Some(backends) = networks.iter().rev().find_map(|network| network.get(vip)) {
             vips.insert(*vip, servers(backends));
         }
@@ -297,7 +300,8 @@ fn servers(vip: &VirtualIp) -> VipServers {
     }
 }
 
-/// Whether there are VIPs of IPv4, and of IPv6. In each table, those of IPv4 come first.
+/// Whether there are any IPv4 VIPs and any IPv6 VIPs. IPv4 sorts first, so checking both ends is
+/// enough.
 fn ip_versions(networks: &[VirtualIps]) -> [bool; 2] {
     let mut first_vips = networks.iter().filter_map(|vips| vips.keys().next());
     let mut last_vips = networks.iter().filter_map(|vips| vips.keys().next_back());

@@ -1,5 +1,4 @@
-//! The addresses on the gateway bridge, which connects workloads with networks outside of the
-//! cluster.
+//! Addressing on the gateway bridge, which connects workloads to networks outside the cluster.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +15,8 @@ use crate::model::ip_fields::IpFields;
 pub(crate) struct GatewayBridge {
     /// The bridge's own address, with the prefix length of its subnet.
     pub(crate) address: Ipv4Net,
-    /// Whether the bridge has an IPv6 subnet too: the host serves published ports over IPv6.
+    /// Whether the bridge also has an IPv6 subnet, which it does if the host serves published ports
+    /// over IPv6.
     pub(crate) ipv6: bool,
 }
 
@@ -32,7 +32,7 @@ impl GatewayBridge {
     pub(crate) const IPV6_SUBNET: Ipv6Net =
         Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 0, 0, 0, 0, 0), 64);
 
-    /// The bridge's own address of an IP version.
+    /// The bridge's own address for the given IP version.
     pub(crate) fn own(&self, version: IpVersion) -> IpNet {
         self.interface(self.address.addr(), version)
     }
@@ -46,8 +46,8 @@ impl GatewayBridge {
         }
     }
 
-    /// The address of an IP version on the interface with the IPv4 address `ip`. The IPv6 address
-    /// ends with the IPv4 one.
+    /// The IPv4 or IPv6 address of the interface identified by `ip`. The IPv6 address embeds `ip`
+    /// in its low 32 bits.
     pub(crate) fn interface(&self, ip: Ipv4Addr, version: IpVersion) -> IpNet {
         match version {
             IpVersion::V4 => Ipv4Net::new_assert(ip, self.address.prefix_len()).into(),
@@ -65,15 +65,16 @@ impl GatewayBridge {
 pub(crate) struct GatewayAddresses {
     /// The bridge's own address.
     address: Ipv4Net,
-    /// The last allocated address. A released address is used again as late as possible, because
-    /// conntrack entries may still contain it.
+    /// The most recent allocation. Continuing from here delays the reuse of released addresses,
+    /// which conntrack entries may still refer to.
     last: Ipv4Addr,
-    /// Addresses of the workloads of an earlier data plane, which may be described later.
+    /// Addresses that were in use before a restart. They are avoided because their workloads may
+    /// yet be described.
     inherited: BTreeSet<Ipv4Addr>,
 }
 
 impl GatewayAddresses {
-    /// `routes` are those of the host. It has a route to each workload that is on the bridge.
+    /// Creates an allocator, recovering the addresses in use from the host's per-workload `routes`.
     pub(crate) fn new(address: Ipv4Net, routes: &[Route]) -> Self {
         let mut inherited = BTreeSet::new();
         for route in routes {
@@ -100,8 +101,8 @@ impl GatewayAddresses {
         self.address.trunc()
     }
 
-    /// An address that is not in `used`; `None` if there is none. `present` are the addresses that
-    /// the workload already has. It keeps one of these if possible.
+    /// Allocates an address that is not in `used`, preferring one of the addresses that the
+    /// workload already has (`present`). Returns `None` if the subnet is exhausted.
     pub(crate) fn allocate(
         &mut self,
         used: &BTreeSet<Ipv4Addr>,
@@ -125,6 +126,8 @@ impl GatewayAddresses {
             .filter(|addr| *addr != own && !used.contains(addr));
         let mut preferred = free.clone().filter(|addr| !self.inherited.contains(addr));
 
+        // Continue after the last allocation, then wrap around, and only then take an inherited
+        // address.
         let mut later = self.address.hosts().skip_while(|addr| *addr <= self.last);
         let after_last = later
             .find(|addr| *addr != own && !used.contains(addr) && !self.inherited.contains(addr));

@@ -14,9 +14,9 @@ pub(crate) struct IpFields {
     pub(crate) version: IpVersion,
     pub(crate) source: Field,
     pub(crate) destination: Field,
-    /// The source of the packet that has opened the connection.
+    /// The source of the connection's first packet.
     pub(crate) client: Field,
-    /// Its destination, before DNAT.
+    /// The destination of the connection's first packet, before DNAT.
     pub(crate) server: Field,
     /// The address that answers the connection, which differs from `server` after DNAT.
     pub(crate) backend: Field,
@@ -60,7 +60,7 @@ impl IpFields {
         }
     }
 
-    /// The addresses that each host has for itself.
+    /// The loopback range.
     pub(crate) const fn loopback(self) -> IpNet {
         match self.version {
             IpVersion::V4 => IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
@@ -86,6 +86,7 @@ impl IpFields {
 
     /// Matches all packets of this version, in a table that sees both.
     pub(crate) fn packets(self) -> Rule {
+        // `NFPROTO_IPV4` and `NFPROTO_IPV6`.
         let family: u8 = match self.version {
             IpVersion::V4 => 2,
             IpVersion::V6 => 10,

@@ -9,7 +9,7 @@ use crate::{NetNs, model::topology::LocalInterface};
 pub const INGRESS_DEVICE: &str = "swarm-ingress";
 /// The other end of that veth pair, if the user-space data plane forwards the ingress network.
 pub(crate) const INGRESS_PORT: &str = "swarm-ingress-u";
-/// The bridge that connects workloads with networks outside of the cluster.
+/// The bridge that connects workloads to networks outside the cluster.
 pub const GATEWAY_BRIDGE: &str = "swarm-gateway";
 /// Matches all names of [`gateway_link_name`] in nf_tables rules.
 pub(crate) const GATEWAY_LINKS: &str = "vg.*";
@@ -20,8 +20,8 @@ pub(crate) fn vxlan_name(vni: Vni) -> LinkName {
     name(&format!("ov{:06x}", vni.get()))
 }
 
-/// The host's end of an interface in an overlay network, for example `ve.f0000123.000`. It does not
-/// depend on the other interfaces of the namespace, which come and go.
+/// The name of the host end of an overlay interface, such as `ve.f0000123.000`. It stays the same
+/// as other interfaces in the namespace come and go.
 pub(crate) fn overlay_link_name(netns: &NetNs, interface: &LocalInterface) -> LinkName {
     let tag = interface_tag(&interface.name);
     name(&format!("ve.{:08x}.{tag}", number(netns)))
@@ -37,15 +37,15 @@ pub(crate) fn guest_link_name(router: &NetNs) -> LinkName {
     name(&format!("vt.{:08x}", number(router)))
 }
 
-/// The default name of the interface with this index inside of a workload.
+/// The default name of a workload's interface at this position.
 pub(crate) fn interface_name(index: usize) -> LinkName {
     name(&format!("eth{index}"))
 }
 
-/// Three characters that stand for the name of an interface.
+/// Abbreviates an interface name to three characters, to fit the 15-character limit on link names.
 ///
-/// `ethN` has N in hexadecimal, so links are created in that order. Other names have a hash that
-/// begins with another letter. Two of them have the same one with a probability of 1 in 176,824.
+/// `ethN` becomes N in hexadecimal, so that links are created in that order. Other names become a
+/// hash that starts with a non-hex letter; two of them collide with a probability of 1 in 176,824.
 pub(crate) fn interface_tag(interface: &LinkName) -> String {
     let suffix = interface.as_str().strip_prefix("eth");
     if let Some(index) = suffix.and_then(|it| it.parse().ok())
@@ -55,7 +55,7 @@ pub(crate) fn interface_tag(interface: &LinkName) -> String {
         return format!("{index:03x}");
     }
 
-    // FNV-1a. It must never change: links outlive programs.
+    // FNV-1a. This must never change, because a newer version has to find the existing links.
     let mut hash: u32 = 0x811c_9dc5;
     for byte in interface.as_str().bytes() {
         hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
@@ -70,8 +70,7 @@ pub(crate) fn interface_tag(interface: &LinkName) -> String {
     tag
 }
 
-/// The inode has 32 bits. Unlike a part of a workload's id, it is unique whatever ids the caller
-/// chooses.
+/// Identifies a namespace by its 32-bit inode, which unlike a truncated workload id is always unique.
 const fn number(netns: &NetNs) -> u64 {
     netns.inode() & 0xffff_ffff
 }
@@ -81,6 +80,6 @@ pub(crate) fn name(text: &str) -> LinkName {
         .expect("with at most `MAX_INTERFACES`, all names have at most 15 characters")
 }
 
-/// The number of interfaces of a workload whose indexes fit into a name.
+/// The highest interface position that fits in a three-digit tag.
 pub(crate) const MAX_INTERFACES: usize = 0xfff;
 const DIGITS: &str = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";

@@ -13,8 +13,8 @@ pub enum Peer {
     Service(ServiceId),
     /// A workload that belongs to no service.
     Workload(WorkloadId),
-    /// An address that belongs to no workload. Beyond 64 of them, the others are counted together
-    /// as `0.0.0.0/0` or `::/0`.
+    /// An address that does not belong to a workload. After 64 such addresses, the rest are
+    /// aggregated as `0.0.0.0/0` or `::/0`.
     Address(IpNet),
 }
 

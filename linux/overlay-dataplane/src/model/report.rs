@@ -16,36 +16,40 @@ use crate::{
     model::{open_files::OpenFileLimit, topology::Topology, underlay::Bridge},
 };
 
-/// How far the kernel matches the description. Whatever has failed is tried again every
-/// [`check_interval`](crate::Config::check_interval), and with each update. But the links and
-/// routes of a workload are tried again only with an update of that workload's namespace.
+/// The result of applying the description to the kernel.
+///
+/// Failures are retried every [`check_interval`](crate::Config::check_interval) and on each update,
+/// except that an update retries a workload's links and routes only if it affects that workload's
+/// namespace.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Report {
-    /// What differs from the description.
+    /// The parts of the description that could not be applied.
     pub failures: Vec<DataPlaneFailure>,
-    /// Published ports that another program of this host uses, and keeps. Each is a failure, too.
+    /// Published ports that another process on this host has already bound. Each also appears in
+    /// `failures`.
     pub ports_in_use: BTreeSet<PortKey>,
     /// What the other hosts should know about this one. `None` if the host could not be read.
     pub profile: Option<HostProfile>,
     /// The addresses of each workload on the gateway bridge, if it has an interface there.
     pub gateway_addresses: BTreeMap<WorkloadId, Vec<IpAddr>>,
-    /// The number of changes that the pass has made.
+    /// The number of changes made to the kernel.
     pub changes: usize,
-    /// Whether the pass has ended before it created the links.
+    /// Whether the pass gave up before creating the links.
     is_aborted: bool,
-    /// For each workload that may lack an interface or a VIP, the index of the first reason.
+    /// For each workload that may lack an interface or a VIP, the index of the first failure
+    /// responsible.
     incomplete_workloads: BTreeMap<WorkloadId, usize>,
 }
 
-/// A part of the description that the kernel does not have.
+/// A part of the description that could not be applied.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DataPlaneFailure {
     /// What is affected.
     pub object: FailedObject,
     /// The failed operation and the kernel's error.
     pub reason: String,
-    /// Whether the kernel refused the operation because the process has no privilege for it.
+    /// Whether the operation failed for lack of privileges.
     pub permission_denied: bool,
     /// The limit on open files, if the operation failed because the process has reached it.
     pub open_file_limit: Option<OpenFileLimit>,
@@ -56,12 +60,12 @@ pub struct DataPlaneFailure {
 pub enum FailedObject {
     /// The whole host: published ports and traffic to other networks.
     Host,
-    /// Something that others control: a port that another program uses, its firewall rules, or the
-    /// MTU of the path between the hosts.
+    /// Something outside the data plane's control: a port held by another process, a foreign
+    /// firewall rule, or the path MTU between hosts.
     OtherProgram,
-    /// Objects of the description contradict each other, for example because they have the same
-    /// address. The reason names them. The kernel has the rest of the description, and traffic for
-    /// the contested address or port may go to either object. At most 100 of these are reported.
+    /// The description contains conflicting objects, such as two with the same address; the reason
+    /// identifies them. Everything else is applied, and traffic for the contested address or port
+    /// may go to either object. At most 100 conflicts are reported.
     Description,
     /// A network, on this host.
     Network(NetworkId),
@@ -82,7 +86,7 @@ impl Report {
         }
     }
 
-    /// Whether the kernel has everything that neither other programs nor contradictions in the
+    /// Whether everything was applied, apart from what outside interference or conflicts in the
     /// description prevent.
     #[must_use]
     pub fn is_complete(&self) -> bool {
@@ -102,8 +106,8 @@ impl Report {
         failures.find(|failure| failure.object == FailedObject::Host)
     }
 
-    /// The first failure because of which a workload may lack an interface or a VIP. Do not start
-    /// its program then.
+    /// Returns the first failure that may have left a workload without an interface or a VIP. Do
+    /// not start the workload's process while there is one.
     #[must_use]
     pub fn workload_failure(&self, workload: impl Into<WorkloadId>) -> Option<&DataPlaneFailure> {
         if self.is_aborted {
@@ -114,7 +118,7 @@ impl Report {
         self.failures.get(*index)
     }
 
-    /// The report of a pass that has ended before it created the links.
+    /// The report for a pass that gave up before creating the links.
     pub(crate) fn aborted(failure: DataPlaneFailure) -> Self {
         Self {
             failures: vec![failure],
@@ -148,7 +152,7 @@ impl Report {
         }
     }
 
-    /// Whether the kernel has everything but parts of single workloads.
+    /// Whether every failure is either confined to one workload or outside our control.
     pub(crate) fn is_complete_for_host(&self) -> bool {
         let mut failures = self.failures.iter();
         failures.all(|it| it.object == FailedObject::OtherProgram || it.workload().is_some())
@@ -180,7 +184,7 @@ impl Report {
         }
     }
 
-    /// Whether both say the same, except for the number of changes.
+    /// Compares two reports, ignoring the number of changes.
     pub(crate) fn has_same_findings(&self, other: &Self) -> bool {
         self.failures == other.failures
             && self.profile == other.profile
@@ -211,7 +215,7 @@ impl DataPlaneFailure {
         Self::new(FailedObject::Host, reason)
     }
 
-    /// The workload, if it affects only one.
+    /// The affected workload, if the failure is confined to one.
     pub(crate) const fn workload(&self) -> Option<&WorkloadId> {
         match &self.object {
             FailedObject::Workload(id) => Some(id),
@@ -222,7 +226,7 @@ impl DataPlaneFailure {
         }
     }
 
-    /// Puts the name of the failed part before the reason.
+    /// Prefixes the reason with the name of the part that failed.
     pub(crate) fn in_part(mut self, part: &str) -> Self {
         self.reason = format!("{part}: {}", self.reason);
         self

@@ -1,9 +1,9 @@
-//! An ordered map whose clones share their memory.
+//! A copy-on-write ordered map.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-/// An ordered map for large tables of which several versions exist: the present one, the desired
-/// one of a pass, and the applied one.
+/// An ordered map for large tables that exist in several versions at a time: the current one, a
+/// pass's snapshot, and the one last applied.
 ///
 /// Cloning copies nothing. A change copies one chunk and the pointers to the others, and a
 /// comparison skips the chunks that both maps share.
@@ -90,7 +90,8 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
         let mut others = other.0.iter().peekable();
 
         for chunk in self.0.iter() {
-            // Both lists are sorted, so a shared chunk cannot come after one that ends later.
+            // Both lists are sorted, so skip ahead to the only chunk that could be shared with this
+            // one.
             while others
                 .peek()
                 .is_some_and(|next| last_key(next) < last_key(chunk))

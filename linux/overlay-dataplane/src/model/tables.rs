@@ -1,4 +1,4 @@
-//! The part of the desired state that follows from endpoints. It is large and changes often.
+//! The part of the desired state that is derived from endpoints. It is large and changes often.
 
 use std::{
     collections::BTreeMap,
@@ -15,17 +15,17 @@ use crate::{MacAddr, NetworkId, Peer, PortKey, model::shared_map::SharedMap};
 pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<VirtualIp>>;
 /// The endpoints of a network on other hosts.
 pub(crate) type RemoteEndpoints = SharedMap<RemoteEndpoint, ()>;
-/// The VTEPs that get a copy of each multicast and broadcast frame of a network: those of the other
-/// hosts with an endpoint in it.
+/// The VTEPs that receive a copy of every multicast and broadcast frame in a network, which are the
+/// other hosts with an endpoint in it.
 pub(crate) type FloodList = SharedMap<IpAddr, ()>;
 /// The endpoints of a network on all hosts, by each of their addresses.
 pub(crate) type Members = SharedMap<(IpAddr, MacAddr), Arc<Member>>;
 
-/// Who is behind an address.
+/// The owner of an address.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct Member {
     pub(crate) peer: Peer,
-    /// The name by which policies allow it.
+    /// The name that access policies refer to.
     pub(crate) service_name: Option<String>,
 }
 
@@ -37,12 +37,12 @@ pub(crate) type Ports = SharedMap<PortKey, Arc<PortTable>>;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Tables {
     pub(crate) ports: Ports,
-    /// Without the ingress network.
+    /// Excludes the ingress network.
     pub(crate) vips: BTreeMap<NetworkId, VirtualIps>,
     pub(crate) remote: BTreeMap<NetworkId, RemoteEndpoints>,
-    /// Without the ingress network. They change only together with `remote`.
+    /// Excludes the ingress network. Changes only when `remote` does.
     pub(crate) flood_lists: BTreeMap<NetworkId, FloodList>,
-    /// Without the ingress network.
+    /// Excludes the ingress network.
     pub(crate) members: BTreeMap<NetworkId, Members>,
 }
 
@@ -57,7 +57,7 @@ impl Tables {
     }
 }
 
-/// The endpoints with an address. There are several while one replaces another.
+/// The endpoints that have this address. There can be several while one is replacing another.
 pub(crate) fn remote_with_ip(
     all: &RemoteEndpoints,
     ip: IpAddr,
@@ -72,7 +72,7 @@ pub(crate) fn remote_with_ip(
     entries.take_while(move |remote| remote.ip == ip)
 }
 
-/// The members with an address. There are several while one replaces another.
+/// The members that have this address. There can be several while one is replacing another.
 pub(crate) fn members_with_ip(
     all: &Members,
     ip: IpAddr,

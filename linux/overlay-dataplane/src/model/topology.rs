@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// What the kernel should contain. A clone copies nothing large.
+/// What the kernel should contain. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct DesiredState {
     pub(crate) topology: Arc<Topology>,
@@ -34,7 +34,7 @@ pub(crate) struct Topology {
     pub(crate) host: HostId,
     pub(crate) host_netns: Arc<NetNs>,
     pub(crate) underlay: Underlay,
-    /// The address at which other hosts reach this one. Behind NAT it is not the underlay's.
+    /// The address at which other hosts reach this one. Behind NAT it differs from `underlay.addr`.
     pub(crate) vtep: IpAddr,
     pub(crate) vxlan_port: u16,
     /// The ports that workloads must not reach on any host.
@@ -51,10 +51,10 @@ pub(crate) struct Topology {
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
     /// Published ports that some clients may not use.
     pub(crate) port_access: BTreeMap<PortKey, PortAccess>,
-    /// Addresses of the host at which another program listens on a published port, and keeps it.
+    /// Published ports that another process has bound on specific addresses, which we leave to it.
     pub(crate) kept_ports: BTreeSet<(PortKey, IpAddr)>,
     pub(crate) gateway: GatewayBridge,
-    /// `None`: nothing can be encrypted yet.
+    /// The nonce session, without which nothing can be encrypted.
     pub(crate) seal_session: Option<Session>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct IngressNetwork {
     pub(crate) address: Ipv4Addr,
 }
 
-/// A local workload in the ingress network. It has no device with these addresses.
+/// A local workload's addresses in the ingress network. They are not assigned to any device.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct IngressEndpoint {
     pub(crate) address: Ipv4Addr,
@@ -97,7 +97,7 @@ pub(crate) struct OverlayNetwork {
     pub(crate) has_ipv6: bool,
 }
 
-/// Who forwards the frames of a network.
+/// Where a network's frames are forwarded.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum DataPlaneKind {
     /// The kernel's VXLAN device.
@@ -112,9 +112,10 @@ pub(crate) struct LocalNamespace {
     pub(crate) netns: Arc<NetNs>,
     /// The name of its device on the gateway bridge.
     pub(crate) gateway_interface: LinkName,
-    /// The source of its connections on the gateway bridge. A workload may have it, too.
+    /// The source address of outbound connections on the gateway bridge. It may also be a
+    /// workload's address.
     pub(crate) bridge_addr: Ipv4Addr,
-    /// At least one, in the order of DNS lookups and source addresses.
+    /// Never empty. Ordered by precedence for DNS lookups and source addresses.
     pub(crate) workloads: Vec<Arc<LocalWorkload>>,
 }
 
@@ -123,7 +124,7 @@ pub(crate) struct LocalNamespace {
 pub(crate) struct LocalWorkload {
     pub(crate) id: WorkloadId,
     pub(crate) netns: Arc<NetNs>,
-    /// The device of a virtual machine. `netns` is its router then.
+    /// The device, if this is a virtual machine, in which case `netns` is its router.
     pub(crate) tap: Option<LocalTap>,
     /// Its address on the gateway bridge, to which this host sends its published ports.
     pub(crate) bridge_addr: Ipv4Addr,
@@ -151,8 +152,8 @@ pub(crate) struct LocalInterface {
     pub(crate) name: LinkName,
     pub(crate) network: NetworkId,
     pub(crate) addresses: Vec<IpNet>,
-    /// The subnets of its network in which it has no address, of the IP versions that it has. They
-    /// are on the same link.
+    /// The network's other subnets, limited to the IP versions that this interface has. They are
+    /// reachable on-link.
     pub(crate) other_subnets: Vec<IpNet>,
     pub(crate) mac: MacAddr,
     /// Whether its network is internal.
@@ -184,7 +185,7 @@ pub(crate) struct LocalTap {
     pub(crate) mtu: u16,
 }
 
-/// The namespace of a TAP device that is not in the host's, such as one of Firecracker's jailer.
+/// The namespace of a TAP device that is outside the host's, as with Firecracker's jailer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Jail {
     pub(crate) netns: Arc<NetNs>,
@@ -233,7 +234,7 @@ impl Topology {
         SocketAddr::new(self.underlay.addr, port)
     }
 
-    /// Whether the nf_tables rules of this topology name only links that an earlier one has, too.
+    /// Whether every link that this topology's rules refer to already exists in `earlier`.
     pub(crate) fn needs_no_new_links(&self, earlier: &Self) -> bool {
         let has_same_devices = self.underlay == earlier.underlay
             && self.vxlan_port == earlier.vxlan_port
@@ -268,14 +269,14 @@ impl Topology {
             || self.host_addresses().contains(&addr)
     }
 
-    /// The length of packets that fit into the tunnels of the ingress network to all hosts.
+    /// The MTU of the ingress network, if there is one.
     pub(crate) fn ingress_mtu(&self) -> Option<u32> {
         let network = &self.ingress.as_ref()?.network;
         Some(self.mtu_of(network).into())
     }
 
-    /// The MTU of the interfaces in a network. With IPv6 it may be more than fits into the tunnels,
-    /// because the kernel removes IPv6 from an interface with less than 1280 bytes.
+    /// The MTU of a network's interfaces. With IPv6 it may exceed the tunnel MTU, because the
+    /// kernel disables IPv6 on interfaces with an MTU below 1280.
     pub(crate) fn mtu_of(&self, network: &OverlayNetwork) -> u16 {
         let fitting = network.tunnel_mtu(&self.underlay);
         if network.has_ipv6 {
@@ -311,20 +312,20 @@ impl Topology {
         all
     }
 
-    /// A workload's first address of an IP version, in the order of its interfaces. Its published
-    /// ports arrive there.
+    /// A workload's first address of the given IP version, in interface order. Connections to its
+    /// published ports are delivered there.
     pub(crate) fn first_addr(&self, workload: &LocalWorkload, version: IpVersion) -> IpAddr {
         first_of(&workload.interfaces, version)
             .unwrap_or_else(|| self.gateway_addr(workload, version))
     }
 
-    /// The first address of a namespace. It is the source of its connections to other networks.
+    /// A namespace's first address, which it uses as the source of outbound connections.
     pub(crate) fn source_addr(&self, namespace: &LocalNamespace, version: IpVersion) -> IpAddr {
         let on_bridge = self.gateway.interface(namespace.bridge_addr, version);
         first_of(namespace.interfaces(), version).unwrap_or(on_bridge.addr())
     }
 
-    /// What a workload gets; `None` if there is no such workload.
+    /// A workload's settings, or `None` if it does not exist.
     pub(crate) fn settings(&self, id: &WorkloadId) -> Option<WorkloadSettings> {
         let workload = self.workloads.get(id)?;
         let first = self.interfaces(workload).next();
@@ -380,7 +381,7 @@ impl Topology {
 }
 
 impl OverlayNetwork {
-    /// The length of packets that fit into its tunnels to all hosts.
+    /// The largest packet that fits through this network's tunnels to every host.
     pub(crate) fn tunnel_mtu(&self, underlay: &Underlay) -> u16 {
         let mtu = underlay.inner_mtu(self.max_mtu);
         if self.is_encrypted() {
@@ -405,7 +406,7 @@ impl LocalNamespace {
         self.workloads.iter().flat_map(|it| &it.interfaces)
     }
 
-    /// The interfaces of those of its workloads that limit their clients.
+    /// The interfaces of the workloads that have an `allow_from` policy.
     pub(crate) fn protected_interfaces(&self) -> impl Iterator<Item = ProtectedInterface<'_>> {
         self.workloads.iter().flat_map(|workload| {
             workload.interfaces.iter().filter_map(|interface| {
@@ -418,8 +419,9 @@ impl LocalNamespace {
         })
     }
 
-    /// Where it may connect through the gateway, and whether that is only audited. The host cannot
-    /// tell its workloads apart, so all their limits apply. `None` if there is none.
+    /// Where the namespace may connect through the gateway, and whether that is only audited;
+    /// `None` if it is unrestricted. The host cannot tell the workloads apart, so their lists are
+    /// intersected.
     pub(crate) fn allowed_destinations(&self) -> Option<(AllowList<IpNet>, bool)> {
         [false, true].into_iter().find_map(|is_audit| {
             let policies = self.workloads.iter().map(|it| &it.access);
@@ -437,7 +439,7 @@ impl LocalNamespace {
         })
     }
 
-    /// Those of its workloads that serve ports of the routing mesh.
+    /// The ingress endpoints of the workloads that serve routing mesh ports.
     pub(crate) fn mesh_endpoints(&self) -> impl Iterator<Item = IngressEndpoint> {
         self.workloads.iter().filter_map(|it| it.ingress)
     }
@@ -450,24 +452,26 @@ impl LocalNamespace {
         self.workloads.iter().all(|it| it.is_internal)
     }
 
-    /// Its IPv4 addresses on the gateway bridge, from which the IPv6 ones follow.
+    /// The namespace's IPv4 addresses on the gateway bridge. The IPv6 addresses are derived from them.
     pub(crate) fn bridge_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let of_workloads = self.workloads.iter().map(|it| it.bridge_addr);
         of_workloads.chain([self.bridge_addr]).collect()
     }
 
-    /// Those of its workloads through which the host reaches whole networks.
+    /// The workloads through which the host reaches whole networks.
     pub(crate) fn routers(&self) -> impl Iterator<Item = &Arc<LocalWorkload>> {
         let workloads = self.workloads.iter();
         workloads.filter(|it| it.host_access == HostAccess::Networks)
     }
 
-    /// An internal namespace needs the gateway bridge only to answer clients.
+    /// Whether the namespace has a gateway interface. An internal one needs it only to reply to
+    /// clients.
     pub(crate) fn is_on_gateway_bridge(&self) -> bool {
         !self.is_internal() || self.has_published_ports() || self.routers().next().is_some()
     }
 
-    /// Whether an earlier topology has the namespace with all these workloads, and so their links.
+    /// Whether `earlier` already has this namespace with all these workloads, and therefore their
+    /// links.
     pub(crate) fn is_part_of(&self, earlier: &Topology) -> bool {
         let Some(earlier) = earlier.namespaces.get(&self.netns.inode()) else {
             return false;
@@ -486,7 +490,7 @@ impl LocalInterface {
         self.addresses.iter().map(IpNet::addr)
     }
 
-    /// All subnets that it reaches directly, those of its addresses first.
+    /// All on-link subnets, starting with those in which the interface has an address.
     pub(crate) fn subnets(&self) -> impl Iterator<Item = IpNet> {
         let own = self.addresses.iter().map(IpNet::trunc);
         own.chain(self.other_subnets.iter().copied())

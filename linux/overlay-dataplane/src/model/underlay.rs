@@ -1,5 +1,5 @@
-//! What the desired state needs to know about the host. [`kernel::underlay`](crate::kernel::underlay)
-//! reads it.
+//! Facts about the host that shape the desired state, as read by
+//! [`kernel::underlay`](crate::kernel::underlay).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,7 @@ use overlay_linux::link::{IpVersion, Route};
 
 use crate::HostProfile;
 
-/// What the desired state needs to know about the host.
+/// The host's own network configuration.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Underlay {
     /// The source address of the tunnels.
@@ -27,9 +27,9 @@ pub(crate) struct Underlay {
     pub(crate) devices: BTreeSet<String>,
     /// The addresses on those interfaces, each with the name of its interface.
     pub(crate) addresses: BTreeSet<(IpAddr, String)>,
-    /// The networks that the host reaches without its default routes and without us.
+    /// The networks that the host has specific routes to, excluding ours.
     pub(crate) networks: Vec<IpNet>,
-    /// Those of the interfaces on which tunnel packets can arrive, whichever way we would reply.
+    /// The `devices` on which tunnel packets can arrive, regardless of the return route.
     pub(crate) tunnel_devices: BTreeSet<String>,
     /// The bridges of other programs, by name.
     pub(crate) bridges: BTreeMap<String, Bridge>,
@@ -37,12 +37,12 @@ pub(crate) struct Underlay {
     pub(crate) forwarding: IpForwarding,
     /// The routes of each interface that has a default route, if several have one.
     pub(crate) uplinks: BTreeMap<String, Uplink>,
-    /// Whether the kernel supports VXLAN devices. If it does, they occupy the port of VXLAN.
+    /// Whether the kernel supports VXLAN devices, which then occupy the VXLAN port.
     pub(crate) kernel_vxlan: bool,
     pub(crate) ipv6: HostIpv6,
 }
 
-/// What a bridge of another program leads to.
+/// What a foreign bridge connects to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Bridge {
     /// Only to containers on this host: all its ports are veth devices, and it is not an uplink.
@@ -58,7 +58,7 @@ pub(crate) enum HostIpv6 {
     Missing,
     /// The administrator has disabled it. Workloads still use it to reach each other.
     Disabled,
-    /// As `Disabled`, because the MTU of the ingress network is too small for it.
+    /// Treated like `Disabled`, because the ingress network's MTU is too small for IPv6.
     MtuTooSmall,
     Enabled {
         /// The host's interfaces that accept router advertisements, and `default` if new ones do.
@@ -75,7 +75,7 @@ pub(crate) struct Uplink {
     pub(crate) routes: Vec<Route>,
 }
 
-/// The forwarding that others have asked for.
+/// The state of the host's forwarding sysctls.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct IpForwarding {
     pub(crate) ipv4: Setting,
@@ -97,7 +97,7 @@ pub(crate) enum Setting {
 pub(crate) struct ProbeResults {
     /// The path MTU of the cluster, if it is less than the MTU of this host's interface.
     pub(crate) mtu: Option<u16>,
-    /// Why this host neither sends nor answers probes.
+    /// Why the probe socket could not be opened.
     pub(crate) socket_error: Option<String>,
 }
 
@@ -120,13 +120,13 @@ impl Underlay {
 
     /// What other hosts should know about this one.
     pub(crate) fn profile(&self) -> HostProfile {
-        // Bridges of containers come and go, and other hosts have no route to them.
+        // Skip container bridges: they come and go, and other hosts have no route to them.
         let addresses = self
             .reachable()
             .filter(|(_, device)| self.bridges.get(device) != Some(&Bridge::Containers))
             .map(|(ip, _)| *ip);
 
-        // The tunnel address must never be among those that are left out.
+        // Put the tunnel address first so that truncation never drops it.
         let addresses = [self.addr]
             .into_iter()
             .chain(addresses.filter(|ip| *ip != self.addr));
@@ -146,7 +146,7 @@ impl HostIpv6 {
     }
 }
 
-/// Whether other hosts can use an address. A link-local one requires the name of an interface.
+/// Whether other hosts can use an address. Link-local addresses are excluded because they need a scope.
 pub(crate) fn is_reachable(ip: &IpAddr) -> bool {
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),

@@ -22,7 +22,7 @@ use crate::{
 /// Which objects have which resources.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims {
-    /// Sorted, so that the same description always reports the same pair.
+    /// The owners are sorted, so that the same description always reports the same conflicting pair.
     owners: BTreeMap<Resource, Vec<ObjectId>>,
     /// The network in which the hosts have claimed their ingress addresses.
     ingress: Option<NetworkId>,
@@ -60,7 +60,7 @@ impl Claims {
         self.owners.get(resource).map_or(&[], Vec::as_slice)
     }
 
-    /// Has all addresses of a network examined again, because its subnets have changed.
+    /// Marks all of a network's addresses for re-examination after its subnets have changed.
     pub(super) fn note_changed_subnets(&mut self, id: &NetworkId) {
         let first = Resource::Address(id.clone(), Ipv4Addr::UNSPECIFIED.into());
         let following = self.owners.range(first..).map(|(resource, _)| resource);
@@ -126,7 +126,7 @@ impl State {
             .chain(self.endpoint_mismatches())
     }
 
-    /// The workloads that differ from their own endpoints. Only those of this host are read.
+    /// The local workloads that disagree with their own endpoints.
     fn endpoint_mismatches(&self) -> impl Iterator<Item = Refusal> {
         self.workloads().filter_map(|(id, workload)| {
             let interface = workload.interfaces.iter().find(|interface| {
@@ -140,7 +140,7 @@ impl State {
         })
     }
 
-    /// Whether an endpoint says something else than this interface of its local workload.
+    /// Whether an endpoint disagrees with the corresponding interface of its local workload.
     fn contradicts(&self, endpoint: &Endpoint, interface: &Interface) -> bool {
         let described = &endpoint.interface;
         endpoint.host != self.this_host
@@ -149,7 +149,7 @@ impl State {
                 != BTreeSet::from_iter(&interface.addresses)
     }
 
-    /// Ends an update: examines the resources whose claims have changed.
+    /// Re-examines the resources whose claims changed. Called at the end of each update.
     pub(super) fn find_contradictions(&mut self, ingress: Option<NetworkId>) {
         if self.claims.ingress != ingress {
             self.move_ingress_addresses(ingress);
@@ -200,10 +200,10 @@ impl State {
     }
 }
 
-/// `first` sorts before `second`.
+/// Whether two objects may claim the same resource. `first` must sort before `second`.
 fn may_share(resource: &Resource, first: &ObjectId, second: &ObjectId) -> bool {
     match (first, second) {
-        // A local workload is described twice.
+        // A local workload and its own endpoint naturally have the same addresses.
         (ObjectId::Endpoint(endpoint), ObjectId::Workload(workload)) => endpoint == workload,
         // `set_workload` has already decided whether they can share the host port.
         (ObjectId::Workload(_), ObjectId::Workload(_)) => matches!(resource, Resource::Port(_)),

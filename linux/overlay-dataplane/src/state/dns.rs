@@ -19,7 +19,8 @@ use crate::{
 };
 
 impl State {
-    /// What each DNS server needs to know. The first workload with its address decides.
+    /// The configuration of each DNS server. If workloads share a server, the first one's settings
+    /// apply.
     pub(crate) fn dns_clients(&self) -> BTreeMap<ServerId, DnsClient> {
         let mut clients = BTreeMap::new();
         for (&namespace, shared) in &self.namespaces {
@@ -54,7 +55,8 @@ impl State {
         }
     }
 
-    /// Each router answers for the networks of all, so that the host needs only one server.
+    /// Resolves a query from the host. Every router covers all exposed networks, so the host needs
+    /// only one server.
     fn resolve_for_host(&self, question: Question<'_>) -> Answer {
         let views = self.views_of(self.workloads.values().filter(|it| is_router(it)));
         let found = answer(&views, question);
@@ -69,7 +71,8 @@ impl State {
         found
     }
 
-    /// The ingress network has no device and no names: its addresses are not reachable.
+    /// The networks to search, in order. The ingress network is left out because its addresses are
+    /// unreachable.
     fn views_of<'s>(
         &'s self,
         workloads: impl Iterator<Item = &'s AttachedWorkload>,
@@ -81,7 +84,7 @@ impl State {
                 .filter_map(|device| self.networks.get(&device.network))
                 .collect();
 
-            // Docker's order, which decides when two networks have the same name.
+            // Use Docker's order, which matters when a name exists in several networks.
             networks.sort_by_key(|it| (it.network.kind == NetworkKind::Internal, &it.network.name));
             views.extend(networks.into_iter().map(|state| &state.view));
         }
@@ -94,7 +97,8 @@ impl State {
         attached: &AttachedWorkload,
         gateway_interface: &LinkName,
     ) -> Option<Vec<Upstream>> {
-        // The host's resolver may be the client, and would get its own query back.
+        // Routers never forward: their client may be the host's resolver, which would receive its
+        // own query back.
         if is_router(attached) {
             return Some(Vec::new());
         }
@@ -103,14 +107,15 @@ impl State {
         let is_internal = members.clone().all(|it| self.is_internal(&it.workload));
         let wanted = &attached.workload.dns_servers;
 
-        // Runtimes give all containers of a network the same servers, including those servers
-        // themselves. Their queries would circle among them.
+        // Runtimes give every container in a network the same DNS servers, including the containers
+        // that are those servers. Forwarding between them would loop.
         let own_addresses = self.own_addresses(attached.netns.inode());
         let is_resolver = wanted.iter().any(|addr| own_addresses.contains(addr));
 
         let mut servers = Vec::new();
         for &addr in wanted {
-            // Such a server is asked first anyway, and its port 53 leads back to us.
+            // Skip the namespace's own servers: they are asked first anyway, and their port 53 is
+            // redirected to us.
             let mut of_bridges = members
                 .clone()
                 .flat_map(|it| &it.workload.namespace_dns_servers);
@@ -118,8 +123,9 @@ impl State {
                 continue;
             }
 
-            // The host may have a route into any overlay network, which a workload must not borrow.
-            // Replies to the address of a virtual machine would go to its guest.
+            // Query overlay addresses from inside the namespace, because the host may have routes
+            // into networks that the workload must not reach. A virtual machine's router uses its
+            // own address as the source, or the replies would go to the guest.
             if self.is_in_overlay(addr) {
                 let source = attached.tap.as_ref().map(|_| tap::router_addr(addr));
                 if !is_resolver {
@@ -131,8 +137,8 @@ impl State {
                 continue;
             }
 
-            // A loopback address can mean a program in the namespace, or the host's stub resolver,
-            // which usually has another address than `localhost`.
+            // A loopback address could mean a process in the namespace or the host's stub resolver,
+            // so try both. Stub resolvers rarely use `localhost` itself, which decides the order.
             let is_our_server = members.clone().any(|it| addr == it.workload.dns_addr);
             let origins = if attached.tap.is_some() || is_our_server {
                 vec![Origin::Host]

@@ -14,12 +14,15 @@ use crate::{
 };
 
 impl State {
-    /// Describes a workload in the network of `endpoint.interface`.
+    /// Adds or replaces a workload's endpoint in the network given by `endpoint.interface`.
     ///
     /// # Errors
     ///
-    /// The host, the network or the service is not described; an address is outside the network's
-    /// subnets, or is a network or broadcast address; the MAC address is not a unicast address.
+    /// Fails if:
+    ///
+    /// - the host, network or service has not been described
+    /// - an address is outside the network's subnets, or is a network or broadcast address
+    /// - the MAC address is not unicast
     pub fn set_endpoint(
         &mut self,
         workload: impl Into<WorkloadId>,
@@ -47,8 +50,8 @@ impl State {
         Ok(())
     }
 
-    /// Removes the endpoint of a workload in a network. UDP flows to it move to other members of
-    /// its service. Established TCP connections stay.
+    /// Removes a workload's endpoint from a network. Its UDP flows move to other members of the
+    /// service, while established TCP connections are left alone.
     pub fn remove_endpoint(
         &mut self,
         workload: impl Into<WorkloadId>,
@@ -76,10 +79,10 @@ impl State {
         self.networks.values().flat_map(|state| &state.endpoints)
     }
 
-    /// Whether an FDB entry, a DNS name, a VIP or a policy of the network contains the address.
+    /// Whether any FDB entry, DNS name, VIP or policy in the network still refers to `addr`.
     ///
-    /// If this is false and a later [`sync`](crate::DataPlane::sync) succeeds, this host sends
-    /// nothing new to the address. When that holds on all hosts, the address can be used again.
+    /// Once this returns `false` and a subsequent [`sync`](crate::DataPlane::sync) succeeds, this
+    /// host sends nothing new to the address. It is safe to reuse when that is true on every host.
     #[must_use]
     pub fn uses_address(&self, network: impl Into<NetworkId>, addr: IpAddr) -> bool {
         let network = self.networks.get(&network.into());
@@ -102,7 +105,7 @@ impl State {
         Ok(())
     }
 
-    /// Reads all endpoints. Hosts rarely move or leave, so there is no index for this.
+    /// Scans all endpoints. Hosts rarely move or leave, so an index would not pay off.
     pub(super) fn endpoints_of_host(&self, host: &HostId) -> Vec<EndpointKey> {
         self.endpoints()
             .filter(|(_, endpoint)| endpoint.host == *host)
@@ -122,7 +125,8 @@ impl State {
             .collect()
     }
 
-    /// Removes endpoints and returns them. Call it before their host, network or service changes.
+    /// Removes and returns endpoints. Call this before changing their host, network or service,
+    /// because the table entries to remove are computed from the old values.
     pub(super) fn take_endpoints(&mut self, keys: Vec<EndpointKey>) -> Vec<(WorkloadId, Endpoint)> {
         let mut taken = Vec::new();
         for key in keys {
@@ -259,7 +263,8 @@ impl State {
         }
     }
 
-    /// Ends an update: computes each changed entry of the tables once.
+    /// Recomputes the table entries that an update has invalidated, once each however often they
+    /// changed.
     pub(crate) fn finish_update(&mut self) {
         for network in self.networks.values_mut() {
             if !self.has_ipv6 {
@@ -295,7 +300,7 @@ impl State {
         }
     }
 
-    /// The present tables. They share their memory with this state, so nothing large is copied.
+    /// Takes a snapshot of the tables, which is cheap because they are copy-on-write.
     pub(crate) fn tables(&self) -> Tables {
         let mut tables = Tables {
             ports: self.ports.clone(),

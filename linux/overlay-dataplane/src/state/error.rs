@@ -11,7 +11,7 @@ use crate::{
     model::open_files::OpenFileLimit,
 };
 
-/// Why the [`State`](super::State) refused an object. That call has changed nothing.
+/// Why [`State`](super::State) rejected an object. The failed call has no effect.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -25,7 +25,7 @@ pub enum UpdateError {
     /// Describe services before their members.
     #[error("service {service} is not described; call set_service first")]
     UnknownService { service: ServiceId },
-    /// An interface has an address of another network.
+    /// An address does not belong to the interface's network.
     #[error("{addr} is in no subnet of network {network}")]
     OutsideOfSubnets { addr: IpAddr, network: NetworkId },
     /// The first address of a subnet, and the last one of an IPv4 subnet, cannot be assigned.
@@ -41,19 +41,19 @@ pub enum UpdateError {
     /// A workload contradicts its own endpoint. It is rejected or reported like [`InUse`](Self::InUse).
     #[error("its endpoint in network {network} has another host, address or MAC address")]
     EndpointMismatch { network: NetworkId },
-    /// Two networks with one VNI would be one network.
+    /// Each network needs its own VNI.
     #[error("VNI {vni} already belongs to network {network}")]
     VniInUse { vni: Vni, network: NetworkId },
     /// There is at most one ingress network.
     #[error("network {network} is already the ingress network")]
     SecondIngress { network: NetworkId },
-    /// The routing mesh has room for the 24 last bits of its addresses.
+    /// The routing mesh can only encode the low 24 bits of an ingress address.
     #[error("the ingress network needs exactly one IPv4 subnet, which is at most a /8")]
     IngressSubnet,
     /// A workload has at most one interface in each network.
     #[error("the workload has two interfaces in network {network}")]
     TwoInterfaces { network: NetworkId },
-    /// The names of the devices have room for 4,095 interfaces.
+    /// The device naming scheme allows at most 4,095 interfaces.
     #[error("the workload has {count} interfaces; the limit is 4095")]
     TooManyInterfaces { count: usize },
     /// A namespace has at most one interface in each network.
@@ -62,16 +62,16 @@ pub enum UpdateError {
         network: NetworkId,
         workload: WorkloadId,
     },
-    /// The workload itself, or another one in its namespace, has a device of this name.
+    /// The name is already used by this workload or by another in its namespace.
     #[error("the interface name {name} is taken by workload {workload}; choose another name")]
     InterfaceNameInUse {
         name: LinkName,
         workload: WorkloadId,
     },
-    /// Another program has created a device of this name in the namespace.
+    /// The namespace contains a foreign device with this name.
     #[error("the network namespace already has an interface {name}; choose another name")]
     InterfaceExists { name: LinkName },
-    /// A host port belongs to one workload.
+    /// Another workload already publishes this host port.
     #[error("host port {}/{} is taken by workload {workload}", port.port, port.protocol)]
     HostPortInUse { port: PortKey, workload: WorkloadId },
     /// The DNS server listens on the loopback device.
@@ -80,13 +80,14 @@ pub enum UpdateError {
     /// The host itself cannot be a workload.
     #[error("the network namespace is that of the host")]
     HostNamespace,
-    /// The process may not configure the namespace.
+    /// The namespace could not be inspected or configured, typically for lack of privileges.
     #[error("cannot configure the network namespace: {source}")]
     Namespace { source: io::Error },
     /// The process has too few descriptors left for another namespace.
     #[error(transparent)]
     OpenFileLimit(OpenFileLimit),
-    /// Create the TAP device first, in the host's namespace or the one that the workload names.
+    /// The TAP device must already exist, in the host's namespace or the one that the workload
+    /// specifies.
     #[error(
         "the namespace has no device {device}; create it with `ip tuntap add {device} mode tap`"
     )]
@@ -94,19 +95,19 @@ pub enum UpdateError {
     /// The device is of another kind, such as a TUN device or a macvtap.
     #[error("{device} is not a TAP device")]
     NotATap { device: LinkName },
-    /// A TAP device is one workload.
+    /// A TAP device can belong to only one workload.
     #[error("the TAP device {device} already belongs to workload {workload}")]
     TapInUse {
         device: LinkName,
         workload: WorkloadId,
     },
-    /// A bridge or a bond gets the frames of the device.
+    /// The device is a port of a bridge or bond, which would consume its frames.
     #[error("the TAP device {device} is a port of {master}; remove it from there")]
     TapHasMaster { device: LinkName, master: LinkName },
     /// The host itself uses the device.
     #[error("the host has the address {addr} on the TAP device {device}; delete the address")]
     TapHasAddress { device: LinkName, addr: IpAddr },
-    /// In firewall rules, such a name would match other devices too.
+    /// Firewall rules treat a trailing `*` as a wildcard, so the name would match other devices too.
     #[error("the name of the TAP device {device} ends with '*'; rename it")]
     TapName { device: LinkName },
     /// A virtual machine needs one TAP device and one workload for each network.
@@ -153,7 +154,7 @@ pub struct ReplaceError {
 pub struct Refusal {
     /// The object.
     pub object: ObjectId,
-    /// The problem. If it involves a second object, it names that too.
+    /// The problem, including the other object if two are in conflict.
     pub error: UpdateError,
 }
 

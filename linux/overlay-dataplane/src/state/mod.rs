@@ -1,4 +1,4 @@
-//! The description of the cluster, and the tables that follow from it.
+//! The validated description of the cluster, and the tables derived from it.
 //!
 //! ```text
 //!   hosts, networks, workloads ───────────────────────▶ Topology   built again after a change
@@ -38,18 +38,21 @@ use crate::{
     model::{gateway::GatewayAddresses, tables::Ports, underlay::ProbeResults},
 };
 
-/// The description of the cluster, as far as this host needs it.
+/// This host's view of the cluster, which you edit through
+/// [`DataPlane::update`](crate::DataPlane::update).
 ///
-/// [`DataPlane::update`](crate::DataPlane::update) changes it. Each `set_` method adds or replaces
-/// one object, and does nothing if the object is equal to the present one. Removing an unknown
-/// object does nothing. The cost of a change of an endpoint or a service depends on the size of
-/// that service, not on the size of the cluster.
+/// Each `set_` method adds or replaces one object. Setting an unchanged object or removing an
+/// unknown one is a no-op. Changing an endpoint or a service costs time in proportion to the size
+/// of that service, not of the cluster.
 ///
-/// An object that is invalid on its own is rejected. Objects that contradict each other are accepted,
-/// because the next update may resolve that, and are [reported](crate::FailedObject::Description)
-/// for as long as it lasts. That applies to a [`Resource`] with two owners, to a workload that
-/// differs from its own endpoint, to a VIP or ingress address that is not a valid address of its
-/// network, and to addresses that a later change of the subnets has made invalid.
+/// An object that is invalid on its own is rejected. Conflicts between objects are accepted,
+/// because the next update may resolve them, and are [reported](crate::FailedObject::Description)
+/// for as long as they last. The possible conflicts are:
+///
+/// - a [`Resource`] with two owners
+/// - a workload that disagrees with its own endpoint
+/// - a VIP or ingress address that is not valid in its network
+/// - an address that became invalid when its network's subnets changed
 #[derive(Debug)]
 pub struct State {
     this_host: HostId,
@@ -65,7 +68,7 @@ pub struct State {
     /// The namespaces of the workloads, by inode.
     namespaces: BTreeMap<u64, SharedNamespace>,
     claims: Claims,
-    /// The last owners of addresses that nobody has now.
+    /// The most recent owners of released addresses.
     former_peers: BTreeMap<IpAddr, Peer>,
     /// The last owners of host ports that have been closed.
     former_host_ports: BTreeMap<PortKey, Peer>,
@@ -127,8 +130,8 @@ impl State {
         }
     }
 
-    /// Sets the UDP port of VXLAN, which is the same on all hosts. The default is 4789. The next
-    /// port is used too, but only inside of this host.
+    /// Sets the VXLAN UDP port, which must be the same on all hosts. The default is 4789. The data
+    /// plane also binds the next port up, but only uses it within this host.
     pub fn set_vxlan_port(&mut self, port: u16) {
         if self.vxlan_port != port {
             self.vxlan_port = port;
@@ -136,8 +139,8 @@ impl State {
         }
     }
 
-    /// Sets the TCP and UDP ports of your control plane. Workloads reach them on no host. The port
-    /// of VXLAN is always closed for them.
+    /// Sets the TCP and UDP ports of your control plane, which workloads are then blocked from on
+    /// every host. The VXLAN port is always blocked.
     pub fn set_control_ports(&mut self, ports: impl IntoIterator<Item = PortKey>) {
         let ports = ports.into_iter().collect();
         if self.control_ports != ports {
@@ -146,7 +149,7 @@ impl State {
         }
     }
 
-    /// Describes a host. This host needs a description, too.
+    /// Adds or replaces a host. The local host must be described too.
     pub fn set_host(&mut self, id: impl Into<HostId>, host: Host) {
         let id = id.into();
         let present = self.hosts.get(&id);
@@ -154,7 +157,7 @@ impl State {
             return;
         }
 
-        // The FDB entries of its endpoints contain the VTEP.
+        // FDB entries contain the VTEP, so a host's endpoints have to be reinserted when it moves.
         let has_moved = present.is_some_and(|present| present.vtep != host.vtep);
         let mut moved = Vec::new();
         if has_moved {
@@ -187,12 +190,12 @@ impl State {
         self.hosts.iter()
     }
 
-    /// Describes a network. Its devices are created even if it has no local workload.
+    /// Adds or replaces a network. Its devices are created even if it has no local workloads.
     ///
     /// # Errors
     ///
-    /// Another network has the VNI or is the ingress network; the subnet of an ingress network
-    /// is not usable.
+    /// Fails if the VNI is taken, if this would be a second ingress network, or if an ingress
+    /// network's subnet is unsuitable.
     pub fn set_network(
         &mut self,
         id: impl Into<NetworkId>,
@@ -219,7 +222,8 @@ impl State {
             self.claims.note_changed_subnets(&id);
         }
 
-        // Only endpoints of the ingress network have published ports, and only others have VIPs.
+        // Ingress endpoints carry published ports while the others carry VIPs, so a change of kind
+        // means reinserting them.
         let has_other_kind = present.is_some_and(|present| present.kind != network.kind);
         let mut changed = Vec::new();
         if has_other_kind {
@@ -303,10 +307,10 @@ impl State {
         self.networks.iter().map(|(id, state)| (id, &state.network))
     }
 
-    /// Describes a service. It may name networks that this host does not know.
+    /// Adds or replaces a service. It may refer to networks that are not described on this host.
     ///
-    /// If several services have the same VIP or published port, that is reported, and one of them gets
-    /// all of its connections: the one with the lowest id among those with a ready member.
+    /// If several services have the same VIP or published port, the conflict is reported, and all
+    /// connections go to the service with the lowest id that has a ready member.
     pub fn set_service(&mut self, id: impl Into<ServiceId>, service: Service) {
         let id = id.into();
         let present = self.services.get(&id);
@@ -314,7 +318,7 @@ impl State {
             return;
         }
 
-        // The tables contain a copy of the service's names, VIPs and ports for each member.
+        // Each member holds a copy of the service's names, VIPs and ports, so reinsert them all.
         let members = self.take_service(&id);
         self.note_service_change(&id, &service);
         self.claims
@@ -368,7 +372,7 @@ impl State {
         }
     }
 
-    /// Sets what the probes have found. Returns whether it differs.
+    /// Stores the probe results and returns whether they changed.
     pub(crate) fn set_path(&mut self, path: ProbeResults) -> bool {
         if self.path == path {
             return false;
@@ -379,7 +383,7 @@ impl State {
         true
     }
 
-    /// Changes whenever [`topology`](Self::topology) may return something else.
+    /// A counter that changes whenever the result of [`topology`](Self::topology) may have.
     pub(crate) const fn topology_version(&self) -> u64 {
         self.topology_version
     }

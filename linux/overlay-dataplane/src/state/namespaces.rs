@@ -21,10 +21,10 @@ use crate::{
 pub(super) struct SharedNamespace {
     /// The name of its device on the gateway bridge.
     pub(super) gateway_interface: LinkName,
-    /// The source of its connections on the gateway bridge. It is the address of its oldest
-    /// workload, and stays when that one is removed.
+    /// The source address of outbound connections on the gateway bridge. It is taken from the first
+    /// workload to join, and is kept when that workload leaves.
     pub(super) bridge_addr: Ipv4Addr,
-    /// In an order that does not depend on when they were described.
+    /// Sorted by precedence, independently of the order in which they were described.
     workloads: Vec<WorkloadId>,
 }
 
@@ -39,8 +39,9 @@ impl State {
         ids.filter_map(|id| self.workloads.get_key_value(id))
     }
 
-    /// The name that the gateway interface has with this workload. A new name means a new device,
-    /// so it changes only for a workload that is alone and changes.
+    /// Chooses the name of the gateway interface. Renaming means recreating the device, so it
+    /// happens only if this workload has the namespace to itself and its new description calls for
+    /// it.
     pub(super) fn gateway_interface(
         &self,
         id: &WorkloadId,
@@ -68,7 +69,7 @@ impl State {
         present.clone()
     }
 
-    /// Refuses a network or a name that the namespace would have twice.
+    /// Rejects a duplicate network or interface name within the namespace.
     pub(super) fn check_devices(
         &self,
         id: &WorkloadId,
@@ -79,7 +80,8 @@ impl State {
         let members = self.members(inode);
         let others = members.filter(|(other, _)| *other != id);
 
-        // Names with the same tag would need the same link on the host.
+        // Compare tags rather than names, because two names with the same tag would collide on the
+        // host.
         let mut owners = BTreeMap::new();
         for (other_id, other) in others.clone() {
             for device in &other.devices {
@@ -107,7 +109,7 @@ impl State {
         Ok(())
     }
 
-    /// The workload's address on the gateway bridge: the one that it has, or a free one.
+    /// Returns the workload's address on the gateway bridge, allocating one if necessary.
     pub(super) fn bridge_addr(
         &mut self,
         id: &WorkloadId,
@@ -129,7 +131,7 @@ impl State {
             .ok_or(UpdateError::GatewayExhausted { subnet })
     }
 
-    /// The addresses on the gateway bridge that belong to other namespaces than this one.
+    /// The gateway addresses in use by all other namespaces.
     fn bridge_addresses_outside(&self, inode: u64) -> BTreeSet<Ipv4Addr> {
         let workloads = self.workloads.values();
         let of_workloads = workloads
@@ -182,7 +184,8 @@ impl State {
         self.namespaces.insert(inode, namespace);
     }
 
-    /// Internal workloads come last. `eth2` comes before `eth10`.
+    /// The sort key for precedence: internal workloads last, then by interface name with `eth2`
+    /// before `eth10`.
     fn rank(&self, id: &WorkloadId) -> Option<(bool, Option<(usize, &LinkName)>)> {
         let attached = self.workloads.get(id)?;
         let name = attached.devices.first().map(|it| &it.name);

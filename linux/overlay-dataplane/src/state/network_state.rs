@@ -1,4 +1,4 @@
-//! One network with its endpoints, and the tables that follow from them.
+//! One network, its endpoints and the tables derived from them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,7 +69,7 @@ impl NetworkState {
         Ok(())
     }
 
-    /// Adds or removes an address of another host. A VTEP is in the flood list while it has any.
+    /// Adds or removes a remote address. A VTEP stays in the flood list as long as it has at least one.
     pub(super) fn set_remote(&mut self, entry: RemoteEndpoint, is_present: bool) {
         if self.remote.get(&entry).is_some() == is_present {
             return;

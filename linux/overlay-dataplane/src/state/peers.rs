@@ -1,4 +1,4 @@
-//! Who is behind the addresses and ports that the kernel has counted.
+//! Maps the addresses and ports in the kernel's connection counters back to services and workloads.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -92,7 +92,7 @@ impl State {
         }
     }
 
-    /// Who serves a port of the routing mesh or of this host, and at which port of its own.
+    /// The server behind a published port or host port, and its target port.
     pub(crate) fn peer_at_port(&self, port: PortKey) -> Option<(Peer, u16)> {
         if let Some(table) = self.ports.get(&port) {
             let (id, state) = self.services.get_key_value(table.service.as_str())?;

@@ -37,7 +37,7 @@ impl State {
         }
     }
 
-    /// A state with this description.
+    /// Builds a new state that matches `description`.
     ///
     /// It starts as a copy of the current one rather than empty. That way workloads keep their
     /// routers and gateway addresses, and the tables share their unchanged parts, so the next pass
@@ -81,7 +81,8 @@ impl State {
 struct Replacement {
     state: State,
     refusals: Vec<Refusal>,
-    /// These are prepared only when nothing was refused, because that changes their sysctls.
+    /// Preparing a namespace changes its sysctls, so that is deferred until the whole description
+    /// is accepted.
     new_namespaces: Vec<(WorkloadId, Arc<NetNs>, Inventory)>,
 }
 
@@ -125,7 +126,7 @@ impl Replacement {
             self.state.set_service(id, service);
         }
 
-        // Two networks may have swapped their roles, so they are checked only when all are there.
+        // Two networks may have swapped roles, so validate only after all have been set.
         for (id, network) in &description.networks {
             self.state
                 .set_network_unchecked(id.clone(), network.clone());
@@ -163,8 +164,8 @@ impl Replacement {
     }
 
     fn set_workloads(&mut self, mut workloads: BTreeMap<WorkloadId, Workload>) {
-        // A workload may want a port, a device or a name that another one has yet to give up. So
-        // those that are refused all let go of what they had, and then get a second try.
+        // A workload may want a port, device or name that another has yet to give up. Remove all
+        // those that fail at first, which releases what they held, and then retry them.
         workloads.retain(|id, workload| self.set_workload(id, workload.clone()).is_err());
         for id in workloads.keys() {
             self.state.remove_workload(id);

@@ -77,9 +77,10 @@ impl State {
         Ok(LocalTap { device, jail, mtu })
     }
 
-    /// The router that an earlier data plane has left for a virtual machine, or a new one.
+    /// Reuses the router that a previous data plane left for this virtual machine, or creates one.
     fn open_router(&self, workload: &Workload, tap: &LocalTap) -> Result<Arc<NetNs>, UpdateError> {
-        // The router of an earlier guest has its connections, so only the same guest adopts it.
+        // A router holds its guest's connection state, so adopt it only if the addresses show the
+        // same guest.
         if let Some(router) = self.pins.as_ref().and_then(|pins| pins.router(tap)) {
             let interfaces = interfaces_of(&router)?;
             let mut present = interfaces.iter().flat_map(|it| &it.addresses);
@@ -117,7 +118,7 @@ fn check_device(tap: &Interface) -> Result<(), UpdateError> {
         return Err(UpdateError::TapHasMaster { device, master });
     }
 
-    // The host receives nothing through an attached device. This one may be its uplink.
+    // Attaching a device cuts the host off from it, and one with an address may be the host's uplink.
     let mut addresses = tap.addresses.iter().map(|it| it.addr());
     match addresses.find(is_reachable) {
         Some(addr) => Err(UpdateError::TapHasAddress { device, addr }),

@@ -23,8 +23,8 @@ use crate::{
 };
 
 impl State {
-    /// Everything but the tables. Its cost depends on the numbers of hosts, services and local
-    /// workloads, not on the number of endpoints.
+    /// Builds the desired state apart from the tables. The cost depends on the number of hosts,
+    /// services and local workloads, but not on the number of endpoints.
     pub(crate) fn topology(&self, mut underlay: Underlay, session: Option<Session>) -> Topology {
         underlay.path = self.path.clone();
         let ingress = self.ingress_network(&underlay);
@@ -226,7 +226,7 @@ impl State {
     }
 }
 
-/// The subnets of a network that have the IP version of one of these addresses, but contain none.
+/// The network's subnets that contain none of `addresses` but share an IP version with one of them.
 fn other_subnets(network: &Network, addresses: &[IpNet]) -> Vec<IpNet> {
     let mut others = Vec::new();
     for subnet in network.subnets.iter().map(IpNet::trunc) {

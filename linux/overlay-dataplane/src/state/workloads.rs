@@ -39,18 +39,23 @@ pub(super) struct Device {
 }
 
 impl State {
-    /// Describes a workload of this host. After the next [`sync`](crate::DataPlane::sync) its
-    /// network is complete, and its program can start.
+    /// Adds or replaces a local workload. Its process can be started once the next
+    /// [`sync`](crate::DataPlane::sync) succeeds.
     ///
-    /// The first call for a namespace sets its loopback device up. If an earlier data plane has
-    /// connected the namespace, it keeps its devices, addresses and connections.
+    /// The first call for a namespace brings its loopback device up. A namespace that a previous
+    /// data plane connected keeps its devices, addresses and connections.
     ///
     /// # Errors
     ///
-    /// A network is not described, or the namespace would be in it twice; an address is outside of
-    /// its network's subnets; an interface name or a host port is taken; the namespace is the
-    /// host's, or cannot be configured; the gateway bridge has no free address; a TAP device is
-    /// missing, in use, or not usable; the process is close to its limit on open files.
+    /// Fails if:
+    ///
+    /// - a network has not been described, or the namespace is already in it
+    /// - an address is outside its network's subnets
+    /// - an interface name or host port is taken
+    /// - the namespace is the host's, or cannot be configured
+    /// - the gateway bridge has no free address
+    /// - a TAP device is missing, in use or unsuitable
+    /// - the process is close to its open-file limit
     pub fn set_workload(
         &mut self,
         id: impl Into<WorkloadId>,
@@ -61,8 +66,8 @@ impl State {
         })
     }
 
-    /// Does the work of `set_workload`. If the workload passes all checks and is the first of its
-    /// namespace, it calls `prepare` with that.
+    /// Implements `set_workload`. Calls `prepare` if the workload passes all checks and is the
+    /// first in its namespace.
     pub(super) fn attach(
         &mut self,
         id: WorkloadId,
@@ -73,6 +78,7 @@ impl State {
         if present.is_some_and(|present| present.workload == workload) {
             return Ok(());
         }
+
         self.check_workload(&workload)?;
         self.check_host_ports(&id, &workload)?;
         if present.is_none() {
@@ -191,7 +197,8 @@ impl State {
         devices
     }
 
-    /// A network has become the ingress network, or has ceased to be it.
+    /// Reassigns device names after a network has changed kind, since the ingress network has no
+    /// device.
     pub(super) fn name_interfaces_again(&mut self) {
         let mut workloads = mem::take(&mut self.workloads);
         for attached in workloads.values_mut() {
@@ -200,11 +207,11 @@ impl State {
         self.workloads = workloads;
     }
 
-    /// Removes the devices of a workload, and stops its DNS server. Remove its endpoints first, so
-    /// that it gets no new connections.
+    /// Removes a workload's devices and stops its DNS server. Remove its endpoints first, so that
+    /// it receives no new connections.
     ///
-    /// With the last workload of a namespace, all our links, routes and rules in it are deleted.
-    /// Its sysctls stay.
+    /// Removing the last workload from a namespace also deletes all our links, routes and rules
+    /// there. Sysctls are not restored.
     pub fn remove_workload(&mut self, id: impl Into<WorkloadId>) {
         let id = id.into();
         if let Some(removed) = self.workloads.remove(&id) {
@@ -230,8 +237,8 @@ impl State {
         self.workloads.iter().map(|(id, it)| (id, &it.workload))
     }
 
-    /// The address of a workload on the gateway bridge. A workload that has only internal networks
-    /// and no published port has no device with this address.
+    /// Returns a workload's address on the gateway bridge. For a workload with only internal
+    /// networks and no published ports, the address is reserved but not assigned to a device.
     #[must_use]
     pub fn gateway_addr(&self, workload: impl Into<WorkloadId>) -> Option<Ipv4Addr> {
         let attached = self.workloads.get(&workload.into())?;

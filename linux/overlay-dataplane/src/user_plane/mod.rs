@@ -7,8 +7,8 @@
 //!   other hosts ─ UDP 4789 ─ tproxy, by VNI ─▶ socket at 4790
 //! ```
 //!
-//! The kernel's VXLAN devices occupy port 4789 of the host. Arriving datagrams of these networks
-//! are passed to a second port (`user_plane_rules`); between hosts only 4789 is used.
+//! Kernel VXLAN devices occupy port 4789, so `user_plane_rules` steers incoming datagrams for these
+//! networks to a second port. Only 4789 appears on the wire.
 
 pub(crate) mod seal_session;
 
@@ -41,7 +41,7 @@ pub(crate) struct UserPlaneHandle {
     keeper: SocketKeeper,
 }
 
-/// It starts only once: a second one would use the nonces of encrypted networks again.
+/// The user-space data plane is never restarted, because a second instance would reuse nonces.
 #[derive(Debug, Default)]
 enum Lifecycle {
     #[default]
@@ -58,18 +58,18 @@ impl UserPlaneHandle {
         }
     }
 
-    /// `None` if it does not run.
+    /// Returns `None` unless the data plane is running.
     pub(crate) fn stats(&self) -> Option<UserPlaneStats> {
         let plane = self.lifecycle().plane()?;
         Some(plane.stats())
     }
 
-    /// Stops it for good.
+    /// Stops the data plane permanently.
     pub(crate) fn stop(&self) {
         *self.lifecycle() = Lifecycle::Stopped;
     }
 
-    /// The data plane, started if it is needed; `None` if it is not, or has stopped.
+    /// Returns the running data plane, first starting it if it is needed and has never run.
     fn get_or_start(
         &self,
         is_needed: bool,
@@ -98,7 +98,7 @@ impl Lifecycle {
     }
 }
 
-/// The networks that the user-space data plane has.
+/// The configuration last applied to the user-space data plane.
 #[derive(Debug)]
 pub(crate) struct UserNetworks {
     handle: UserPlaneHandle,
@@ -132,7 +132,7 @@ impl UserNetworks {
             }
         };
 
-        // An encrypted network drops its packets while it has no keys, so these come first.
+        // Set keys first, because an encrypted network drops packets until it has them.
         self.sync_keys(&plane, topology, report);
 
         let outcome = self.networks.reconcile(&plane, forwarding_tables(state));
@@ -145,7 +145,7 @@ impl UserNetworks {
             report.add_failure(object, error);
         }
 
-        // Packets have waited in the sockets of the last data plane. Now they can be forwarded.
+        // Only now is it safe to read the packets that queued up in inherited sockets during a restart.
         plane.resume();
     }
 
@@ -170,7 +170,8 @@ impl UserNetworks {
             self.session = Some(session);
         }
 
-        // Receivers derive the key from the source address that they see, which NAT has replaced.
+        // Receivers derive the key from the source address that they see, which behind NAT is the
+        // public VTEP.
         if let Some(plane) = &plane
             && self.sender != Some(topology.vtep)
         {
@@ -197,7 +198,7 @@ impl UserNetworks {
                     let reason = format!("cannot set the keys: {error}");
                     report.add_failure(FailedObject::Network(id.clone()), reason);
 
-                    // The data plane still has the former keys.
+                    // The old keys are still in use, so the next pass will retry.
                     self.keys.extend(present.map(|keys| (network.vni, keys)));
                     continue;
                 }
@@ -326,7 +327,8 @@ fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &Ingress
         table.add_local(port, endpoint.mac, []);
     }
 
-    // Only this host sends through the port, and its packets have the addresses of clients.
+    // Skip the source check: only the host sends through this port, and its packets carry client
+    // addresses.
     table.allowed_sources.remove(&port);
 }
 

@@ -13,12 +13,11 @@ use std::{
 
 use overlay_core::seal::Session;
 
-/// The present session. It is also saved for the next run.
+/// The current session, which is persisted for the next run.
 ///
-/// A new session begins with each run, whenever the caller sets the cluster's time, and when the
-/// host's clock jumps. A virtual machine that was restored from a snapshot with its memory notices
-/// this by one of the last two: its connections are closed, and its clock is corrected. Until then
-/// it repeats nonces that it has already used.
+/// A new session begins at startup, whenever the caller sets the cluster time, and when the host's
+/// clock jumps. The last two protect a virtual machine restored from a memory snapshot, which has
+/// to reconnect and correct its clock. Until one of them happens, it reuses nonces.
 #[derive(Debug)]
 pub(crate) struct SealSession {
     /// The thread that writes the file.
@@ -34,7 +33,7 @@ struct Save {
     _finished: mpsc::Sender<()>,
 }
 
-/// Both clocks of the host at one moment.
+/// A simultaneous reading of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 struct ClockReading {
     time_of_day: SystemTime,
@@ -42,8 +41,8 @@ struct ClockReading {
 }
 
 impl SealSession {
-    /// Begins the session of this run, after those of earlier runs. Without a record of earlier
-    /// runs, it does so only if the host's clock is trusted.
+    /// Begins a session that is newer than the saved one. If none was saved, a session begins only
+    /// if the host's clock is trusted.
     pub(crate) fn load(state_dir: &Path, trusts_clock: bool) -> Self {
         let file = state_dir.join("session");
         let text = fs::read_to_string(&file).unwrap_or_default();
@@ -76,8 +75,8 @@ impl SealSession {
             next = next.or_after(last);
         }
 
-        // The number is on disk before the first packet uses it. A disk that is slow or hangs must
-        // not stop the data plane: until it answers, the next start relies on the clock.
+        // Persist the number before any packet uses it, but don't let a slow or hung disk stall the
+        // data plane. If the write never completes, the next start has to rely on the clock.
         let (_finished, saved) = mpsc::channel();
         let _ = self.writer.send(Save {
             session: next,
@@ -153,7 +152,7 @@ impl ClockReading {
 
 /// How long a running data plane waits for the disk before it uses a new session.
 pub(crate) const SAVE_TIMEOUT: Duration = Duration::from_millis(100);
-/// Larger differences between the two clocks of the host are jumps.
+/// If the two clocks diverge by more than this between checks, the wall clock has jumped.
 const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use nix::libc;
 use crate::netlink::{Attributes, find, find_u16, find_u32};
 use crate::nft::Field;
 
-/// The entry of a connection.
+/// A tracked connection.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Entry {
@@ -21,15 +21,15 @@ pub struct Entry {
     pub status: u32,
     /// The connection's mark.
     pub mark: u32,
-    /// The kernel's number of the entry. A later connection between the same addresses may get the
-    /// same one.
+    /// The kernel's id for the entry. It may be reused by a later connection between the same
+    /// addresses.
     pub id: u32,
     /// The zone, which rules can set; 0 by default.
     pub zone: u16,
 }
 
 impl Entry {
-    /// The destination after DNAT; `None`: the connection has no DNAT.
+    /// Returns the destination after DNAT, or `None` if the connection is not DNATed.
     ///
     /// The port is 0 if the protocol has none.
     ///
@@ -69,7 +69,7 @@ impl Entry {
         Some(SocketAddr::new(self.reply.source, port))
     }
 
-    /// `None`: a required attribute is missing or malformed.
+    /// Returns `None` if a required attribute is missing or malformed.
     pub(super) fn parse(attrs: &[u8]) -> Option<Self> {
         let (protocol, original) = Tuple::parse(find(attrs, CTA_TUPLE_ORIG)?)?;
         let (_, reply) = Tuple::parse(find(attrs, CTA_TUPLE_REPLY)?)?;
@@ -85,12 +85,11 @@ impl Entry {
         })
     }
 
-    /// The attributes by which the kernel finds this entry and no other.
+    /// The attributes that identify exactly this entry to the kernel.
     ///
-    /// The kernel looks an entry up by one direction and then compares the id, which is a hash of
-    /// the original direction and of the entry's address in memory. The next connection of the same
-    /// client can get the same id. It has another reply direction if the rules have changed, so the
-    /// lookup is by the reply direction.
+    /// The kernel looks up a tuple and then compares the id, a hash of the original tuple and the
+    /// entry's memory address. The same client's next connection can end up with the same id, but
+    /// its reply tuple differs if the rules have changed, so that is the one to look up.
     pub(super) fn id_attributes(&self) -> Attributes {
         let mut attrs = Attributes::default();
         attrs
@@ -118,7 +117,7 @@ pub struct Tuple {
 }
 
 impl Tuple {
-    /// The direction from one address to another.
+    /// Creates a tuple from two socket addresses.
     #[must_use]
     pub const fn new(source: SocketAddr, destination: SocketAddr) -> Self {
         Self {
@@ -193,7 +192,7 @@ impl Tuple {
     }
 }
 
-/// The attributes that limit a list to the connections to one port.
+/// The attributes that restrict a dump to connections to one port.
 pub(super) fn port_filter(protocol: u8, port: u16) -> Attributes {
     let mut proto = Attributes::default();
     proto
@@ -202,7 +201,7 @@ pub(super) fn port_filter(protocol: u8, port: u16) -> Attributes {
     let mut tuple = Attributes::default();
     tuple.nest(CTA_TUPLE_PROTO, &proto);
 
-    // Unlike all other numbers of this protocol, the flags are in the host's byte order.
+    // Unlike the rest of ctnetlink, these flags are in native byte order.
     let compared = FILTER_PROTO_NUM | FILTER_PROTO_DST_PORT;
     let mut flags = Attributes::default();
     flags.put(CTA_FILTER_ORIG_FLAGS, &compared.to_ne_bytes());
@@ -212,7 +211,7 @@ pub(super) fn port_filter(protocol: u8, port: u16) -> Attributes {
     attrs
 }
 
-/// The numbers of the attributes that ICMP has instead of ports.
+/// The attribute types that ICMP uses instead of ports.
 struct IcmpAttributes {
     id: u16,
     kind: u16,

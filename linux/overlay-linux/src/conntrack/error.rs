@@ -11,7 +11,7 @@ use crate::netlink::{RequestError, explanation};
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum ConntrackError {
-    /// The kernel has no ctnetlink. Stale entries cannot be deleted; they end by their timeout.
+    /// The kernel lacks ctnetlink, so stale entries cannot be deleted and have to time out.
     #[error(
         "the kernel has no access to connection tracking (module nf_conntrack_netlink): {errno:?}"
     )]
@@ -22,15 +22,15 @@ pub enum ConntrackError {
         operation: &'static str,
         source: io::Error,
     },
-    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network
-    /// namespace.
+    /// The kernel rejected an operation. `EPERM` means that the process lacks `CAP_NET_ADMIN` in
+    /// the namespace.
     #[error("{operation}: {errno:?} ({}){}", errno.desc(), explanation(reason))]
     Rejected {
         operation: &'static str,
         errno: Errno,
         reason: String,
     },
-    /// The list of entries is incomplete, because entries changed meanwhile.
+    /// The dump is incomplete because the table changed while it was being read.
     #[error("{operation}: the entries changed meanwhile")]
     Interrupted { operation: &'static str },
     /// The kernel's reply is malformed.
@@ -52,7 +52,7 @@ impl ConntrackError {
         }
     }
 
-    /// An error of opening a socket.
+    /// Classifies a failure to open a socket.
     pub(super) fn open(error: io::Error) -> Self {
         match error.raw_os_error().map(Errno::from_raw) {
             Some(errno @ (Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT)) => {
@@ -62,7 +62,8 @@ impl ConntrackError {
         }
     }
 
-    /// An error of listing all entries. Such a request has no argument that could be invalid.
+    /// Classifies a failed dump. The request has no argument that could be invalid, so `EINVAL`
+    /// means that ctnetlink is missing.
     pub(super) fn list(operation: &'static str, error: RequestError) -> Self {
         if let RequestError::Rejected {
             errno: errno @ (Errno::EINVAL | Errno::EOPNOTSUPP),

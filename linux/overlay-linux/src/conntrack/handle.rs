@@ -11,12 +11,11 @@ use crate::link::IpVersion;
 use crate::netlink::{RequestError, Socket, find_u32, netfilter_header};
 use crate::netns::NetNs;
 
-/// The connection tracking of one network namespace. It belongs to the namespace in which it was
-/// opened, wherever it is used.
+/// A handle to the conntrack table of the network namespace in which it was opened, usable from any
+/// thread.
 ///
-/// Listing the entries takes milliseconds, because the kernel searches one table for all
-/// namespaces. Calls from several threads wait for each other. They need `CAP_NET_ADMIN` in the
-/// namespace.
+/// Listing entries takes milliseconds, because the kernel walks a single table shared by all
+/// namespaces. Concurrent calls are serialized, and all require `CAP_NET_ADMIN` in the namespace.
 ///
 /// ```no_run
 /// use std::net::IpAddr;
@@ -47,7 +46,7 @@ impl Conntrack {
     /// Opens the namespace of the calling thread.
     ///
     /// # Errors
-    /// [`ConntrackError::Unsupported`] if the kernel has no netfilter; [`ConntrackError::Io`].
+    /// [`ConntrackError::Unsupported`] if the kernel lacks netfilter, otherwise [`ConntrackError::Io`].
     pub fn open() -> Result<Self, ConntrackError> {
         let list = Socket::open(NETLINK_NETFILTER).map_err(ConntrackError::open)?;
         let delete = Socket::open(NETLINK_NETFILTER).map_err(ConntrackError::open)?;
@@ -59,21 +58,21 @@ impl Conntrack {
     /// Opens another namespace.
     ///
     /// # Errors
-    /// Those of [`Conntrack::open`] and [`NetNs::run`].
+    /// See [`Conntrack::open`] and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> Result<Self, ConntrackError> {
         netns
             .run(Self::open)
             .map_err(|error| ConntrackError::new("enter the network namespace", error))?
     }
 
-    /// The entries of one IP version, in no particular order. If others are deleted meanwhile, one
-    /// may be listed twice.
+    /// Lists the entries of one IP version in no particular order. Concurrent deletions can cause
+    /// an entry to appear twice.
     ///
-    /// There may be as many as the sysctl `net.netfilter.nf_conntrack_max` allows.
-    /// [`delete_matching`](Self::delete_matching) does not collect them.
+    /// The result can be as large as `net.netfilter.nf_conntrack_max`. To delete entries without
+    /// collecting them, use [`delete_matching`](Self::delete_matching).
     ///
     /// # Errors
-    /// [`ConntrackError::Unsupported`] if the kernel has no ctnetlink; the other errors.
+    /// Fails if the dump does, with [`ConntrackError::Unsupported`] if the kernel lacks ctnetlink.
     pub fn entries(&self, ip_version: IpVersion) -> Result<Vec<Entry>, ConntrackError> {
         let mut entries = Vec::new();
         self.sockets()
@@ -81,11 +80,11 @@ impl Conntrack {
         Ok(entries)
     }
 
-    /// The entries of both IP versions for which `is_wanted` returns true. The others need no
-    /// memory. `is_wanted` must not use this handle.
+    /// Lists the IPv4 and IPv6 entries for which `is_wanted` returns `true`, without storing the
+    /// others. `is_wanted` must not use this handle.
     ///
     /// # Errors
-    /// Those of [`entries`](Self::entries).
+    /// See [`entries`](Self::entries).
     pub fn matching(
         &self,
         mut is_wanted: impl FnMut(&Entry) -> bool,
@@ -103,7 +102,7 @@ impl Conntrack {
     /// The number of entries, including expired ones. Takes microseconds.
     ///
     /// # Errors
-    /// Those of [`entries`](Self::entries).
+    /// See [`entries`](Self::entries).
     pub fn count(&self) -> Result<u32, ConntrackError> {
         let operation = "count the tracked connections";
         let kind = (SUBSYSTEM << 8) | GET_STATS;
@@ -122,25 +121,24 @@ impl Conntrack {
         count.ok_or(ConntrackError::Malformed { operation })
     }
 
-    /// Deletes an entry. `false`: it does not exist any more, even if the same client has a new
-    /// one.
+    /// Deletes an entry. Returns `false` if it no longer exists, even if the same client has a new one.
     ///
     /// # Errors
-    /// All but [`ConntrackError::Unsupported`].
+    /// Fails if the request cannot be sent or the kernel rejects it.
     pub fn delete(&self, entry: &Entry) -> Result<bool, ConntrackError> {
         delete(&mut self.sockets().delete, entry)
     }
 
-    /// Deletes the entries for which `is_stale` returns true. Returns their number.
+    /// Deletes the entries for which `is_stale` returns `true`, and returns how many there were.
     ///
-    /// The current rules decide on the next packet of such a connection, as on a new one. The
-    /// entries are not collected, so memory does not grow with their number. A packet that the
-    /// kernel is processing at this moment can create an entry by the previous rules; if that
-    /// matters, call this function again. `is_stale` must not use this handle.
+    /// The next packet of such a connection is treated as new and goes through the current rules.
+    /// Entries are streamed, so memory use is constant. A packet that the kernel is processing
+    /// right now can still create an entry under the old rules; call this again if that matters.
+    /// `is_stale` must not use this handle.
     ///
     /// # Errors
-    /// Those of [`entries`](Self::entries) and [`delete`](Self::delete). An entry that is malformed
-    /// or cannot be deleted does not keep the others from being deleted.
+    /// See [`entries`](Self::entries) and [`delete`](Self::delete). One malformed or undeletable
+    /// entry does not prevent the others from being deleted.
     pub fn delete_matching(
         &self,
         is_stale: impl FnMut(&Entry) -> bool,
@@ -154,7 +152,7 @@ impl Conntrack {
     /// Since Linux 5.8 the kernel skips the other entries itself, which is about ten times as fast.
     ///
     /// # Errors
-    /// Those of [`delete_matching`](Self::delete_matching).
+    /// See [`delete_matching`](Self::delete_matching).
     pub fn delete_matching_at_port(
         &self,
         ip_version: IpVersion,
@@ -174,20 +172,21 @@ impl Conntrack {
             })
     }
 
-    /// Deletes the entries whose timeout is over, in all network namespaces. Takes milliseconds.
+    /// Purges expired entries from all network namespaces. Takes milliseconds.
     ///
-    /// The kernel deletes them after up to a minute. Until then they count towards
-    /// `nf_conntrack_max`, and new connections are dropped if it is reached.
+    /// The kernel can take up to a minute to collect them. Until then they count towards
+    /// `nf_conntrack_max`, beyond which new connections are dropped.
     ///
     /// # Errors
-    /// Those of [`entries`](Self::entries).
+    /// See [`entries`](Self::entries).
     pub fn delete_expired(&self) -> Result<(), ConntrackError> {
-        // A list deletes the expired entries that it passes, whichever it selects.
+        // A dump reaps every expired entry that it walks past, even if its filter matches nothing.
         self.sockets().for_each_entry(NO_FAMILY, &[], |_, _| {})
     }
 
     fn sockets(&self) -> MutexGuard<'_, Sockets> {
-        // After a panic of a caller's closure the next list discards the rest of the previous one.
+        // Poisoning is harmless: if a caller's closure panicked mid-dump, the next dump discards
+        // the leftovers.
         self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -202,7 +201,7 @@ impl Sockets {
         let mut deleted = 0;
         let mut last_error = None;
         self.for_each_entry(family, filter, |socket, entry| {
-            // A broken socket stays broken.
+            // After a socket error, further deletions would only fail too.
             let broken = matches!(last_error, Some(ConntrackError::Io { .. }));
             if broken || !is_stale(&entry) {
                 return;
@@ -280,7 +279,7 @@ const fn family(ip_version: IpVersion) -> u8 {
 }
 
 const ALL_FAMILIES: u8 = 0;
-/// `AF_MAX` and above: no entry has it.
+/// A value above `AF_MAX`, which matches no entry.
 const NO_FAMILY: u8 = u8::MAX;
 /// `NFNL_SUBSYS_CTNETLINK`: the upper byte of each message type.
 const SUBSYSTEM: u16 = 1;

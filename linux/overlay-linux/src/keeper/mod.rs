@@ -1,8 +1,8 @@
-//! Keeps sockets open while a program restarts.
+//! Keeps sockets open while an application restarts.
 //!
-//! A closed socket refuses packets and loses those that it has queued. An open one that no program
-//! reads queues them, and its clients only wait. So a small process holds a copy of each socket, and
-//! the next run of the program continues with these.
+//! Closing a socket discards its queued packets and makes the kernel refuse new ones, whereas an
+//! open socket that is not being read just makes clients wait. A small helper process therefore
+//! holds a copy of each socket until the application's next run takes it over.
 //!
 //! ```text
 //!   this run ── keep ──▶ queue of a Unix socket ◀── holds it ── /bin/sh, then sleep
@@ -23,10 +23,10 @@ use std::time::Duration;
 use self::process::KeeperProcess;
 use self::queue::Queue;
 
-/// Makes sockets and other descriptors outlive this process, also if it is killed.
+/// Makes sockets and other descriptors outlive this process, even if it is killed.
 ///
-/// Clones are handles of the same keeper. Dropping the last one has the effect of
-/// [`hand_over`](Self::hand_over). The default one keeps nothing and starts no process.
+/// Clones refer to the same keeper, and dropping the last one calls [`hand_over`](Self::hand_over).
+/// The `Default` keeper holds nothing and starts no process.
 ///
 /// ```no_run
 /// use std::{net::UdpSocket, time::Duration};
@@ -59,7 +59,7 @@ struct Owner {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// `None` if nothing is kept any more.
+    /// `None` in the default keeper and after the handover.
     sockets: Mutex<Option<Sockets>>,
     /// Wakes the thread that removes copies.
     changed: Condvar,
@@ -68,34 +68,35 @@ struct Shared {
 #[derive(Debug)]
 struct Sockets {
     queue: Queue,
-    /// `None` only during the start.
+    /// `None` only during startup.
     process: Option<KeeperProcess>,
     /// The entries of the queue that are in use.
     wanted: BTreeSet<u64>,
-    /// Whether the queue has others.
+    /// Whether the queue contains released entries.
     has_unwanted: bool,
     next_id: u64,
-    /// The sockets of the last run that this one has not asked for yet, by name and id.
+    /// Inherited sockets that have not been claimed yet, by name and id.
     inherited: BTreeMap<(String, u64), OwnedFd>,
     failure: Option<io::Error>,
 }
 
 impl SocketKeeper {
-    /// Starts a keeper with the sockets of the one that `file` names, and ends that one. Only a
-    /// keeper in the calling thread's network namespace counts.
+    /// Starts a keeper, taking over from the one recorded in `file` if that is still running in the
+    /// calling thread's network namespace.
     ///
-    /// It holds the sockets for `hold_time` (whole seconds) after the end of this process, or after
-    /// [`hand_over`](Self::hand_over). If the former sockets are not available,
-    /// [`take_failure`](Self::take_failure) has the reason.
+    /// The new keeper holds its sockets for `hold_time` (in whole seconds) after this process exits
+    /// or calls [`hand_over`](Self::hand_over). If the old sockets could not be inherited,
+    /// [`take_failure`](Self::take_failure) returns the reason.
     ///
     /// # Errors
     ///
-    /// `/bin/sh` cannot be started, or `file` cannot be written. The former keeper has ended, so
-    /// its ports are free.
+    /// Fails if `/bin/sh` cannot be started or `file` cannot be written. The previous keeper is
+    /// stopped regardless, so its ports are free.
     pub fn start(file: &Path, hold_time: Duration) -> io::Result<Self> {
         let former = process::find(file);
 
-        // The former keeper ends last, so that a crash at any time leaves one with all sockets.
+        // Stop the old keeper last, so that a crash at any point leaves one keeper with all the
+        // sockets.
         let started = Sockets::new().and_then(|mut sockets| {
             if let Some(former) = &former {
                 let queue = process::queue_of(former);
@@ -118,7 +119,7 @@ impl SocketKeeper {
         Ok(keeper)
     }
 
-    /// Ends the keeper that `file` names, which closes its sockets, and deletes the file.
+    /// Stops the keeper recorded in `file`, which closes its sockets, and deletes the file.
     ///
     /// # Errors
     ///
@@ -131,11 +132,11 @@ impl SocketKeeper {
         Ok(())
     }
 
-    /// The last run's socket with this name, or else a new one from `create`, which is kept.
+    /// Claims the inherited socket with this name, or calls `create` and keeps the new socket.
     ///
     /// # Errors
     ///
-    /// Those of `create`.
+    /// Returns the error from `create`.
     pub fn open<S: AsFd + From<OwnedFd>>(
         &self,
         name: &str,
@@ -150,7 +151,7 @@ impl SocketKeeper {
         Ok((socket, kept))
     }
 
-    /// One of the last run's sockets with this name. It stays kept.
+    /// Claims an inherited socket with this name. The keeper retains its copy.
     #[must_use]
     pub fn claim(&self, name: &str) -> Option<(OwnedFd, Kept)> {
         let mut sockets = self.sockets();
@@ -164,7 +165,8 @@ impl SocketKeeper {
 
     /// Keeps a copy of a socket. Names are one line of at most 100 bytes, and need not be unique.
     ///
-    /// A socket that cannot be kept works all the same; see [`take_failure`](Self::take_failure).
+    /// If the copy fails, the socket is still usable, and [`take_failure`](Self::take_failure)
+    /// returns the error.
     #[must_use]
     pub fn keep(&self, name: &str, socket: BorrowedFd<'_>) -> Kept {
         let mut sockets = self.sockets();
@@ -179,8 +181,8 @@ impl SocketKeeper {
         self.kept(id)
     }
 
-    /// Closes the last run's sockets that this one has not asked for. Each keeps its network
-    /// namespace alive.
+    /// Closes the inherited sockets that have not been claimed, each of which would keep its
+    /// network namespace alive.
     pub fn close_unclaimed(&self) {
         let mut sockets = self.sockets();
         let Some(sockets) = sockets.as_mut().filter(|it| !it.inherited.is_empty()) else {
@@ -193,13 +195,13 @@ impl SocketKeeper {
         sockets.remove_unwanted();
     }
 
-    /// Leaves the present sockets to the next run. Call it before you drop them. The keeper
-    /// process runs until this call or the end of this process, and then for its hold time.
+    /// Leaves the current sockets to the next run and starts the hold time. Call this before
+    /// dropping their [`Kept`] guards.
     pub fn hand_over(&self) {
         self.0.shared.hand_over();
     }
 
-    /// Why a socket was not inherited or is not kept, if that has happened since the last call.
+    /// Takes the most recent error from inheriting or keeping a socket.
     #[must_use]
     pub fn take_failure(&self) -> Option<io::Error> {
         self.sockets().as_mut()?.failure.take()
@@ -322,7 +324,7 @@ impl Sockets {
         self.has_unwanted |= self.wanted.remove(&id);
     }
 
-    /// After a failure, the next removal takes these copies with it.
+    /// Closes the released copies. If that fails, they go with the next removal.
     fn remove_unwanted(&mut self) {
         if std::mem::take(&mut self.has_unwanted)
             && let Err(error) = self.queue.retain(&self.wanted)
@@ -332,7 +334,7 @@ impl Sockets {
     }
 }
 
-/// The time after which a killed keeper process is replaced.
+/// How often to check whether the keeper process has been killed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Copies that are released within this time are removed together: each removal copies the queue.
+/// Releases within this interval are batched, because each removal copies the whole queue.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(10);

@@ -1,7 +1,7 @@
 //! The process that holds the queue.
 //!
-//! It is a shell. The program's own executable may not know such a mode, and a fork would keep the
-//! program's memory with its secrets.
+//! We use a shell because a library cannot assume that the application's executable has a helper
+//! mode, and a plain fork would keep the application's memory, secrets included.
 //!
 //! The keeper outlives its owner by the hold time. If it were our child, a thread would have to stay
 //! behind to wait for it, or it would become a zombie. So we start it through a second shell that
@@ -27,18 +27,18 @@ use crate::process::{PidFd, ProcessId, Signal, inherit_only_stdio};
 #[derive(Debug)]
 pub(super) struct KeeperProcess {
     process: PidFd,
-    /// The keeper waits for the end of this pipe.
+    /// The keeper waits for EOF on this pipe.
     _stdin: Option<ChildStdin>,
 }
 
 impl KeeperProcess {
-    /// Starts it, and writes its identity to `file`.
+    /// Starts a keeper and records its identity in `file`.
     pub(super) fn start(
         file: &Path,
         queue: BorrowedFd<'_>,
         hold_time: Duration,
     ) -> io::Result<Self> {
-        // With a process group of its own, a signal to the program's group does not end it.
+        // A separate process group shields the keeper from signals sent to the application's group.
         let mut command = Command::new("/bin/sh");
         command
             .args(["-c", SCRIPT, "socket-keeper"])
@@ -82,8 +82,8 @@ impl KeeperProcess {
     }
 }
 
-/// The running keeper that `file` names. A copy of the file on another host, or from an earlier
-/// boot, names none.
+/// Finds the running keeper recorded in `file`. A file copied from another host or left from a
+/// previous boot matches nothing.
 pub(super) fn find(file: &Path) -> Option<PidFd> {
     let text = fs::read_to_string(file).ok()?;
     let mut words = text.split_ascii_whitespace();
@@ -143,7 +143,7 @@ fn boot_id() -> io::Result<String> {
     Ok(text.trim().to_owned())
 }
 
-/// The usual places of `sleep`, and then those of this process.
+/// The standard locations of `sleep`, followed by our own `PATH`.
 fn search_path() -> String {
     let own = std::env::var("PATH").unwrap_or_default();
     format!("/usr/bin:/bin:{own}")

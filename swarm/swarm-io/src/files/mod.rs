@@ -54,7 +54,7 @@ pub async fn list(dir: &Path) -> Result<Vec<PathBuf>, LoadError> {
 /// Saves a value as JSON that only the owner can read. See [`replace`].
 ///
 /// # Errors
-/// The file cannot be written. It then has its previous content.
+/// The file cannot be written, in which case it keeps its previous content.
 pub async fn save<T: Serialize + ?Sized>(path: &Path, value: &T) -> io::Result<()> {
     replace(path, serde_json::to_vec(value)?, sync::PRIVATE).await
 }
@@ -63,7 +63,7 @@ pub async fn save<T: Serialize + ?Sized>(path: &Path, value: &T) -> io::Result<(
 /// either its old or its new content.
 ///
 /// # Errors
-/// The file cannot be written. It then has its previous content.
+/// The file cannot be written, in which case it keeps its previous content.
 pub async fn replace(path: &Path, content: Vec<u8>, mode: u32) -> io::Result<()> {
     with(path, move |path| sync::replace(path, &content, mode)).await
 }
@@ -86,6 +86,8 @@ pub async fn with<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> T + Send + 'static,
 ) -> T {
+    // The turn moves into the closure, so it is held until the work is done even if this future is
+    // dropped.
     let turn = order::wait_for_turn(path).await;
     crate::blocking(move || work(turn.path())).await
 }

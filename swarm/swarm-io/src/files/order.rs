@@ -1,7 +1,7 @@
 //! Makes operations on overlapping paths take turns.
 //!
-//! The queue belongs to the process, as the file system does: a node that has been dropped may still
-//! be writing when the next one opens the same directory.
+//! The queue is process-wide because a node that has been dropped may still be writing when the
+//! next one opens the same directory.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ pub(super) struct Turn {
     path: PathBuf,
 }
 
-/// An operation that is waiting or running. Its channel closes when it has ended.
+/// An operation that is waiting or running. Its channel closes when it finishes.
 struct Queued {
     path: PathBuf,
     ended: watch::Sender<()>,
@@ -33,6 +33,7 @@ static NEXT_TICKET: AtomicU64 = AtomicU64::new(0);
 pub(super) async fn wait_for_turn(path: &Path) -> Turn {
     let (turn, earlier) = enqueue(path);
     for mut operation in earlier {
+        // Nothing is ever sent, so this returns when the channel closes.
         let _ = operation.changed().await;
     }
     turn

@@ -58,7 +58,7 @@ pub fn list(dir: &Path) -> Result<Vec<PathBuf>, LoadError> {
 /// See [`files::save`](super::save).
 ///
 /// # Errors
-/// The file cannot be written. It then has its previous content.
+/// The file cannot be written, in which case it keeps its previous content.
 pub fn save<T: Serialize + ?Sized>(path: &Path, value: &T) -> io::Result<()> {
     replace(path, &serde_json::to_vec(value)?, PRIVATE)
 }
@@ -66,7 +66,7 @@ pub fn save<T: Serialize + ?Sized>(path: &Path, value: &T) -> io::Result<()> {
 /// See [`files::replace`](super::replace).
 ///
 /// # Errors
-/// The file cannot be written. It then has its previous content.
+/// The file cannot be written, in which case it keeps its previous content.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
@@ -115,7 +115,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Tries `read` a few times, because errors such as `EMFILE` and `ENOMEM` often pass in a moment.
+/// Tries `read` a few times, because errors such as `EMFILE` and `ENOMEM` are often transient.
 fn read_patiently<T>(
     path: &Path,
     read: impl Fn() -> io::Result<T>,

@@ -16,13 +16,15 @@ pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
         bridge.addresses.insert(topology.gateway.own(ip.version));
     }
 
-    // Otherwise the bridge has the lowest MAC address of its ports. It would change when workloads
-    // start and stop, and the others would send to the old address for up to a minute.
+    // Pin the MAC address. By default a bridge takes the lowest address among its ports, which
+    // would change as workloads come and go, leaving the others with a stale ARP entry for up to a
+    // minute.
     bridge.mac = Some(MacAddr::from_ipv4(topology.gateway.address.addr()));
     desired.links.insert(name(GATEWAY_BRIDGE), bridge);
 
-    // Docker looks for a free subnet in the main routing table, so the subnet needs a route there.
-    // But an effective one would hide real hosts with such addresses. This one never matches.
+    // Docker looks for free subnets in the main routing table, so ours needs a route there. A
+    // working route would shadow real hosts in the same range, so use a TOS value that never
+    // matches.
     desired.routes.insert(Route {
         tos: UNUSED_TOS,
         ..Route::on_link(topology.gateway.address.into(), name(GATEWAY_BRIDGE))
@@ -45,8 +47,8 @@ fn add_sysctls(desired: &mut Desired, topology: &Topology) {
     }
 }
 
-/// Deletes the route to the whole subnet of the bridge, which the kernel adds. It would hide
-/// clients and servers with such addresses. Each workload has its own route.
+/// Deletes the subnet route that the kernel adds for the bridge, because it would shadow real hosts
+/// in the same range. Each workload has a host route instead.
 pub(super) fn delete_subnet_route(topology: &Topology) -> Op {
     let route = Route::on_link(topology.gateway.address.into(), name(GATEWAY_BRIDGE));
     Op::new(Change::DeleteRoute { route })

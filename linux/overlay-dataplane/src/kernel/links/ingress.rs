@@ -23,11 +23,11 @@ pub(super) fn add_device(desired: &mut Desired, topology: &Topology, ingress: &I
     let mut link = link(topology, ingress).with_mac(MacAddr::from_ipv4(ingress.address));
 
     for ip in topology.gateway.ip_versions() {
-        // The device has no route to the subnet, which would hide clients with such addresses.
+        // Use a host address, because a subnet route would shadow clients in the same range.
         link.addresses
             .insert(IpNet::from(host_addr(ingress.address, ip.version)));
 
-        // The table `local` comes before all policy rules, also those of a VPN.
+        // The `local` table is consulted before any policy rule, so not even a VPN can divert this.
         let route = Route::on_link(mesh_network(ip.version), name(INGRESS_DEVICE));
         desired.routes.insert(route.in_table(Route::LOCAL));
     }
@@ -56,7 +56,7 @@ fn link(topology: &Topology, ingress: &IngressNetwork) -> Link {
     Link::vxlan(vxlan).with_mtu(mtu)
 }
 
-/// Adds the entries with which replies reach the other hosts.
+/// Adds the neighbour and FDB entries that carry replies back to the other hosts.
 fn add_peers(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) {
     for peer in topology.peers.values() {
         let Some(address) = peer.ingress_addr else {
@@ -75,7 +75,7 @@ fn add_peers(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwor
     }
 }
 
-/// Adds the entries with which requests reach a workload on another host.
+/// Adds the neighbour and FDB entries that carry requests to a remote workload.
 pub(super) fn add_workload(
     desired: &mut Desired,
     topology: &Topology,

@@ -15,7 +15,7 @@ use crate::{
     model::{topology::Topology, underlay::HostIpv6},
 };
 
-/// Everything but the entries for endpoints on other hosts.
+/// Builds the desired link state, except for the entries of remote endpoints.
 fn desired(topology: &Topology) -> Desired {
     let mut desired = Desired::default();
     gateway::add_bridge(&mut desired, topology);
@@ -42,13 +42,14 @@ fn desired(topology: &Topology) -> Desired {
     desired
 }
 
-/// Lets the replies of published ports arrive on a device.
+/// Lets a device receive replies from workloads that serve published ports.
 fn accept_replies(desired: &mut Desired, device: &str) {
-    // The route to a workload does not name the bridge, so strict filtering would drop its packets.
-    // The kernel uses the greater one of this value and that of `all`.
+    // Routes to workloads point at their veth rather than the bridge, so strict reverse-path
+    // filtering would drop their packets. The kernel uses the maximum of this value and `all`, so
+    // loose mode (2) always wins.
     set_sysctl(desired, &format!("net/ipv4/conf/{device}/rp_filter"), "2");
 
-    // The boundary drops what others send to 127.0.0.0/8.
+    // Needed for replies to clients on 127.0.0.1. The boundary drops anything else sent to 127.0.0.0/8.
     set_sysctl(
         desired,
         &format!("net/ipv4/conf/{device}/route_localnet"),
@@ -56,22 +57,22 @@ fn accept_replies(desired: &mut Desired, device: &str) {
     );
 }
 
-/// A workload must not become the host's router, even at a moment when another program has deleted
-/// our rules. New devices inherit the value 2 while the host forwards IPv6.
+/// Keeps a workload from becoming the host's router, even if our rules have just been deleted. New
+/// devices would otherwise inherit `accept_ra = 2` while the host forwards IPv6.
 fn ignore_router_advertisements(desired: &mut Desired, topology: &Topology, device: &str) {
     if topology.underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, device, "accept_ra", "0");
     }
 }
 
-/// Changes an IPv6 setting of a device. A device whose MTU is too small for IPv6 has none.
+/// Sets an IPv6 sysctl of a device, unless its MTU is too small for IPv6 and the sysctl does not exist.
 fn set_ipv6(desired: &mut Desired, device: &str, key: &str, value: &str) {
     let device_mtu = desired.links.get(device).and_then(|link| link.mtu);
     if device_mtu.is_some_and(|it| it < mtu::MIN_IPV6.into()) {
         return;
     }
 
-    // With slashes, because the name of a device may contain a dot.
+    // Separate with slashes, because a device name may contain dots.
     set_sysctl(desired, &format!("net/ipv6/conf/{device}/{key}"), value);
 }
 

@@ -27,21 +27,20 @@ pub(super) fn add_device(desired: &mut Desired, topology: &Topology, network: &O
     desired.links.insert(device.clone(), link);
 
     if has_ipv6_sysctls {
-        // With a link-local address, programs of the host would send multicast into the network.
+        // Suppress the link-local address, or host processes would send multicast into the network.
         set_ipv6(desired, device.as_ref(), "addr_gen_mode", "1");
     }
     ignore_router_advertisements(desired, topology, device.as_str());
 
-    // The device answers neighbour discovery only if it has IPv6, which the host may have disabled.
-    // It needs no address for that.
+    // The device only proxies neighbour discovery if IPv6 is enabled on it, which may not be the
+    // host's default. It does not need an address.
     if network.has_ipv6 {
         set_ipv6(desired, device.as_ref(), "disable_ipv6", "0");
     }
 }
 
-/// Adds the FDB and neighbour entries for the endpoints on other hosts and the flood lists, except
-/// for those that the state `except` has too. The cost depends on the difference between the
-/// states.
+/// Adds the FDB and neighbour entries for remote endpoints and flood lists, leaving out any that
+/// `except` also has. The cost is proportional to the difference between the two states.
 pub(super) fn add_remote_endpoints(
     desired: &mut Desired,
     state: &DesiredState,
@@ -75,6 +74,7 @@ pub(super) fn add_remote_endpoints(
             }
         }
 
+        // The all-zero MAC address is the VXLAN device's flood entry.
         for vtep in state.tables.flood_list_of(id).changed_keys(&known_vteps) {
             if known_vteps.get(vtep).is_none() {
                 desired.fdb.insert(FdbEntry {

@@ -1,4 +1,4 @@
-//! Applies the desired links, and remembers them.
+//! Applies the desired links, incrementally where possible.
 
 use overlay_linux::link::{self, Change, Desired, LinkError, Netlink, Op};
 
@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// The links of the host's namespace. They are read only if their state is not known.
+/// The links in the host's namespace, cached so that most passes need not read them.
 #[derive(Debug, Default)]
 pub(crate) struct HostLinks {
     netlink: Option<Netlink>,
@@ -27,8 +27,8 @@ struct AppliedLinks {
     state: DesiredState,
     /// The links of `state`, without the entries for remote endpoints.
     links: Desired,
-    /// The workloads whose links are not as in `links`. They are tried again when they change and
-    /// when the kernel is read, so that they do not delay each update.
+    /// The workloads whose links could not be set up. To avoid slowing down every update, they are
+    /// retried only when they change or the kernel is next read.
     failures: Vec<DataPlaneFailure>,
 }
 
@@ -37,7 +37,7 @@ struct AppliedLinks {
 pub(crate) enum LinkSync {
     /// Only the expected changes were necessary.
     Updated,
-    /// The kernel was read, and differed. Links may have been created again.
+    /// The kernel's state had drifted, so links may have been recreated.
     Repaired,
 }
 
@@ -52,7 +52,7 @@ impl HostLinks {
         self.netlink.as_ref()
     }
 
-    /// Applies the links of a state. Single operations that fail are added to the report.
+    /// Applies the links for `state`, adding individual failed operations to the report.
     ///
     /// # Errors
     ///
@@ -91,7 +91,7 @@ impl HostLinks {
             }
         };
 
-        // If the gateway bridge is another program's, so is its route.
+        // If the bridge's name is taken by someone else's link, the route is not ours to delete.
         if !is_gateway_name_taken(&outcome) {
             let deletion = netlink.apply(&[gateway::delete_subnet_route(&state.topology)]);
             outcome.failed.extend(deletion.failed);
@@ -101,6 +101,8 @@ impl HostLinks {
         failures.extend(failures_of(outcome, &state.topology));
         report.failures.extend(failures.iter().cloned());
 
+        // After a failure that is not confined to a workload, cache nothing, so that the next pass
+        // reads the kernel.
         if failures.iter().all(|it| it.workload().is_some()) {
             self.applied = Some(AppliedLinks {
                 state: state.clone(),
@@ -114,7 +116,8 @@ impl HostLinks {
 }
 
 impl AppliedLinks {
-    /// Whether the namespaces with failures are unchanged or gone. Otherwise they have to be read.
+    /// Whether an incremental update to `state` is possible. The contents of a failed namespace are
+    /// unknown, so it must be either unchanged or gone.
     fn can_become(&self, state: &DesiredState) -> bool {
         let before = &self.state.topology;
         let ids = self.failures.iter().filter_map(DataPlaneFailure::workload);
@@ -126,7 +129,7 @@ impl AppliedLinks {
         })
     }
 
-    /// The failures of the workloads that are still in the same namespace.
+    /// The failures that still apply, because their workloads are unchanged.
     fn failures_in(&self, topology: &Topology) -> Vec<DataPlaneFailure> {
         let before = &self.state.topology;
 
@@ -139,7 +142,7 @@ impl AppliedLinks {
     }
 }
 
-/// Applies the differences to the known links. `None` if that has failed or is not possible.
+/// Applies the difference from the cached links. Returns `None` if that fails or is not possible.
 fn update(
     netlink: &Netlink,
     applied: AppliedLinks,
@@ -185,7 +188,7 @@ fn failures_of(outcome: link::Report, topology: &Topology) -> Vec<DataPlaneFailu
     failures
 }
 
-/// The workloads or the network to which a failed operation belongs, or else the host.
+/// Attributes a failed operation to workloads or a network, falling back to the host.
 fn affected_objects(topology: &Topology, op: &Op) -> Vec<FailedObject> {
     let mut link = op.used_links().next();
     if let Change::CreateLink { name, .. } | Change::DeleteLink { name, .. } = &op.change {
@@ -211,7 +214,7 @@ fn affected_objects(topology: &Topology, op: &Op) -> Vec<FailedObject> {
     vec![FailedObject::Host]
 }
 
-/// The workloads of a namespace that use a link of the host, or one of the operation's namespace.
+/// The workloads in `namespace` that depend on `link`, which lives in the namespace that `op` targets.
 fn affected_workloads(namespace: &LocalNamespace, op: &Op, link: &str) -> Vec<FailedObject> {
     let netns = &namespace.netns;
     let is_inside = op.netns.as_ref() == Some(netns);

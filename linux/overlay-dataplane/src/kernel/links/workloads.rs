@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Adds the workload's interface in each of its overlay networks. Each is a veth pair, so that the
-/// host has a device on which it sees the frames of this workload and of no other.
+/// host can tell which workload sent a frame by the device that it arrived on.
 pub(super) fn add_overlay_links(
     desired: &mut Desired,
     topology: &Topology,
@@ -64,9 +64,9 @@ pub(super) fn add_gateway_link(
             let addr = topology.gateway.interface(addr, ip.version).addr();
             inner.addresses.insert(IpNet::from(addr));
 
-            // The route names the link instead of the bridge. Otherwise `br_netfilter` would bridge
-            // a connection from a workload to a published port of its own host, and isolation drop
-            // it.
+            // Route through the veth rather than the bridge. Otherwise `br_netfilter` would bridge
+            // a workload's connection to a port published on its own host, and port isolation would
+            // drop it.
             desired
                 .routes
                 .insert(Route::on_link(IpNet::from(addr), device.clone()));
@@ -94,7 +94,7 @@ pub(super) fn add_gateway_link(
         );
     }
 
-    // Workloads reach each other only through their overlay networks.
+    // Isolate the bridge port, so that workloads can reach each other only through overlay networks.
     let outer = Link::veth(inner)
         .with_mtu(mtu)
         .with_master(name(GATEWAY_BRIDGE))
@@ -103,8 +103,8 @@ pub(super) fn add_gateway_link(
     ignore_router_advertisements(desired, topology, device.as_str());
 }
 
-/// Keeps IPv4 working on an interface whose MTU is more than fits into the tunnels, for the sake of
-/// IPv6: its routes get the smaller MTU.
+/// Puts the tunnel MTU on an interface's IPv4 routes. This keeps IPv4 working when the interface's
+/// own MTU had to be raised above the tunnel's to meet the IPv6 minimum.
 fn limit_ipv4_routes(link: &mut NetnsLink, topology: &Topology, overlay: OverlayInterface<'_>) {
     let OverlayInterface { network, interface } = overlay;
     let fitting = network.tunnel_mtu(&topology.underlay);
@@ -112,7 +112,7 @@ fn limit_ipv4_routes(link: &mut NetnsLink, topology: &Topology, overlay: Overlay
         return;
     }
 
-    // Routes to the halves of a subnet take precedence over the whole one, which stays.
+    // Routes to the two halves of a subnet override the existing route without replacing it.
     for subnet in interface.subnets().filter(|net| net.addr().is_ipv4()) {
         let halves = subnet.subnets(subnet.prefix_len() + 1);
         for half in halves.into_iter().flatten() {

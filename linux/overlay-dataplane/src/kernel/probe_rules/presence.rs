@@ -18,7 +18,7 @@ pub(crate) fn probes(topology: &Topology) -> Rule {
         .when(Field::UdpLength, UDP_LEN)
 }
 
-/// Answers the probes that name this host.
+/// Answers the probes that carry the digest of this host's id.
 pub(crate) fn rule(topology: &Topology) -> Rule {
     let addr = topology.underlay.addr;
     let reject = Reject::Unreachable(Answer::of(addr).code);
@@ -29,8 +29,8 @@ pub(crate) fn rule(topology: &Topology) -> Rule {
         .then(Statement::Reject(reject))
 }
 
-/// A code of "destination unreachable" that closed ports, routers and firewalls do not send, and
-/// the error with which a socket reports it.
+/// An ICMP "destination unreachable" code that closed ports, routers and firewalls do not send, and
+/// the errno that it produces on the prober's socket.
 pub(crate) struct Answer {
     code: u8,
     pub(crate) errno: Errno,
@@ -53,7 +53,7 @@ impl Answer {
     }
 }
 
-/// 48 bits of FNV-1a, which is the same in all versions of this crate.
+/// Hashes a host id to 48 bits. Uses FNV-1a because the result must be stable across versions.
 pub(crate) fn digest(host: &HostId) -> MacAddr {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in host.as_str().bytes() {
@@ -64,7 +64,7 @@ pub(crate) fn digest(host: &HostId) -> MacAddr {
     MacAddr::new(octets)
 }
 
-/// A reserved flag, so VXLAN devices drop the probe. Probes for the path MTU have another one.
+/// A reserved VXLAN flag, so that VXLAN devices drop the probe. Path MTU probes use a different one.
 pub(crate) const FLAGS: u8 = 0x02;
 /// The headers of UDP and VXLAN, and the digest.
 const UDP_LEN: u16 = 8 + 8 + 6;

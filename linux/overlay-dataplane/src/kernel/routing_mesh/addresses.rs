@@ -1,9 +1,10 @@
-//! The addresses that connections have between the hosts. No program sees them.
+//! Mesh addresses: the destinations that connections carry between hosts, invisible to applications.
 //!
-//! Two addresses of one subnet differ only in their host part. The ingress network is at most a /8,
-//! so their XOR is in 0.0.0.0/8. No real host has an address of that network ([RFC 1122]), and
-//! Linux routes it like any other since version 5.3. So the mesh hides nothing, and no number can
-//! overflow. The addresses also stay the same when the subnet grows.
+//! A mesh address is the XOR of the ingress addresses of the entry host and the workload. These
+//! differ only in their host part, and the ingress subnet is at most a /8, so the result lies in
+//! 0.0.0.0/8. No real host uses that range ([RFC 1122]), yet Linux has routed it normally since
+//! 5.3. Mesh addresses therefore never shadow anything, cannot run out, and stay the same when the
+//! subnet grows.
 //!
 //! For IPv6, the same 32 bits follow a unique local prefix ([RFC 4193]).
 //!
@@ -15,13 +16,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use overlay_linux::link::IpVersion;
 
-/// Whether an ingress network with these subnets has mesh addresses.
+/// Whether these subnets can yield mesh addresses, which takes exactly one IPv4 subnet no larger
+/// than a /8.
 pub(crate) fn is_usable_ingress(subnets: &[IpNet]) -> bool {
     let ipv4: Vec<&IpNet> = subnets.iter().filter(|it| it.addr().is_ipv4()).collect();
     matches!(ipv4[..], [subnet] if subnet.prefix_len() >= 8)
 }
 
-/// The IPv4 address among the addresses of an endpoint. The mesh uses only that one.
+/// Picks an endpoint's IPv4 address, which is the only one that the mesh uses.
 pub(crate) fn ipv4_of(addresses: &[IpAddr]) -> Option<Ipv4Addr> {
     addresses.iter().find_map(|addr| match addr {
         IpAddr::V4(addr) => Some(*addr),
@@ -29,7 +31,7 @@ pub(crate) fn ipv4_of(addresses: &[IpAddr]) -> Option<Ipv4Addr> {
     })
 }
 
-/// The destination of connections from a host to a workload, by their ingress addresses.
+/// The mesh address for connections from `host` to `workload`, given their ingress addresses.
 pub(crate) fn mesh_addr(host: Ipv4Addr, workload: Ipv4Addr, version: IpVersion) -> IpAddr {
     with_prefix(
         MESH_PREFIX,
@@ -56,8 +58,8 @@ pub(super) const fn host_part(addr: Ipv4Addr) -> u32 {
     addr.to_bits() & 0x00ff_ffff
 }
 
-/// The next hop with a workload's MAC address, at both ends of its gateway link. No packet contains
-/// it, and no real neighbour has it.
+/// A placeholder next hop that resolves to the workload's MAC address at both ends of its gateway
+/// link. It never appears in a packet and cannot collide with a real neighbour.
 pub(crate) fn neighbour_addr(workload: Ipv4Addr, version: IpVersion) -> IpAddr {
     with_prefix(
         MESH_PREFIX,
@@ -66,7 +68,8 @@ pub(crate) fn neighbour_addr(workload: Ipv4Addr, version: IpVersion) -> IpAddr {
     )
 }
 
-/// The XOR of this value and a mesh address of the workload is the [`host_addr`] of the host.
+/// The value that, XORed with one of the workload's mesh addresses, yields the entry host's
+/// [`host_addr`].
 pub(super) fn reply_key(workload: Ipv4Addr, version: IpVersion) -> IpAddr {
     let prefixes = Ipv6Addr::from_bits(MESH_PREFIX.to_bits() ^ HOST_PREFIX.to_bits());
     with_prefix(prefixes, workload, version)
@@ -79,11 +82,11 @@ fn with_prefix(prefix: Ipv6Addr, addr: Ipv4Addr, version: IpVersion) -> IpAddr {
     }
 }
 
-/// The source address of connections from `::1`. No device has it.
+/// The source address that connections from `::1` are SNATed to. It is not assigned to any device.
 pub(crate) const LOOPBACK_CLIENT: IpAddr =
     IpAddr::V6(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 3, 0, 0, 0, 1));
 
-/// These follow the subnet of the gateway bridge.
+/// These prefixes come right after the gateway bridge's IPv6 subnet.
 const MESH_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0);
 const HOST_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 2, 0, 0, 0, 0);
 

@@ -1,14 +1,14 @@
-//! The last hop, in the namespace of a workload with published ports.
+//! The last hop of the routing mesh, inside the namespace of a workload with published ports.
 //!
-//! A connection that arrives on the gateway interface gets a mark, and DNAT to the workload's first
-//! address. The mark selects a routing table whose only route is the gateway. So replies return the
-//! same way, even if the client's address is in an overlay network, or the workload has replaced
-//! its default route.
+//! A connection arriving on the gateway interface is marked and DNATed to the workload's first
+//! address. The mark selects a routing table whose only route leads back through the gateway.
+//! Replies therefore return the way they came, even if the client's address falls within an overlay
+//! subnet or the workload has replaced its default route.
 //!
-//! | connections | their workload follows from | mark and table | next hop of replies |
+//! | connection entered at | workload identified by | mark and table | next hop for replies |
 //! |---|---|---|---|
-//! | of this host | the destination address | one for all | the gateway bridge |
-//! | of other hosts | the destination MAC address | one for each workload | that MAC address |
+//! | this host | destination IP address | shared | the gateway bridge |
+//! | another host | destination MAC address | one per workload | that MAC address |
 
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
@@ -34,8 +34,8 @@ use crate::{
     },
 };
 
-/// The chain that accepts frames to the MAC addresses of the workloads, for a table of the family
-/// netdev. `None` if no workload is in the routing mesh.
+/// A netdev chain that makes the stack accept frames sent to the workloads' ingress MAC addresses,
+/// which no device has. `None` if no workload is in the routing mesh.
 pub(crate) fn accept_frames(namespace: &LocalNamespace) -> Option<Chain> {
     let mut chain = ingress_chain(namespace.gateway_interface.as_str());
     for endpoint in namespace.mesh_endpoints() {
@@ -46,8 +46,8 @@ pub(crate) fn accept_frames(namespace: &LocalNamespace) -> Option<Chain> {
     (!chain.rules.is_empty()).then_some(chain)
 }
 
-/// Adds the chains of one IP version. `default_sources` are the source addresses of the namespace's
-/// default routes, whoever has set these.
+/// Adds the chains for one IP version. `default_sources` are the source addresses of the
+/// namespace's current default routes, which need not be ours.
 pub(crate) fn add_chains(
     table: &mut Table,
     topology: &Topology,
@@ -59,8 +59,9 @@ pub(crate) fn add_chains(
     let mut defaults = default_sources.iter().copied();
     let default_source = defaults.find(|it| ip.matches(*it)).unwrap_or(source_addr);
 
-    // The workload's own NAT rules, such as the REDIRECT of a sidecar, have the priority -100.
-    // Their connections need the mark too, and our DNAT applies only if they have none.
+    // Bracket the workload's own NAT rules, such as a sidecar's REDIRECT, which run at priority
+    // -100. Marking comes before them so that it covers every connection, and our DNAT after so
+    // that theirs wins.
     let mut published = Chain::base(BaseChain::nat(Hook::Prerouting, -110));
     let mut dnat = Chain::base(BaseChain::nat(Hook::Prerouting, -90));
     dnat.rules = to_wildcard_sockets(topology, namespace, ip, default_source);
@@ -89,7 +90,7 @@ pub(crate) fn add_chains(
         }
     }
 
-    // A chain of this type routes a packet again if its mark changes.
+    // A `route` chain makes the kernel redo the route lookup when the mark changes.
     let reroute = BaseChain {
         kind: ChainKind::Route,
         ..BaseChain::filter(Hook::Output, -150)
@@ -109,8 +110,9 @@ pub(crate) fn add_chains(
     }
 }
 
-/// A UDP server on the wildcard address replies from the source address of its route to the client.
-/// So its requests must arrive at that address, even if it is not the workload's own.
+/// DNAT rules for UDP servers bound to the wildcard address. Such a server replies from the source
+/// address of its route to the client, so requests must be delivered to that address, even if it is
+/// not the workload's own, or conntrack would not recognize the reply.
 fn to_wildcard_sockets(
     topology: &Topology,
     namespace: &LocalNamespace,
@@ -141,8 +143,9 @@ fn to_wildcard_sockets(
     rules
 }
 
-/// Marks the requests to the namespace's own addresses, for its sockets and the reverse path
-/// filter, and the replies that it forwards. Requests that it forwards must use its main table.
+/// Marks requests to the namespace's own addresses, for the benefit of its sockets and the
+/// reverse-path filter, as well as replies that it forwards. Forwarded requests stay unmarked so
+/// that they use the main table.
 fn mark_incoming(ip: IpFields, own_addresses: BTreeSet<IpAddr>) -> Chain {
     let mut chain = Chain::base(BaseChain::filter(Hook::Prerouting, -80));
     for addr in own_addresses {
@@ -155,7 +158,7 @@ fn mark_incoming(ip: IpFields, own_addresses: BTreeSet<IpAddr>) -> Chain {
     ))
 }
 
-/// Gives the selected packets the mark of their connection.
+/// Copies the connection's mark to the selected packets.
 fn mark_packet(selected: Rule) -> Rule {
     when_marked(selected).set(WritableField::Mark, Field::CtMark)
 }
@@ -172,9 +175,10 @@ fn dnat_to(selected: Rule, addr: IpAddr) -> Rule {
     selected.then(Statement::DestinationNat(NatTarget::address(addr)))
 }
 
-/// The source of the route to a client is the first address, unless the client has an address in
-/// another of the namespace's subnets. Such a client gets replies from a UDP server on the wildcard
-/// address only if its address is replaced.
+/// SNATs UDP clients whose address falls within one of the namespace's secondary subnets.
+///
+/// A wildcard-bound server would reply to them from its address in that subnet rather than from the
+/// first address, where the request arrived, and the reply would be lost.
 fn masquerade_hidden_clients(
     topology: &Topology,
     namespace: &LocalNamespace,
@@ -198,7 +202,7 @@ fn subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpN
     subnets.filter(move |it| ip.matches(it.addr()))
 }
 
-/// The subnets whose routes have another source than the first address.
+/// The subnets that are reached from a source address other than the namespace's first.
 fn hidden_subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpNet> {
     let mut interfaces = namespace.interfaces();
     let first = interfaces.find(|it| it.addresses.iter().any(|net| ip.matches(net.addr())));
@@ -208,7 +212,7 @@ fn hidden_subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Ite
     others.filter(move |subnet| !of_first.contains(subnet))
 }
 
-/// It does not change while the workload has connections, also not with a restart.
+/// A workload's connection mark. Deriving it from the address keeps it stable across restarts.
 const fn mark_of(endpoint: IngressEndpoint) -> u32 {
     FIRST_MESH_MARK | host_part(endpoint.address)
 }
@@ -251,27 +255,29 @@ pub(crate) fn add_routes(
     // An accepted socket inherits the mark of the SYN, so it uses that route from the start.
     set_sysctl(desired, "net.ipv4.tcp_fwmark_accept", "1");
 
-    // ICMP errors then change the path MTU in that table.
+    // Reflect the mark so that ICMP errors update the path MTU in the reply table.
     set_sysctl(desired, "net.ipv4.fwmark_reflect", "1");
     if topology.gateway.ipv6 {
         set_sysctl(desired, "net.ipv6.fwmark_reflect", "1");
     }
 
-    // The main table may reach a client through another interface, or not at all.
+    // Let the reverse-path filter use the mark, because the main table may reach a client through a
+    // different interface or not at all.
     let filter_by_mark = format!("net/ipv4/conf/{interface}/src_valid_mark");
     set_sysctl(desired, &filter_by_mark, "1");
 
-    // A proxy uses one source port again soon, through another host. A socket in TIME_WAIT would
-    // ignore that SYN. Without TIME_WAIT, a closed socket in FIN_WAIT2 would be reset at once,
-    // unless its timeout is above 60 s.
+    // A proxy may soon reuse a source port through a different host, and a socket in TIME_WAIT
+    // would ignore that SYN, so disable TIME_WAIT. As a side effect, a closed socket in FIN_WAIT2
+    // would be reset immediately unless its timeout exceeds 60 s.
     if namespace.mesh_endpoints().next().is_some() {
         set_sysctl(desired, "net.ipv4.tcp_max_tw_buckets", "0");
         set_sysctl(desired, "net.ipv4.tcp_fin_timeout", "120");
     }
 }
 
-/// Our rule comes before those of the workload. A fixed preference cannot ensure that: the kernel
-/// puts a rule without one, such as those of `wg-quick`, before all others.
+/// Picks a preference that puts our rule ahead of the workload's. A fixed value would not do,
+/// because the kernel places a rule added without a preference, as `wg-quick` does, before the
+/// existing ones.
 fn rule_preference(own_rules: &[link::Rule]) -> u32 {
     let mut preference = *RULE_PREFERENCES.end();
     for rule in own_rules
@@ -287,13 +293,13 @@ fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
     desired.sysctls.insert(key.to_owned(), value.to_owned());
 }
 
-/// The mark of the connections that this host delivers. The rules of VIPs use smaller ones.
+/// The mark for connections that entered at this host. The VIP rules use smaller values.
 const LOCAL_MARK: u32 = 0x5a00_0000;
 /// The marks of connections from other hosts have these 8 upper bits.
 const FIRST_MESH_MARK: u32 = 0x5b00_0000;
 /// The bits that all these marks have in common.
 const MARK_MASK: u32 = 0xfe00_0000;
-/// The routing tables for replies. Each has the number of its mark.
+/// The routing tables for replies, each numbered after its mark.
 pub(crate) const TABLES: RangeInclusive<u32> = LOCAL_MARK..=LOCAL_MARK | !MARK_MASK;
-/// The preferences that their policy rules can have. The routers of virtual machines use 0 and 1.
+/// The preferences available to the reply rules. Virtual machine routers use 0 and 1.
 pub(crate) const RULE_PREFERENCES: RangeInclusive<u32> = 2..=147;

@@ -1,5 +1,5 @@
-//! The chains of the host that a client contacts. They see only the first packet of a connection.
-//! Conntrack applies the same DNAT to the others.
+//! The first hop of the routing mesh, on the host that the client contacts. These chains see only
+//! the first packet of a connection; conntrack applies the same DNAT to the rest.
 
 use overlay_linux::nft::{
     BaseChain, Chain, Expression, Field, Hook, Rule, Set, Table, Type, Value, Verdict,
@@ -24,14 +24,14 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
         .verdict(Verdict::Accept);
     let dnat = Rule::new().then(port_maps::dnat(ip));
 
-    // DNAT comes before the kernel's check of loopback addresses. Without it, the kernel drops what
-    // another machine routes to 127.0.0.1.
+    // DNAT runs before the kernel's martian check, so it would let another machine reach a port by
+    // routing packets to 127.0.0.1. Leave those untranslated for the kernel to drop.
     let is_for_loopback = Rule::new()
         .when_in_network(ip.destination, ip.loopback())
         .verdict(Verdict::Accept);
 
-    // The port has no workload that is ready. Its client repeats a dropped packet, but would give
-    // up after a reset.
+    // If a port has no ready workload, drop rather than reject: the client retransmits after a
+    // drop, but would give up after a reset.
     let is_unserved = Rule::new().when_in_set(port_maps::protocol_and_port(), port_maps::PORTS);
 
     let mut incoming = Chain::base(BaseChain::nat(Hook::Prerouting, -100))
@@ -53,7 +53,7 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
         .chain("local-output", local_output);
 }
 
-/// The set of the addresses, protocols and ports that stay with other programs.
+/// The addresses and ports that other processes have bound, which are exempt from DNAT.
 pub(crate) fn kept_ports(topology: &Topology, ip: IpFields) -> Set {
     let mut kept = Set::keys([ip.address_type, Type::Protocol, Type::Port]);
     for (port, addr) in &topology.kept_ports {

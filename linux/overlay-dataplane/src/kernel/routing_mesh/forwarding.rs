@@ -1,6 +1,8 @@
-//! The chains of the workload's host. They forward packets between the ingress device and the
-//! workload's gateway link in the ingress hooks of these devices. So the packets pass neither
-//! conntrack nor the routing tables nor the firewall of this host, and their addresses stay.
+//! The middle hop of the routing mesh, on the workload's host.
+//!
+//! Packets are forwarded between the ingress device and the workload's gateway link straight from
+//! the devices' ingress hooks. They bypass this host's conntrack, routing tables and firewall, and
+//! keep their addresses.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -18,7 +20,7 @@ use crate::{
     },
 };
 
-/// Adds the table. Devices that are missing are left out: the report already names the reason.
+/// Adds the table, skipping missing devices, whose failure has already been reported.
 pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
     let ingress_device = indexes.of(&name(INGRESS_DEVICE));
     let mut table = Table::default();
@@ -74,8 +76,10 @@ fn requests(topology: &Topology, endpoint: IngressEndpoint, link_index: u32) -> 
     chain
 }
 
-/// Whatever source the workload chooses, the receiving host takes it for a mesh address of this
-/// workload. So it cannot answer in the name of another one.
+/// Forwards a workload's replies to the entry host, which is computed from their source address.
+///
+/// Whatever source the workload picks, the resulting host reads it as this workload's mesh address,
+/// so one workload cannot reply on behalf of another.
 fn replies(topology: &Topology, endpoint: IngressEndpoint, ingress_device: u32) -> Vec<Rule> {
     let mut rules = Vec::new();
     for ip in topology.gateway.ip_versions() {
@@ -91,8 +95,8 @@ fn replies(topology: &Topology, endpoint: IngressEndpoint, ingress_device: u32) 
     rules
 }
 
-/// Conntrack restores the destination `::1` of such a reply. IPv6 has no `route_localnet`, and
-/// accepts that address only on `lo`.
+/// Diverts replies for a client on `::1` to `lo`. Conntrack is about to restore that destination,
+/// and IPv6, which has no `route_localnet`, accepts it on no other device.
 fn reply_to_loopback() -> Rule {
     Rule::new()
         .when(Field::Ip6Destination, LOOPBACK_CLIENT)
@@ -108,7 +112,8 @@ pub(super) fn ingress_chain(device: &str) -> Chain {
     Chain::base(BaseChain::filter(Hook::Ingress { device }, 0))
 }
 
-/// `PACKET_HOST`. On a port of the bridge, frames for the bridge count as those of another host.
+/// `PACKET_HOST`. It has to be set explicitly, because a bridge port classifies frames for the
+/// bridge as `PACKET_OTHERHOST`.
 pub(super) const FOR_THIS_HOST: u8 = 0;
 /// The index of `lo` in every namespace.
 const LOOPBACK_INDEX: u32 = 1;

@@ -1,9 +1,9 @@
-//! The routing mesh: every host accepts the connections of a published port, and the workload sees
-//! the client's own address.
+//! The routing mesh, which makes a published port available on every host while preserving the
+//! client's address.
 //!
-//! TCP, UDP and SCTP take the same path, over IPv4 and IPv6. Here a client contacts host X, whose
-//! address in the ingress network is 10.0.0.2. Workload W on host Y serves it. W has 10.0.0.9 in
-//! the ingress network, and 10.0.1.5 on `eth0`.
+//! TCP, UDP and SCTP all take the same path, over IPv4 and IPv6. In this example a client contacts
+//! host X, whose ingress address is 10.0.0.2, and is served by workload W on host Y. W has 10.0.0.9
+//! in the ingress network and 10.0.1.5 on `eth0`.
 //!
 //! ```text
 //!                                   request                        reply
@@ -19,19 +19,22 @@
 //!   W's program
 //! ```
 //!
-//! The *mesh address* is the XOR of both ingress addresses: 10.0.0.2 ^ 10.0.0.9 = 0.0.0.11
-//! ([`addresses`]). On X it names the workload. On Y, a second XOR with W's address gives X, to
-//! which the reply goes. And connections of one client port through several hosts stay distinct.
+//! The *mesh address* is the XOR of the two ingress addresses: 10.0.0.2 ^ 10.0.0.9 = 0.0.0.11 (see
+//! [`addresses`]). On X it identifies the workload. On Y, XORing it with W's address recovers X, so
+//! replies find their way back without any state. It also keeps connections apart that share a
+//! client port but enter through different hosts.
 //!
-//! Workloads that share a namespace can have the same mesh address, each for another host. So the
-//! frames on the gateway interface have W's MAC address as their destination, in both directions.
+//! Two workloads in one namespace can have the same mesh address for different entry hosts. To tell
+//! them apart, frames on the gateway interface carry W's MAC address as their destination in both
+//! directions.
 //!
-//! If X selects a workload of its own, or the port is one of its host ports, the tunnel is left
-//! out: the DNAT target is the workload's address on the gateway bridge, and the rest is the same.
+//! If X selects a local workload, or the port is a host port, the tunnel is skipped: the DNAT
+//! target is the workload's address on the gateway bridge, and everything else is the same.
 //!
-//! Only X has conntrack entries and runs the host's firewall, so a firewall rule affects exactly
-//! the connections that enter at its host. The host's programs and workloads use the same rules as
-//! other clients. Only their source is replaced (SNAT), if it means nothing outside of the host.
+//! Of the two hosts, only X tracks the connection and runs its firewall on it, so a firewall rule
+//! affects exactly the connections that enter at that host. Local processes and workloads go
+//! through the same rules as other clients, except that a source address that is meaningless on
+//! other hosts is SNATed.
 
 mod addresses;
 pub(crate) mod delivery;
@@ -52,8 +55,8 @@ pub(crate) use self::{
 };
 use crate::{kernel::link_indexes::LinkIndexes, model::topology::Topology};
 
-/// Adds the tables of the host, without the elements of the services' ports
-/// ([`Destinations::add_port`]). The links must exist.
+/// Adds the host's tables, except for the per-port elements that [`Destinations::add_port`] adds.
+/// The links must already exist.
 pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &LinkIndexes) {
     for &ip in topology.gateway.ip_versions() {
         let table = ruleset.table(ip.table(TABLE));

@@ -119,7 +119,7 @@ pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
     }
 }
 
-/// The statement that selects a workload. The rule continues if the port has none.
+/// The statement that DNATs to one of the port's workloads. Evaluation continues if there is none.
 pub(super) fn dnat(ip: IpFields) -> Statement {
     balancer(ip).translate()
 }
@@ -154,7 +154,7 @@ const fn slot_hash(policy: ServicePolicy) -> SlotHash {
     }
 }
 
-/// The set of published ports. It is added if the table does not have it.
+/// Returns the set of published ports, creating it if necessary.
 fn ports(table: &mut Table) -> &mut Set {
     let set = table.sets.entry(PORTS.to_owned());
     set.or_insert_with(|| Set::keys([Type::Protocol, Type::Port]))

@@ -1,9 +1,9 @@
 //! On a host with several uplinks, replies leave through the one on which the request arrived.
 //!
-//! Such hosts select a routing table by the source address. That cannot work for replies of
-//! published ports: conntrack restores their source only after routing. So each connection gets the
-//! mark of its uplink, and the mark selects a copy of that uplink's routes. A host with one uplink
-//! has none of this.
+//! Such hosts usually select a routing table by source address, which does not work for replies
+//! from published ports because conntrack restores their source only after routing. Instead, each
+//! connection is marked with its uplink, and the mark selects a copy of that uplink's routes. None
+//! of this is set up on a host with a single uplink.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -70,7 +70,7 @@ fn routes_for_replies(interface: &Interface, routes: &[Route], table: u32) -> Ve
             continue;
         }
 
-        // The routes are sorted by their metric, so the first one for a destination counts.
+        // Routes are sorted by metric, so the first one for a destination is the best.
         by_destination.entry(route.dest).or_insert_with(|| Route {
             table,
             onlink: route.via.is_some_and(|via| via.is_ipv4()),
@@ -105,7 +105,7 @@ pub(super) fn mark_connections(topology: &Topology) -> impl Iterator<Item = Rule
     })
 }
 
-/// Adds the chain that gives each reply the mark of its connection.
+/// Adds the chain that copies a connection's uplink mark to its replies.
 pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     if topology.underlay.uplinks.is_empty() {
         return;
@@ -122,9 +122,9 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     table.chain("mark-replies", chain);
 }
 
-/// All marks and tables of uplinks.
+/// The range of uplink marks, which double as routing table numbers.
 pub(crate) const TABLES: RangeInclusive<u32> = 0x5a00_0000..=0x5aff_ffff;
-/// The bits that all of them have in common.
+/// The bits that identify a mark as an uplink mark.
 const MASK: u32 = 0xff00_0000;
 /// The preference of the policy rules.
 pub(crate) const RULE_PREFERENCE: u32 = 147;

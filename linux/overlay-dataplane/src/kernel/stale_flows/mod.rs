@@ -1,12 +1,13 @@
-//! Deletes conntrack entries whose DNAT target no longer serves, and those of closed connections.
+//! Deletes conntrack entries that point to a removed backend or have expired.
 //!
-//! An established TCP connection eventually closes. But each datagram of a flow, and each repeated
-//! SYN, renews its conntrack entry, and with it the DNAT to the old address. Established
-//! connections lose their entry only if their host is down: then the next packet reaches another
-//! workload, which resets the connection.
+//! Every UDP datagram and every retransmitted SYN refreshes its conntrack entry, so such a flow
+//! would stay pinned to a dead backend indefinitely. Established TCP connections are left to close
+//! normally, unless the backend's host is down. Deleting their entry then sends the next packet to
+//! another workload, which resets the connection.
 //!
-//! The kernel has one table for all namespaces, and every search walks all of it. So we search only
-//! after a change that can make an entry stale, and only where it can.
+//! The kernel keeps one table for all namespaces and every search walks all of it, so we search
+//! only after a change that can make entries stale, and only in the affected ports and namespaces
+//! (the *suspects*).
 
 mod search;
 mod suspects;
@@ -29,8 +30,8 @@ pub(crate) use self::search::delete_all;
 use self::{search::Search, suspects::Suspects};
 use crate::model::topology::DesiredState;
 
-/// Connects the passes, which change the rules, with the search. Passes do not wait for it, because a
-/// busy host has hundreds of thousands of entries.
+/// Hands suspects from the reconciler to the search, which runs in the background because a busy
+/// host can have hundreds of thousands of entries.
 #[derive(Debug, Default)]
 pub(crate) struct StaleFlows {
     pending: Mutex<Pending>,
@@ -60,8 +61,8 @@ impl StaleFlows {
         }
     }
 
-    /// Makes everything suspect at the next [`record`](Self::record), because the kernel did not have
-    /// the recorded state.
+    /// Makes the next [`record`](Self::record) suspect everything, for when the kernel may not have
+    /// matched the recorded state.
     pub(crate) fn forget(&self) {
         self.pending().state = None;
     }
@@ -79,8 +80,8 @@ impl StaleFlows {
         }
     }
 
-    /// Searches until no suspect is left. Each one is searched twice, because packets that were on
-    /// their way during the change may create an entry by the old rules.
+    /// Searches until no suspects remain. Each is searched twice, because a packet in flight during
+    /// the change may still create an entry under the old rules.
     async fn delete_stale(&self) {
         let mut search = Search::default();
         let mut again = Suspects::default();
@@ -93,7 +94,7 @@ impl StaleFlows {
             };
             again.extend(&fresh);
             let Some(state) = state.filter(|_| !again.is_empty()) else {
-                // They are tried again after the next pass, so that a lasting error causes no loop.
+                // Defer failed searches to the next pass, so that a persistent error does not spin.
                 self.pending().suspects.extend(&failed);
                 return;
             };
@@ -117,7 +118,7 @@ impl StaleFlows {
             if !search.awaits_replies() {
                 again = fresh;
             }
-            // A large table or an overloaded host makes searches slow, and then they are rarer.
+            // Search less often when a large table or an overloaded host makes it slow.
             sleep((start.elapsed() * 4).clamp(SEARCH_INTERVAL, MAX_SEARCH_INTERVAL)).await;
         }
     }
@@ -129,7 +130,7 @@ impl StaleFlows {
         }
     }
 
-    /// Whether a search is due, which then is not any more.
+    /// Returns whether a search is pending, and cancels it.
     #[cfg(test)]
     pub(crate) fn take_has_suspects(&self) -> bool {
         !mem::take(&mut self.pending().suspects).is_empty()
@@ -140,10 +141,10 @@ impl StaleFlows {
     }
 }
 
-/// The time between two searches. The reply to a SYN arrives earlier. Without one, the client
-/// repeats the SYN after a second.
+/// The minimum time between searches: long enough for a SYN to be answered, and well below the
+/// second after which the client retransmits it.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
-/// The time between two deletions of expired entries. The kernel may leave them for a minute, and
-/// with 10,000 connections per second that is more than its table has room for.
+/// How often to purge expired entries. The kernel may keep them for a minute, which at 10,000
+/// connections per second would overflow its table.
 const EXPIRED_INTERVAL: Duration = Duration::from_secs(10);

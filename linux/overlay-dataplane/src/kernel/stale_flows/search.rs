@@ -55,16 +55,15 @@ pub(super) fn delete_expired(topology: &Topology) -> Result<(), ConntrackError> 
 /// Finds and deletes stale entries.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    /// Stale TCP connections without a reply. They are deleted in the next search: until then the
-    /// reply may be on its way, and without the entry it would be lost.
+    /// Stale TCP connections that have not seen a reply. They are spared until the next search,
+    /// because a reply may be in flight and would be lost without the entry.
     unanswered: HashSet<Entry>,
-    /// Those of the previous search.
+    /// The connections that were already unanswered in the previous search.
     overdue: HashSet<Entry>,
 }
 
 impl Search {
-    /// Searches the host's namespace and those of workloads, as far as they are suspect. Returns the
-    /// errors.
+    /// Searches the suspect ports and namespaces, and returns any errors.
     pub(super) fn delete_stale(
         &mut self,
         state: &DesiredState,
@@ -90,7 +89,7 @@ impl Search {
         errors
     }
 
-    /// Whether the same places have to be searched again.
+    /// Whether connections were spared, so that the search has to be repeated.
     pub(super) fn awaits_replies(&self) -> bool {
         !self.unanswered.is_empty()
     }
@@ -112,7 +111,8 @@ impl Search {
             })
         };
 
-        // Copying an entry out of the kernel costs ten times as much as skipping it there.
+        // Let the kernel filter by port where that pays off: copying an entry to user space costs
+        // ten times as much as skipping it.
         let table = Conntrack::open()?;
         let has_few = table.count().is_ok_and(|count| count < FEW_ENTRIES);
         if has_few || suspects.any_port || suspects.ports.len() > MAX_FILTERED_SEARCHES {
@@ -186,7 +186,7 @@ fn is_stale_in_host(entry: &Entry, topology: &Topology, targets: &PortTargets<'_
         return is_local && !targets.is_empty() && !topology.kept_ports.contains(&(port, addr));
     };
 
-    // Other programs use DNAT, too.
+    // Leave entries created by other software's DNAT rules alone.
     let is_ours = mesh_network(version).contains(&to.ip())
         || topology.gateway.own(version).contains(&to.ip());
     is_ours && !targets.contains(&to)
@@ -206,7 +206,7 @@ fn is_stale_in_namespace(entry: &Entry, state: &DesiredState, namespace: &LocalN
     }
 }
 
-/// Without the kernel module, entries end only by their timeout.
+/// Tolerates a kernel without ctnetlink, where stale entries simply have to time out.
 fn ignore_unsupported(result: Result<(), ConntrackError>) -> Result<(), ConntrackError> {
     match result {
         Err(ConntrackError::Unsupported { .. }) => Ok(()),
@@ -219,5 +219,5 @@ const MAX_FILTERED_SEARCHES: usize = 6;
 /// Below this number of entries, a namespace is far from any limit, and copying all of them costs less
 /// than a second walk of the table.
 const FEW_ENTRIES: u32 = 1000;
-/// Counting the entries of more namespaces takes longer than walking the table.
+/// With more namespaces than this, counting their entries takes longer than walking the table.
 const MAX_COUNTED_NAMESPACES: usize = 16;

@@ -6,7 +6,7 @@
 //! | a port or VIP gets its first target | those that began earlier, and so have no DNAT |
 //! | a host goes down | established connections to its workloads, too |
 //!
-//! Everything else, such as a new host or a further replica, makes none stale.
+//! Other changes, such as adding a host or another replica, make no entries stale.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,8 @@ impl Suspects {
         self.namespaces.extend(&other.namespaces);
     }
 
-    /// Adds the effects of a change. Without an earlier state, anything may have changed.
+    /// Adds the suspects that result from a change. If the previous state is unknown, everything is
+    /// suspect.
     pub(super) fn add_change(&mut self, before: Option<&DesiredState>, after: &DesiredState) {
         match before {
             Some(before) if !has_lost_endpoints(before, after) => {
@@ -59,7 +60,8 @@ impl Suspects {
     }
 
     fn add_changed_ports(&mut self, before: &DesiredState, after: &DesiredState) {
-        // Entries without DNAT count as stale only at addresses that we serve.
+        // An entry without DNAT is stale only at an address that we serve, so recheck when those
+        // change.
         let (old, new) = (&before.topology, &after.topology);
         if old.kept_ports != new.kept_ports || old.underlay.addresses != new.underlay.addresses {
             self.add_published_ports(after);
@@ -92,7 +94,7 @@ impl Suspects {
             .collect();
 
         for (inode, namespace) in &after.topology.namespaces {
-            // A namespace may have had connections before it got its present networks.
+            // A namespace may have connections that predate its current networks.
             let is_new = before.topology.namespaces.get(inode) != Some(namespace);
             let mut interfaces = namespace.interfaces();
             if is_new || interfaces.any(|it| changed.contains(&it.network)) {
@@ -102,7 +104,7 @@ impl Suspects {
     }
 }
 
-/// Whether going from these targets to those makes entries stale.
+/// Whether a change of targets makes entries stale: a target was removed, or the first was added.
 fn makes_stale<T: Ord>(before: &BTreeSet<T>, after: &BTreeSet<T>) -> bool {
     !before.is_subset(after) || (before.is_empty() && !after.is_empty())
 }

@@ -1,4 +1,4 @@
-//! The addresses to which the rules of a state send new connections.
+//! Computes the DNAT targets that are valid in a given state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -86,7 +86,8 @@ pub(super) fn endpoints_on_down_hosts<'a>(
     state: &DesiredState,
     networks: impl IntoIterator<Item = &'a RemoteEndpoints>,
 ) -> BTreeSet<IpAddr> {
-    // A computer that has joined again is two hosts, of which the former one is down.
+    // A machine that has rejoined appears as two hosts with one VTEP, and the old one is down. A
+    // VTEP is therefore down only if no live host uses it.
     let peers = &state.topology.peers;
     let mut down: BTreeSet<IpAddr> = peers.values().map(|peer| peer.vtep).collect();
     for peer in peers.values().filter(|peer| !peer.is_down) {

@@ -1,8 +1,8 @@
-//! TAP devices in another namespace than the host's.
+//! TAP devices that live outside the host's namespace.
 //!
-//! The host's pass cannot see such a device, so the macvlan on top of it and the rule that protects
-//! the namespace from the guest are applied here. Each device is an owner of its own. That leaves
-//! everything else in the namespace alone, including other TAP devices.
+//! The host's reconciler cannot see such a device, so this module sets up the macvlan on top of it
+//! and the rule that protects the namespace from the guest. Each device has its own ownership tag,
+//! so that nothing else in the namespace is touched, including other TAP devices.
 
 use std::error::Error;
 
@@ -20,8 +20,8 @@ pub(super) fn connect(
     device: &LinkName,
     workload: &LocalWorkload,
 ) -> Result<usize, Box<dyn Error + Send + Sync>> {
-    // The macvlan takes the frames for the router before they reach this hook. The rest would go to
-    // the monitor's sockets, or through this namespace to whatever else it is connected to.
+    // The macvlan consumes frames for the router before they reach this hook. Drop the rest, which
+    // would reach the VMM's sockets or whatever else this namespace is connected to.
     let from_guest = Rule::new().when(Field::IifName, device.as_str());
     let chain = Chain::base(BaseChain::filter(Hook::Prerouting, BEFORE_DEFRAGMENTATION));
     let mut rules = Ruleset::default();

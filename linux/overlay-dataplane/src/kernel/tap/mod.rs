@@ -1,22 +1,22 @@
 //! Virtual machines behind TAP devices.
 //!
-//! Each one gets a *router*: a network namespace that the rest of this crate treats as an ordinary
-//! workload. So the guest has the same VIPs, DNS server, way out and published ports as a
-//! container, and the host and the networks see nothing that a container could not send.
+//! Each guest is given a *router*: a network namespace that the rest of this crate treats as an
+//! ordinary workload. The guest thus has the same VIPs, DNS server, outside access and published
+//! ports as a container, and cannot send anything that a container could not.
 //!
 //! ```text
 //!   guest 10.0.1.5 ── TAP device ── macvlan `guest` ┌─ router ─┐ eth0 10.0.1.5 ── overlay network
 //!                     (host)                        └──────────┘ gateway interface ── gateway bridge
 //! ```
 //!
-//! The router has the guest's addresses and MAC address on `eth0`, and uses them for ARP and
-//! neighbour discovery. But a policy rule before the local table sends all packets for them to the
-//! guest. Towards the guest it answers ARP and neighbour discovery for the whole network, so it
-//! routes each unicast packet ([`routing`]). It passes multicast and broadcast on unchanged
+//! The router holds the guest's IP and MAC addresses on `eth0` and uses them for ARP and neighbour
+//! discovery, but a policy rule ahead of the local table forwards all packets for them to the
+//! guest. On the guest's side it proxies ARP and neighbour discovery for the whole network, so
+//! every unicast packet is routed ([`routing`]). Multicast and broadcast pass through unchanged
 //! ([`rules`]).
 //!
-//! The TAP device stays in its namespace, because monitors open it by its name. That is usually the
-//! host's; [`jail`] handles the others.
+//! The TAP device is never moved, because VMMs open it by name. It is usually in the host's
+//! namespace; [`jail`] handles the other case.
 
 mod jail;
 mod pins;
@@ -51,8 +51,8 @@ impl LocalTap {
 
 /// The gateways of a guest with these addresses, one for each of its IP versions.
 ///
-/// The router answers ARP for all addresses, so any other address of the subnet would do, even that
-/// of a workload. Guests expect the first one.
+/// Since the router answers ARP for everything, any address in the subnet would work, even a
+/// workload's. We use the first, as guests expect.
 fn gateways(addresses: &[IpNet]) -> Vec<IpAddr> {
     let mut gateways = Vec::new();
     if let Some(own) = addresses.iter().find(|it| it.addr().is_ipv4()) {
@@ -113,10 +113,10 @@ pub(crate) fn router_addr(other: IpAddr) -> IpAddr {
     }
 }
 
-/// The router's own IPv4 address, at which the guest reaches its DNS server. It is link-local
-/// (RFC 3927), so no network has it.
+/// The router's own IPv4 address, where the guest finds its DNS server. Being link-local (RFC
+/// 3927), it does not collide with an overlay subnet.
 const ROUTER_IPV4: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 53);
-/// The source of the router's ICMPv6 errors. It follows the prefixes of the routing mesh.
+/// The source address of the router's ICMPv6 errors, in the next prefix after the routing mesh's.
 const ROUTER_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 4, 0, 0, 0, 1);
 /// The guest's IPv6 gateway.
 const ROUTER_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);

@@ -1,6 +1,8 @@
-//! What outlives the process of each virtual machine, in the directory `taps/DEVICE` of
-//! [`Config::state_dir`](crate::Config::state_dir). For a device in another namespace it is
-//! `taps/DEVICE%COOKIE`, because each of those may well have a `tap0`.
+//! The files that keep a virtual machine connected while the data plane restarts.
+//!
+//! They live in `taps/DEVICE` under [`Config::state_dir`](crate::Config::state_dir). A device in
+//! another namespace uses `taps/DEVICE%COOKIE`, because every such namespace may have its own
+//! `tap0`.
 //!
 //! | file | content |
 //! |---|---|
@@ -33,13 +35,13 @@ impl Pins {
         }
     }
 
-    /// The router that was pinned for a device. `None` after a reboot, or if the mount has ended
-    /// with the mount namespace of an earlier process.
+    /// Opens the router pinned for a device. Returns `None` after a reboot, or if the mount
+    /// disappeared along with the previous process's mount namespace.
     pub(crate) fn router(&self, tap: &LocalTap) -> Option<NetNs> {
         NetNs::open(self.dir_of(tap).join(ROUTER)).ok()
     }
 
-    /// Makes a router outlive this process, in place of an earlier one.
+    /// Pins a router so that it outlives this process, replacing any previous one.
     pub(super) fn pin(&self, tap: &LocalTap, router: &NetNs) -> io::Result<()> {
         let dir = self.dir_of(tap);
         fs::create_dir_all(&dir)?;
@@ -50,7 +52,7 @@ impl Pins {
         mount(router, &dir.join(ROUTER))
     }
 
-    /// Sets a device up, and remembers if it was down.
+    /// Brings a device up, recording that it was down so that this can be undone.
     pub(super) fn set_up(&self, tap: &LocalTap) -> Result<(), Box<dyn Error + Send + Sync>> {
         run_in(tap.jail_netns().map(AsRef::as_ref), || {
             let netlink = Netlink::open()?;
@@ -107,7 +109,7 @@ fn mount(netns: &NetNs, path: &Path) -> io::Result<()> {
     netns.pin(path)
 }
 
-/// Leaves a device as it was found, and lets its router end.
+/// Restores a device to its original state and unpins its router.
 fn release(dir: &Path, device: &LinkName, is_jailed: bool) -> io::Result<()> {
     if is_jailed {
         // After a reboot, neither the mount nor the device exists.
@@ -125,9 +127,9 @@ fn release(dir: &Path, device: &LinkName, is_jailed: bool) -> io::Result<()> {
     fs::remove_dir_all(dir)
 }
 
-/// Sets a device of the calling thread's namespace down if we have set it up.
+/// Takes a device in the calling thread's namespace down again if we brought it up.
 fn restore_down(dir: &Path, device: &LinkName) -> io::Result<()> {
-    // Another device may have the name by now.
+    // The name may belong to a different device by now.
     let was_down = fs::read_to_string(dir.join(WAS_DOWN)).ok();
     if was_down.is_none() || was_down != identity(device).ok() {
         return Ok(());
@@ -143,7 +145,7 @@ fn run_in<R: Send>(netns: Option<&NetNs>, work: impl FnOnce() -> R + Send) -> io
     }
 }
 
-/// A text that differs for each device that has had this name.
+/// A string that distinguishes this device from any other that has had the same name.
 fn identity(device: &LinkName) -> io::Result<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     let index = link_index(device)?.ok_or(io::ErrorKind::NotFound)?;

@@ -1,4 +1,5 @@
-//! Turns the namespaces of virtual machines into routers, after a pass has made them workloads.
+//! Adds the router configuration to a virtual machine's namespace, once the reconciler has set it
+//! up as a workload.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,7 @@ use crate::{
     },
 };
 
-/// Configures the routers, and remembers what they have.
+/// Configures the routers and caches what was applied.
 #[derive(Debug)]
 pub(crate) struct Routers {
     pins: Pins,
@@ -60,8 +61,8 @@ impl Routers {
         self.pinned = None;
     }
 
-    /// Releases the devices that are not described any more. Call it before the host's rules forget
-    /// them: a device that is up would expose the host to its guest.
+    /// Releases the devices that are no longer described. This must happen before their rules are
+    /// removed, because a device that is still up would expose the host to its guest.
     pub(crate) fn release_unused(&mut self, topology: &Topology) {
         let workloads = topology.workloads.values();
         let devices: BTreeSet<String> = workloads
@@ -144,6 +145,8 @@ impl Routers {
                 .netns
                 .run(|| configure(guest, senders.as_ref()))??;
 
+            // A host-wide failure may mean that the boundary is missing, so do not let the guest in
+            // yet.
             let may_expose_host = tap.jail.is_none() && report.host_failure().is_some();
             if may_expose_host && !Netlink::open()?.is_up(&tap.device)? {
                 return Err("it stays down until the rules that protect the host exist".into());
@@ -159,7 +162,8 @@ impl Routers {
         }))
     }
 
-    /// A process that may not mount still serves its guests while it runs.
+    /// Pins the router if possible. Without permission to mount, guests still work while this
+    /// process runs.
     fn pin(&mut self, tap: &LocalTap, workload: &LocalWorkload) {
         if let Err(error) = self.pins.pin(tap, &workload.netns)
             && !self.has_warned
@@ -195,7 +199,8 @@ fn configure(
     }
     changes += outcome.done.len();
 
-    // The guest's addresses are not local any more, so ARP and neighbour discovery need entries.
+    // The policy rule makes the guest's addresses non-local, so answering ARP and neighbour
+    // discovery for them takes proxy entries.
     let addresses = guest.addresses.iter().map(IpNet::addr).collect();
     changes += netlink.set_proxied_addresses(guest.overlay_link, &addresses)?;
 

@@ -1,4 +1,4 @@
-//! The routes, sysctls and proxy entries with which a router forwards the packets of its guest.
+//! The routes, sysctls and proxy entries that a router needs to forward its guest's packets.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -49,7 +49,8 @@ pub(super) fn desired(guest: Guest<'_>) -> Desired {
     desired
 }
 
-/// A new namespace inherits the IPv4 settings of the host, so none of them can be assumed.
+/// Sets every sysctl that the router relies on, since a new namespace inherits the host's IPv4
+/// settings rather than the defaults.
 fn add_sysctls(desired: &mut Desired, guest: Guest<'_>) {
     let overlay_link = guest.overlay_link;
 
@@ -70,7 +71,7 @@ fn add_sysctls(desired: &mut Desired, guest: Guest<'_>) {
         "0",
     );
 
-    // A guest that probes for its own address must get no answer (RFC 5227).
+    // Don't answer the guest's duplicate address probes (RFC 5227).
     set_sysctl(
         desired,
         &format!("net/ipv4/conf/{GUEST_LINK}/arp_ignore"),
@@ -85,7 +86,8 @@ fn add_sysctls(desired: &mut Desired, guest: Guest<'_>) {
         "1",
     );
 
-    // A guest that uses its own VIP gets its packets back.
+    // Hairpin traffic through the guest's own VIP leaves on the link that it came from, which would
+    // trigger redirects.
     set_sysctl(
         desired,
         &format!("net/ipv4/conf/{GUEST_LINK}/send_redirects"),
@@ -121,7 +123,7 @@ pub(super) fn ipv6_neighbours(
         all.extend(vips.keys());
     }
 
-    // The guest's own addresses are left out. It would take them for duplicates.
+    // Skip the guest's own addresses, or its duplicate address detection would fail.
     let workloads = state.topology.workloads.values();
     for local in workloads.flat_map(|it| &it.interfaces) {
         if local.network == *network && local.addresses != guest.addresses {
@@ -137,5 +139,5 @@ pub(super) fn ipv6_neighbours(
 /// The table with the routes to the guest.
 const TABLE: u32 = *delivery::TABLES.end() + 1;
 const GUEST_PREFERENCE: u32 = 0;
-/// The new place of the rule for the local table. The rule of [`delivery`] follows it.
+/// Where the rule for the local table is moved to, just ahead of the [`delivery`] rules.
 const LOCAL_PREFERENCE: u32 = *delivery::RULE_PREFERENCES.start() - 1;

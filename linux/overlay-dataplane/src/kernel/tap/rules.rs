@@ -104,9 +104,11 @@ pub(super) fn ruleset(
     rules
 }
 
-/// A VIP can select the guest as the server of its own connection. The guest would drop a packet
-/// that arrives with its own address as the source. Conversely, the queries that the router forwards
-/// to a DNS server in the network need the guest's address.
+/// SNAT between the guest's address and the router's.
+///
+/// When a VIP sends the guest's connection back to the guest, it would drop packets that have its
+/// own address as their source. Conversely, DNS queries that the router forwards into the network
+/// must come from the guest's address.
 fn masquerade_own_connections(guest: Guest<'_>, ip: IpFields) -> Chain {
     let addresses = guest.addresses.iter().map(IpNet::addr);
 
@@ -125,7 +127,7 @@ fn masquerade_own_connections(guest: Guest<'_>, ip: IpFields) -> Chain {
     chain
 }
 
-/// Other workloads must not use the router as their own.
+/// Keeps other workloads from using the router as a gateway.
 fn forward_only_for_guest() -> Chain {
     let to_guest = Rule::new().when(Field::OifName, GUEST_LINK);
 
