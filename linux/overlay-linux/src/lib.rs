@@ -1,8 +1,8 @@
-//! Configures a Linux host: links, routes, neighbours, nf_tables and namespaces over netlink,
-//! without `ip`, `nft`, `tc` or `sysctl`.
+//! Declarative Linux network configuration: links, routes, neighbours, nf_tables and namespaces,
+//! managed over netlink without calling `ip`, `nft`, `tc` or `sysctl`.
 //!
-//! Configuration is desired state: describe a namespace, and the differences are applied. In a user
-//! namespace no root is needed.
+//! You describe what a network namespace should contain, and the crate applies the difference. Root
+//! is not required inside a user namespace.
 //!
 //! ```text
 //!            ┌─ namespace of the node ────────────────────┐      ┌─ of a task ─┐
@@ -27,19 +27,19 @@
 //! | [`enter`] | run a program in a network namespace, with its own `resolv.conf` |
 //! | [`link`] | links, addresses, routes, policy rules, ARP and FDB entries, sysctls |
 //! | [`nft`] | nf_tables |
-//! | [`notifications`] | notifications about changes of links, addresses, routes and nf_tables |
+//! | [`notifications`] | change notifications for links, addresses, routes and nf_tables |
 //! | [`conntrack`] | connection tracking: list and delete entries |
 //! | [`firewall`] | which rule of another program drops a packet |
 //! | [`capture`], [`address_conflict`] | packet captures and ARP probes, for diagnosis |
 //! | [`sockets`] | the sockets on which programs listen |
 //! | [`proc_net`] | the kernel's counters in `/proc/net` |
-//! | [`userspace`] | the user-space data plane: overlay networks without VXLAN devices, also encrypted |
-//! | [`keeper`] | sockets that stay open while a program restarts |
-//! | [`userns`] | user namespaces: root privileges for ordinary users |
-//! | [`mount`] | mounts and host name of a task |
-//! | [`process`] | processes, identified by more than their number |
+//! | [`userspace`] | the user-space data plane: plain or encrypted overlays without VXLAN devices |
+//! | [`keeper`] | sockets that stay open while an application restarts |
+//! | [`userns`] | user namespaces, for running without root |
+//! | [`mount`] | a task's mounts and hostname |
+//! | [`process`] | process handles that are safe against PID reuse |
 //!
-//! Of the libraries of this project only this one has `unsafe` code.
+//! This is the only library in the project that contains `unsafe` code.
 
 pub mod address_conflict;
 pub mod capture;

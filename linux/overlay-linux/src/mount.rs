@@ -1,5 +1,5 @@
-//! Mounts and host name of a task. The calls need the privileges of a mount namespace of the
-//! process.
+//! Sets up a task's mounts and hostname. These calls require `CAP_SYS_ADMIN` over the namespace
+//! that they change.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,7 +23,7 @@ pub fn make_private() -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// Those of `mount(2)`; `EPERM` also if parts of the current `/proc` are hidden, as in some
+/// See `mount(2)`. `EPERM` can also mean that parts of the current `/proc` are masked, as in some
 /// containers.
 pub fn proc(path: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -31,11 +31,11 @@ pub fn proc(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts an empty file system in memory at `path`, for at most `max_bytes`.
+/// Mounts a tmpfs limited to `max_bytes` at `path`.
 ///
 /// # Errors
 ///
-/// Those of `mount(2)`.
+/// See `mount(2)`.
 pub fn tmpfs(path: &Path, max_bytes: u64) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = format!("size={max_bytes}");
@@ -50,7 +50,7 @@ pub fn tmpfs(path: &Path, max_bytes: u64) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// Those of creating `target` and of `mount(2)`.
+/// Fails if `target` cannot be created or `mount(2)` fails.
 pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
     if !target.exists() {
         create_mount_point(source, target)?;

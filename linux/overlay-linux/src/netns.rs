@@ -26,7 +26,7 @@ use crate::netlink::Socket;
 
 /// A network namespace, kept alive by an open file descriptor.
 ///
-/// Two of them are equal if they refer to the same namespace.
+/// Two handles are equal if they refer to the same namespace.
 ///
 /// ```no_run
 /// use overlay_linux::netns::NetNs;
@@ -42,7 +42,7 @@ pub struct NetNs {
 }
 
 impl NetNs {
-    /// Creates a namespace and sets its loopback interface up.
+    /// Creates a namespace and brings its loopback interface up.
     ///
     /// The calling thread stays in its own namespace. No process is forked.
     ///
@@ -62,7 +62,7 @@ impl NetNs {
     ///
     /// # Errors
     ///
-    /// Those of opening `/proc/thread-self/ns/net`.
+    /// Fails if `/proc/thread-self/ns/net` cannot be opened.
     pub fn current() -> io::Result<Self> {
         Self::open("/proc/thread-self/ns/net")
     }
@@ -71,8 +71,9 @@ impl NetNs {
     ///
     /// # Errors
     ///
-    /// Those of opening the file; `InvalidInput` if it is not a network namespace. Such a file is
-    /// never opened for reading, so a FIFO does not block, and a device notices nothing.
+    /// Fails if the file cannot be opened, or with `InvalidInput` if it is not a network namespace.
+    /// Other files are never opened for reading, so a FIFO cannot block the call and a device sees
+    /// no side effects.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         let path = path.as_ref();
         let location = File::options()
@@ -83,7 +84,7 @@ impl NetNs {
             return Err(no_namespace(path));
         }
 
-        // The path may name another file by now, but the descriptor cannot.
+        // Reopen through the descriptor, because the path could have been swapped since the check.
         let file = File::open(proc_path(&location))?;
         let metadata = file.metadata()?;
         let netns = Self {
@@ -113,7 +114,7 @@ impl NetNs {
     ///
     /// # Errors
     ///
-    /// Those of creating the file and of `mount(2)`.
+    /// Fails if the file cannot be created or `mount(2)` fails.
     pub fn pin(&self, path: &Path) -> io::Result<()> {
         File::options().create(true).append(true).open(path)?;
         mount(
@@ -130,20 +131,20 @@ impl NetNs {
     ///
     /// # Errors
     ///
-    /// `InvalidInput` if nothing is mounted there; those of deleting the file.
+    /// Fails with `InvalidInput` if nothing is mounted there, or if the file cannot be deleted.
     pub fn unpin(path: &Path) -> io::Result<()> {
         umount2(path, MntFlags::MNT_DETACH)?;
         fs::remove_file(path)
     }
 
-    /// Runs `work` in this namespace, on a thread of its own, and waits for it.
+    /// Runs `work` on a new thread in this namespace and waits for the result.
     ///
-    /// Sockets that `work` opens stay in this namespace, wherever they are used. A panic of `work`
-    /// continues in the caller.
+    /// Sockets that `work` opens stay in this namespace, whichever thread uses them later. A panic
+    /// in `work` propagates to the caller.
     ///
     /// # Errors
     ///
-    /// Those of starting a thread and of `setns(2)`. `work` did not run.
+    /// Fails without running `work` if the thread cannot be started or `setns(2)` fails.
     pub fn run<R: Send>(&self, work: impl FnOnce() -> R + Send) -> io::Result<R> {
         on_new_thread(|| {
             setns(&self.fd, CloneFlags::CLONE_NEWNET)?;
@@ -153,17 +154,17 @@ impl NetNs {
 
     /// Moves the calling thread into this namespace, for the rest of its life.
     ///
-    /// For threads of an own runtime (`on_thread_start` in tokio's `Builder`). Otherwise use
-    /// [`run`](Self::run).
+    /// This is meant for the threads of a dedicated runtime (see `on_thread_start` in tokio's
+    /// `Builder`). Otherwise prefer [`run`](Self::run).
     ///
     /// # Errors
     ///
-    /// Those of `setns(2)`.
+    /// See `setns(2)`.
     pub fn enter(&self) -> io::Result<()> {
         Ok(setns(&self.fd, CloneFlags::CLONE_NEWNET)?)
     }
 
-    /// A file that is no namespace.
+    /// A handle to a file that is not a namespace.
     #[cfg(test)]
     pub(crate) fn that_cannot_be_entered() -> Self {
         Self {
@@ -173,18 +174,18 @@ impl NetNs {
         }
     }
 
-    /// The kernel's number of this namespace, as in `net:[4026531840]`.
+    /// The namespace's inode number, as in `net:[4026531840]`.
     #[must_use]
     pub const fn inode(&self) -> u64 {
         self.inode
     }
 
-    /// A number that no other namespace has until the next boot (`SO_NETNS_COOKIE`). The kernel
-    /// gives the [`inode`](Self::inode) of a deleted namespace to the next one.
+    /// Returns an id that is unique until the next reboot (`SO_NETNS_COOKIE`), unlike the
+    /// [`inode`](Self::inode), which the kernel reuses once a namespace is deleted.
     ///
     /// # Errors
     ///
-    /// Those of [`run`](Self::run) and of opening a socket.
+    /// Fails if the namespace cannot be entered or a socket cannot be opened in it.
     pub fn cookie(&self) -> io::Result<u64> {
         let socket = self.run(UnixDatagram::unbound)??;
         let mut cookie = 0_u64;
@@ -204,22 +205,22 @@ impl NetNs {
         Ok(cookie)
     }
 
-    /// Whether `path` still names this namespace. It does not after an unmount, or after the end of
-    /// the process of `/proc/PID/ns/net`. This costs one `stat(2)`.
+    /// Whether `path` still refers to this namespace, which it stops doing after an unmount or, for
+    /// `/proc/PID/ns/net`, when the process exits. Costs one `stat(2)`.
     ///
     /// # Errors
     ///
-    /// Those of `stat(2)`, unless they mean that the path does not exist.
+    /// See `stat(2)`. A missing path is not an error.
     pub fn is_at(&self, path: impl AsRef<Path>) -> io::Result<bool> {
         match stat(path.as_ref()) {
             Ok(status) => Ok((status.st_dev, status.st_ino) == (self.device, self.inode)),
-            // ESRCH: the process has ended during the call.
+            // `ESRCH` means that the process exited during the call.
             Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ESRCH) => Ok(false),
             Err(errno) => Err(errno.into()),
         }
     }
 
-    /// Another descriptor of the same namespace.
+    /// Duplicates the handle.
     ///
     /// # Errors
     ///
@@ -275,7 +276,7 @@ fn on_new_thread<R: Send>(work: impl FnOnce() -> R + Send) -> io::Result<R> {
     })
 }
 
-/// Sets the loopback interface of the calling thread's namespace up.
+/// Brings up the loopback interface in the calling thread's namespace.
 fn set_loopback_up() -> io::Result<()> {
     // `struct ifinfomsg`: family and type are 0, then the index, the flags and the mask of the
     // flags to change.

@@ -1,7 +1,6 @@
-//! Notifications about changes of a network namespace by any program.
+//! Kernel notifications about changes to a network namespace.
 //!
-//! With them a program that keeps a desired state can restore it at once, instead of at its next
-//! regular check.
+//! These let an application repair drift immediately instead of at its next periodic check.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
@@ -18,8 +17,8 @@ use crate::socket_option::{set_int_option, set_receive_buffer};
 
 /// A subscription to changes of links, addresses, routes and nf_tables in one network namespace.
 ///
-/// Its descriptor is readable if there are notifications, for `poll(2)` or an async runtime. With
-/// `tokio`:
+/// The descriptor becomes readable when notifications are pending, so it can be used with `poll(2)`
+/// or an async runtime. With `tokio`:
 ///
 /// ```text
 /// let notifications = AsyncFd::new(Notifications::open()?)?;
@@ -31,10 +30,9 @@ use crate::socket_option::{set_int_option, set_receive_buffer};
 /// }
 /// ```
 ///
-/// Changes by this process are reported, too. This causes no endless loop if the reaction is to
-/// reconcile: [`Netlink::reconcile`](crate::link::Netlink::reconcile) and
-/// [`Nft::reconcile`](crate::nft::Nft::reconcile) change nothing if the observed state is the
-/// desired one, and then there is no further notification.
+/// This process's own changes are reported too. Reconciling in response does not loop, because
+/// [`Netlink::reconcile`](crate::link::Netlink::reconcile) and
+/// [`Nft::reconcile`](crate::nft::Nft::reconcile) change nothing once the state matches.
 #[derive(Debug)]
 pub struct Notifications {
     /// Readable if one of the sockets is.
@@ -43,7 +41,7 @@ pub struct Notifications {
     netfilter: Socket,
 }
 
-/// What has changed, for whatever reason.
+/// The kinds of object that have changed.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Changes {
@@ -80,7 +78,7 @@ impl Notifications {
     ///
     /// # Errors
     ///
-    /// The same as there.
+    /// See [`open`](Self::open).
     pub fn of_addresses() -> io::Result<Self> {
         Self::of_groups(&[libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV6_IFADDR], &[])
     }
@@ -105,19 +103,19 @@ impl Notifications {
     ///
     /// # Errors
     ///
-    /// Those of [`open`](Self::open) and [`NetNs::run`].
+    /// See [`open`](Self::open) and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> io::Result<Self> {
         netns.run(Self::open)?
     }
 
     /// Reads all notifications and returns what has changed since the last call. Does not block.
     ///
-    /// The kernel drops notifications if there are too many. Then everything is reported as
-    /// changed.
+    /// If the kernel had to drop notifications, everything that they could have covered is reported
+    /// as changed.
     ///
     /// # Errors
     ///
-    /// Those of `recv(2)`.
+    /// See `recv(2)`.
     pub fn drain(&self) -> io::Result<Changes> {
         let mut changes = Changes::default();
 
@@ -164,8 +162,8 @@ impl AsRawFd for Notifications {
 /// A subscription to changes of permanent neighbours, of FDB entries, and of the sysctls that the
 /// kernel announces, such as `forwarding` and `rp_filter`.
 ///
-/// These are no part of [`Notifications`], because the kernel also announces each entry that it
-/// learns. Ask now and then instead of waiting for them.
+/// These are kept out of [`Notifications`] because the kernel also reports every entry that it
+/// learns, which would cause constant wake-ups. Poll this periodically instead.
 #[derive(Debug)]
 pub struct SettingChanges(Socket);
 
@@ -174,13 +172,13 @@ impl SettingChanges {
     ///
     /// # Errors
     ///
-    /// Those of opening a netlink socket.
+    /// Fails if the netlink socket cannot be opened.
     pub fn open() -> io::Result<Self> {
         let groups = [[libc::RTNLGRP_NEIGH].as_slice(), &SYSCTL_GROUPS].concat();
         subscribe(libc::NETLINK_ROUTE, &groups, RECEIVE_BUFFER_LEN).map(Self)
     }
 
-    /// Whether a program may have changed any since the last call. Does not block.
+    /// Whether any of these settings may have changed since the last call. Does not block.
     #[must_use]
     pub fn drain(&self) -> bool {
         let mut has_changed = false;
@@ -196,14 +194,16 @@ impl SettingChanges {
     }
 }
 
-/// `start` is a `struct nlmsghdr`, and a `struct ndmsg` up to its state.
+/// Whether a notification is just about a dynamically learned entry. `start` holds a
+/// `struct nlmsghdr` followed by a `struct ndmsg` up to its state field.
 fn is_about_learned_entry(start: [u8; 26]) -> bool {
     let kind = u16::from_ne_bytes([start[4], start[5]]);
     let port = &start[12..16];
     let family = start[16];
     let state = u16::from_ne_bytes([start[24], start[25]]);
 
-    // A deleted neighbour has lost its state, but the message has the port of the requester.
+    // A deleted neighbour has lost its state, but a non-zero port id shows that a process requested
+    // the change.
     let is_requested = port != [0; 4];
     let is_static_fdb_entry = i32::from(family) == libc::AF_BRIDGE && state & libc::NUD_NOARP != 0;
     let is_set = is_requested || is_static_fdb_entry || state & libc::NUD_PERMANENT != 0;
@@ -237,7 +237,7 @@ impl OtherNamespaceChanges {
         let mut changed = BTreeSet::new();
         let mut is_complete = true;
 
-        // The limit keeps a namespace that changes without pause from holding up the caller.
+        // Bound the loop so that a constantly changing namespace cannot hold up the caller.
         for _ in 0..MAX_DRAINED {
             match self.receive_nsid() {
                 Ok(nsid) => changed.extend(nsid),
@@ -250,7 +250,7 @@ impl OtherNamespaceChanges {
         None
     }
 
-    /// Reads a notification, and returns its origin. That is `None` for our own namespace.
+    /// Reads a notification and returns the nsid that it came from, or `None` for our own namespace.
     fn receive_nsid(&self) -> nix::Result<Option<i32>> {
         let mut header = [0; 16];
         let mut buffers = [IoSliceMut::new(&mut header)];
@@ -290,8 +290,7 @@ fn subscribe(protocol: i32, groups: &[u32], buffer_len: usize) -> io::Result<Soc
     Ok(socket)
 }
 
-/// Reads the beginning of the next notification; the kernel discards the rest. `None`: there is
-/// none.
+/// Reads just the header of the next notification, if there is one. The kernel discards the rest.
 fn receive(socket: &Socket) -> io::Result<Option<Notification>> {
     let mut header = [0; 16];
     loop {

@@ -75,19 +75,19 @@ pub fn snmp_counter(text: &str, group: &str, column: &str) -> Option<u64> {
 /// # Errors
 /// The kernel lacks the file, or `/proc` is not mounted.
 pub fn read(name: &str) -> io::Result<String> {
-    // `/proc/net` shows the namespace of the process's first thread.
+    // `/proc/net` would show the main thread's namespace.
     fs::read_to_string(format!("/proc/thread-self/net/{name}"))
 }
 
-/// A counter in the statistics of a table such as `nf_conntrack`, for all CPUs together. `None` if
-/// the kernel lacks it. Those of the neighbour tables exist only in the host's first namespace.
+/// Sums a counter from `/proc/net/stat/TABLE`, such as `nf_conntrack`, over all CPUs. Returns
+/// `None` if it is unavailable. The neighbour tables' counters exist only in the initial namespace.
 #[must_use]
 pub fn table_counter(table: &str, column: &str) -> Option<u64> {
     let text = read(&format!("stat/{table}")).ok()?;
     column_sum(&text, column)
 }
 
-/// The first line has the names of the columns, and each further one the counters of a CPU.
+/// The first line holds the column names, followed by one line of hexadecimal counters per CPU.
 fn column_sum(text: &str, column: &str) -> Option<u64> {
     let mut lines = text.lines().map(str::split_ascii_whitespace);
     let index = lines.next()?.position(|name| name == column)?;

@@ -1,4 +1,4 @@
-//! Processes, identified by number and start time or by a descriptor. The kernel reuses numbers.
+//! Process handles that are safe against PID reuse, and helpers for spawning children.
 
 use std::ffi::CStr;
 use std::fs;
@@ -21,9 +21,9 @@ pub use nix::sys::signal::Signal;
 
 use crate::mount;
 
-/// Identifies a process until the next reboot: its number and its start time, in ticks since boot.
+/// Identifies a process, until the next reboot, by its PID and start time.
 ///
-/// A program can write both to a file and use them after its restart.
+/// Unlike a [`PidFd`], this can be saved to a file and used after your application restarts.
 ///
 /// ```
 /// use std::process::Command;
@@ -40,20 +40,20 @@ use crate::mount;
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ProcessId {
-    /// The number.
+    /// The process id.
     pub pid: u32,
-    /// Field 22 of `/proc/<pid>/stat`.
+    /// The start time in clock ticks since boot (field 22 of `/proc/<pid>/stat`).
     pub start_time: u64,
 }
 
-/// A descriptor of a process. It refers to the same process even after its end.
+/// A pidfd, which keeps referring to the same process even after it has exited.
 #[derive(Debug)]
 pub struct PidFd {
     fd: OwnedFd,
 }
 
 impl ProcessId {
-    /// The identity of the process that currently has this number.
+    /// Identifies the process that currently has this PID.
     ///
     /// # Errors
     ///
@@ -69,18 +69,19 @@ impl ProcessId {
         Ok(Self { pid, start_time })
     }
 
-    /// Opens a descriptor; `None`: the process does not exist any more.
+    /// Opens a pidfd, or returns `None` if the process no longer exists.
     ///
     /// # Errors
     ///
-    /// Those of `pidfd_open(2)` and of reading `/proc`.
+    /// Fails if `pidfd_open(2)` does or `/proc` cannot be read.
     pub fn open(self) -> io::Result<Option<PidFd>> {
         let fd = match PidFd::open(self.pid) {
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Ok(None),
             fd => fd?,
         };
 
-        // The start time is checked after opening, so it belongs to the process of the descriptor.
+        // Check the start time after opening, or the PID could be reused between the check and the
+        // open.
         match Self::of(self.pid) {
             Ok(current) if current == self => Ok(Some(fd)),
             Ok(_) => Ok(None),
@@ -90,8 +91,8 @@ impl ProcessId {
         }
     }
 
-    /// Sends a signal to this process, never to another one with the same number. Returns whether
-    /// the process existed.
+    /// Sends a signal to this process, never to one that has reused its PID. Returns whether the
+    /// process existed.
     ///
     /// # Errors
     ///
@@ -103,7 +104,7 @@ impl ProcessId {
         }
     }
 
-    /// Whether the process runs. `false` for zombies.
+    /// Whether the process is running. Returns `false` for a zombie.
     #[must_use]
     pub fn is_alive(self) -> bool {
         let Ok(Some(fd)) = self.open() else {
@@ -114,8 +115,8 @@ impl ProcessId {
 }
 
 impl PidFd {
-    /// Opens the process that currently has this number. Use it for children; other processes may
-    /// have ended, and another one may have the number.
+    /// Opens the process that currently has this PID. This is race-free only for your own children,
+    /// since any other process may have exited and had its PID reused.
     ///
     /// # Errors
     ///
@@ -151,7 +152,7 @@ impl PidFd {
         }
     }
 
-    /// A copy of one of the process's descriptors. It needs the permission to trace the process.
+    /// Duplicates one of the process's descriptors, which requires permission to ptrace it.
     pub(crate) fn copy_descriptor(&self, number: libc::c_int) -> io::Result<OwnedFd> {
         let process = self.fd.as_raw_fd();
 
@@ -163,7 +164,7 @@ impl PidFd {
         Ok(unsafe { OwnedFd::from_raw_fd(raw_fd) })
     }
 
-    /// Removes the zombie of the process if it has exited and is a child of this one.
+    /// Reaps the process if it is our child and has exited.
     pub(crate) fn reap(&self) {
         let _ = waitid(
             Id::PIDFd(self.fd.as_fd()),
@@ -171,17 +172,17 @@ impl PidFd {
         );
     }
 
-    /// Waits until the process ends, which need not be a child, or until the timeout (at most 24
-    /// days). Returns whether it ended.
+    /// Waits up to `timeout` (capped at 24 days) for the process to exit, and returns whether it
+    /// did. The process need not be a child.
     ///
     /// # Errors
     ///
-    /// Those of `poll(2)`.
+    /// See `poll(2)`.
     pub fn wait_ended(&self, timeout: Duration) -> io::Result<bool> {
         let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
         let timeout = PollTimeout::try_from(millis).unwrap_or(PollTimeout::MAX);
 
-        // A pidfd becomes readable when its process ends.
+        // A pidfd becomes readable when its process exits.
         let mut fds = [PollFd::new(self.fd.as_fd(), PollFlags::POLLIN)];
         match poll(&mut fds, timeout) {
             Err(Errno::EINTR) => Ok(false),
@@ -189,11 +190,11 @@ impl PidFd {
         }
     }
 
-    /// Whether the process ended.
+    /// Whether the process has exited.
     ///
     /// # Errors
     ///
-    /// Those of `poll(2)`.
+    /// See `poll(2)`.
     pub fn has_ended(&self) -> io::Result<bool> {
         self.wait_ended(Duration::ZERO)
     }
@@ -211,8 +212,8 @@ impl From<PidFd> for OwnedFd {
     }
 }
 
-/// Makes the kernel kill the program of `command` when the thread that starts it ends, also if the
-/// whole process is killed.
+/// Makes the kernel kill the child when the thread that spawned it exits, even if that is because
+/// this process was killed.
 pub fn kill_with_parent_thread(command: &mut Command) {
     // SAFETY: the function only makes a system call, which is allowed between fork and exec.
     unsafe {
@@ -220,7 +221,7 @@ pub fn kill_with_parent_thread(command: &mut Command) {
     }
 }
 
-/// Ensures that the program of `command` starts with only standard input, output and error open.
+/// Ensures that the child inherits only standard input, output and error.
 ///
 /// Rust opens everything with `O_CLOEXEC`, but descriptors from socket activation or a C library may
 /// lack that flag. A child that inherited a listening socket would keep its port in use.
@@ -245,8 +246,8 @@ pub fn inherit_only_stdio(command: &mut Command) {
     }
 }
 
-/// Mounts a new `/proc` before the program of `command` starts. Use it for the first process of new
-/// PID and mount namespaces.
+/// Mounts a fresh `/proc` in the child before it execs. Use this for the first process in new PID
+/// and mount namespaces.
 pub fn mount_proc_before_exec(command: &mut Command) {
     // SAFETY: the function copies short constant strings to the stack and makes a system call,
     // which is allowed between fork and exec.
@@ -305,8 +306,8 @@ fn split_directory_entry(entries: &[u8]) -> Option<(&str, &[u8])> {
     Some((name, entries.get(usize::from(len)..)?))
 }
 
-/// The 22nd field. The second one is a name in parentheses, which may contain parentheses and
-/// blanks.
+/// Extracts field 22. Counting starts after the last `)`, because the command name in field 2 may
+/// itself contain spaces and parentheses.
 fn start_time(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(')')?;
     rest.split_ascii_whitespace().nth(19)?.parse().ok()

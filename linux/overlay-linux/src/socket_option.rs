@@ -37,7 +37,7 @@ fn set_buffer(
         .or_else(|_| set_int_option(fd, libc::SOL_SOCKET, unprivileged, len))
 }
 
-/// An instruction of the classic BPF. A jump skips `if_true` or `if_false` instructions.
+/// A classic BPF instruction. A conditional jump skips `if_true` or `if_false` instructions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FilterInstruction {
     pub(crate) code: u16,

@@ -1,8 +1,8 @@
-//! Lists the sockets on which programs wait for clients.
+//! Lists listening sockets.
 //!
-//! It uses `sock_diag`, which visits only the listening TCP sockets. Without the modules `tcp_diag`
-//! and `udp_diag`, it reads `/proc/net/tcp` and its siblings. That takes milliseconds, because the
-//! kernel then walks the table of all connections of the host.
+//! We prefer `sock_diag`, which can visit just the listeners. Without the `tcp_diag` and `udp_diag`
+//! modules we fall back to `/proc/net/tcp` and its siblings, which takes milliseconds because the
+//! kernel walks every connection on the host.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use nix::libc;
 
 use crate::{netlink::Socket, proc_net};
 
-/// The sockets of one protocol that wait for clients.
+/// How to find one protocol's listening sockets.
 struct Selection {
     protocol: u8,
     state: u32,
@@ -92,7 +92,7 @@ fn parse_message(message: &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip_address(address.get(..len)?)?, port))
 }
 
-/// The kernel prints each four bytes as a number in the byte order of the host.
+/// Parses an address from `/proc`, which prints it as 32-bit words in host byte order.
 fn parse_address(text: &str) -> Option<IpAddr> {
     let mut bytes = Vec::new();
     for start in (0..text.len()).step_by(8) {

@@ -1,4 +1,4 @@
-//! User namespaces, and other namespaces of a process.
+//! Entering user namespaces and unsharing other kinds.
 
 use std::fs;
 use std::io;
@@ -23,7 +23,7 @@ pub struct Namespaces(CloneFlags);
 impl Namespaces {
     /// Mounts.
     pub const MOUNT: Self = Self(CloneFlags::CLONE_NEWNS);
-    /// Process numbers. The next child gets number 1; the process itself stays in its namespace.
+    /// Process ids. The next child becomes PID 1, while the caller stays in its current namespace.
     pub const PID: Self = Self(CloneFlags::CLONE_NEWPID);
     /// Host and domain name.
     pub const HOSTNAME: Self = Self(CloneFlags::CLONE_NEWUTS);
@@ -45,7 +45,7 @@ impl std::ops::BitOr for Namespaces {
 
 /// Moves the calling thread into new namespaces.
 ///
-/// Other threads of the process stay in theirs: call this function before starting threads.
+/// Other threads are unaffected, so call this before starting any.
 ///
 /// # Errors
 ///
@@ -58,17 +58,18 @@ pub fn unshare(namespaces: Namespaces) -> io::Result<()> {
 /// Moves the process into a new user namespace, in which it is root: user and group 0 with all
 /// capabilities.
 ///
-/// Outside of the namespace it keeps the privileges of its user. Inside, files of that user belong
-/// to root, and all others to `nobody`. The process must have one thread: call this function at the
-/// start of `main`, or after all other threads have been joined. It waits a second for threads that
-/// are ending.
+/// The process gains no privileges outside the namespace. Inside it, the user's files appear to
+/// belong to root and all others to `nobody`.
+///
+/// The process must be single-threaded, so call this at the start of `main` or after joining all
+/// other threads. It waits up to a second for threads that are still exiting.
 ///
 /// # Errors
 ///
-/// [`UserNsError`] names the reason and the remedy. The process is unchanged, except after
+/// [`UserNsError`] explains the cause and the fix. The process is left unchanged, except after
 /// [`UserNsError::Map`].
 pub fn enter_as_root() -> Result<(), UserNsError> {
-    // Read them first: in the new namespace they are `nobody` until the maps are written.
+    // Read the ids first, because they are `nobody` in the new namespace until the maps are written.
     let user = geteuid();
     let group = getegid();
     unshare_when_alone().map_err(explain)?;
@@ -84,16 +85,16 @@ pub fn enter_as_root() -> Result<(), UserNsError> {
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum UserNsError {
-    /// Debian's sysctl disables them for ordinary users.
+    /// Unprivileged user namespaces are disabled by Debian's sysctl.
     #[error("user namespaces are disabled: set kernel.unprivileged_userns_clone=1, or run as root")]
     Disabled,
-    /// AppArmor (Ubuntu 23.10 and later) allows them only to programs with a profile.
+    /// AppArmor (Ubuntu 23.10 and later) restricts user namespaces to programs with a profile.
     #[error(
         "AppArmor does not allow this program to create user namespaces: set \
          kernel.apparmor_restrict_unprivileged_userns=0, add a profile with `userns,`, or run as root"
     )]
     AppArmor,
-    /// The maximum number is reached. Some distributions set it to 0.
+    /// The limit on user namespaces has been reached. Some distributions set it to 0.
     #[error(
         "the maximum number of user namespaces is reached: increase user.max_user_namespaces (now {limit}), or run as root"
     )]
@@ -106,7 +107,8 @@ pub enum UserNsError {
     /// Another reason, such as a container's seccomp filter or a chroot.
     #[error("user namespaces are not allowed here ({}), maybe because of a container or a chroot: run as root", errno.desc())]
     Forbidden { errno: Errno },
-    /// The process is in the namespace, but is `nobody` there. It cannot continue.
+    /// The id maps could not be written, which leaves the process stuck as `nobody` in the new
+    /// namespace.
     #[error("write {path}: {source}")]
     Map {
         path: &'static str,
@@ -114,8 +116,8 @@ pub enum UserNsError {
     },
 }
 
-/// The kernel wakes whoever joins a thread before it removes that thread from the process. Until
-/// then, `unshare` fails with `EINVAL`.
+/// Retries on `EINVAL`, because joining a thread returns slightly before the kernel has removed it
+/// from the process.
 fn unshare_when_alone() -> Result<(), Errno> {
     for _ in 0..100 {
         match nix::sched::unshare(CloneFlags::CLONE_NEWUSER) {
@@ -126,7 +128,7 @@ fn unshare_when_alone() -> Result<(), Errno> {
     Err(Errno::EINVAL)
 }
 
-/// Finds the reason for an error of `unshare`.
+/// Works out why `unshare` failed.
 fn explain(errno: Errno) -> UserNsError {
     let denied = errno == Errno::EPERM || errno == Errno::EACCES;
     if errno == Errno::EINVAL {

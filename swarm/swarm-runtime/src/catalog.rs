@@ -1,4 +1,4 @@
-//! Resolves image names to programs of the host.
+//! Resolves built-in image names to executables on the host.
 
 use std::{os::unix::fs::PermissionsExt, path::Path};
 
@@ -6,7 +6,7 @@ use swarm_state::spec::BuiltInImage;
 
 use crate::{hello, launch::LaunchSpec, task_runtime::RuntimeError};
 
-/// The program of an image.
+/// The command line that an image resolves to.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Program {
     /// Path of the executable; `/proc/self/exe` for the built-in program.
@@ -15,8 +15,9 @@ pub struct Program {
     pub args: Vec<String>,
 }
 
-/// The known images: a built-in HTTP program with the names that tutorials use, and
-/// `host:///path/to/program` (or `host/path/to/program`) for any program of the host.
+/// The images that run without a container engine: a built-in HTTP server, under the names that
+/// tutorials use, and `host:///path/to/program` (or `host/path/to/program`) for any executable on
+/// the host.
 ///
 /// ```
 /// use swarm_runtime::{Catalog, LaunchSpec};
@@ -35,8 +36,8 @@ pub struct Program {
 pub struct Catalog;
 
 impl Catalog {
-    /// The program of a task, with the command and the arguments of its service. It blocks, because
-    /// it checks that a program of the host exists.
+    /// Resolves a task's image, command and arguments to a command line. This blocks while it
+    /// checks that a host executable exists.
     ///
     /// # Errors
     /// [`RuntimeError::NoSuchImage`] for unknown names, [`RuntimeError::CannotRun`] if the host's
@@ -76,7 +77,7 @@ fn hello_program(launch: &LaunchSpec) -> Program {
     }
 }
 
-/// Whether the task runs the built-in program. A service's command replaces it with one of the host.
+/// Whether the task runs the built-in server, rather than overriding it with a command from the host.
 pub(crate) fn runs_built_in_program(launch: &LaunchSpec) -> bool {
     let is_built_in_image = matches!(
         BuiltInImage::parse(&launch.image),

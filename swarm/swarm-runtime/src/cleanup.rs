@@ -1,13 +1,13 @@
-//! Removes what a node that will not start again has left behind.
+//! Cleans up after a node that will never start again.
 
 use std::path::Path;
 
 use crate::task_dir::TaskDir;
 
-/// Removes all files of the tasks that a node with this data directory has started, also those
-/// outside of the directory, and their containers. It blocks until the engine has removed them.
+/// Removes the containers and files of all tasks started by the node with this data directory,
+/// including files stored elsewhere. Blocks until the engine has removed the containers.
 ///
-/// For nodes whose processes were killed and that do not start again.
+/// Use this for a node that was killed and will not be restarted.
 pub fn remove_task_files(data_dir: &Path) {
     crate::engine::remove_containers(data_dir);
 

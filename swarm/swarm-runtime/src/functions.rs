@@ -1,5 +1,4 @@
-//! Tasks as functions of this process, for tests and for programs that bring their services with
-//! them.
+//! Runs tasks as in-process functions, for tests and for applications that embed their own services.
 
 use std::{
     collections::BTreeMap,
@@ -24,12 +23,12 @@ use crate::{
     task_runtime::{AdoptedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
 
-/// Runs tasks as asynchronous functions, each on a thread of its own in the network namespace of
-/// the task.
+/// Runs tasks as async functions, each on its own thread in the task's network namespace.
 ///
-/// The image of a service names the function. A stopped task ends at its next `await`. A function
-/// that does not await cannot be stopped: its task counts as ended after the grace period, but the
-/// thread continues. Tasks end when the runtime is dropped, and have no logs.
+/// A service's image name selects the function. Stopping a task cancels it at its next `await`. A
+/// function that never yields cannot be cancelled: it is reported as stopped after the grace
+/// period, but its thread keeps running. Tasks have no logs, and are cancelled when the runtime is
+/// dropped.
 ///
 /// ```
 /// use swarm_runtime::FunctionRuntime;
@@ -53,10 +52,10 @@ pub struct FunctionRuntime {
 type Function = Arc<dyn Fn(LaunchSpec) -> LocalBoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 struct FunctionTask {
-    /// Ends the function with this exit code.
+    /// Cancels the function, which then reports the given exit.
     stop: Option<oneshot::Sender<TaskExit>>,
     exit: watch::Receiver<Option<TaskExit>>,
-    /// For a worker that starts again in this process.
+    /// Kept so that a new worker in this process can adopt the task.
     adopted: AdoptedTask,
 }
 
@@ -67,8 +66,7 @@ impl FunctionRuntime {
         Self::default()
     }
 
-    /// Adds the function for tasks of the services with this image. If it returns an error, the
-    /// task has failed.
+    /// Registers the function to run for services with this image. Returning an error fails the task.
     #[must_use]
     pub fn with_image<F>(
         mut self,
@@ -169,7 +167,7 @@ impl FunctionTask {
     }
 }
 
-/// Runs a function until it ends or has to stop.
+/// Runs a function until it returns or is stopped.
 fn run(
     function: LocalBoxFuture<'static, io::Result<()>>,
     stopped: oneshot::Receiver<TaskExit>,

@@ -1,9 +1,12 @@
-//! The built-in HTTP program. It answers with its task, its node and the client's address.
+//! The built-in HTTP server, which responds with its task, its node and the client's address.
 //!
-//! `GET /` returns a line of text, and to browsers a page that asks again each second; `GET /json`
-//! returns an object, `GET /bytes/N` N bytes (at most 64 MiB). After a request with the query
-//! `?close` the connection is closed, so that the next one may reach another task. It answers
-//! datagrams to the same port too. It listens on `$PORT`, by default 8080, and ends on SIGTERM.
+//! - `GET /` returns a line of text or, to a browser, a page that refreshes every second.
+//! - `GET /json` returns the same information as JSON.
+//! - `GET /bytes/N` returns N bytes, up to 64 MiB.
+//!
+//! Adding `?close` closes the connection afterwards, so that the next request can reach another
+//! task. The server listens on `$PORT` (default 8080), where it also answers UDP datagrams, and
+//! exits on SIGTERM.
 //!
 //! The program drops all privileges as soon as it has bound its sockets.
 #![expect(
@@ -125,7 +128,8 @@ fn answer_datagrams(socket: UdpSocket, identity: &Arc<Identity>) -> io::Result<(
     Ok(())
 }
 
-/// Ends the process on SIGTERM. For PID 1 the kernel has no default action.
+/// Exits on SIGTERM or SIGINT. This has to be explicit, because default signal actions do not apply
+/// to PID 1.
 fn end_on_sigterm() -> io::Result<()> {
     let mut set = SigSet::empty();
     set.add(Signal::SIGTERM);
@@ -168,7 +172,7 @@ struct Response {
 #[derive(Debug)]
 enum Body {
     Text(String),
-    /// So many bytes without meaning.
+    /// This many bytes of padding.
     Filler(u64),
 }
 
@@ -241,7 +245,7 @@ fn write_response(mut socket: &TcpStream, request: &Request, response: Response)
         return socket.write_all(head.as_bytes());
     }
     match body {
-        // One write: with TCP_NODELAY, two would be two segments.
+        // Use a single write, because with TCP_NODELAY two writes would become two segments.
         Body::Text(text) => socket.write_all((head + &text).as_bytes()),
         Body::Filler(len) => {
             socket.write_all(head.as_bytes())?;

@@ -5,10 +5,12 @@ use std::{env, ffi::OsString, process};
 
 use crate::{engine::pause_process, hello, init, process_exec, shim, task_dir::SHIM_COMMAND};
 
-/// Runs the shim, the init process, a health check or a built-in program, if this process was started as one of
-/// them. Otherwise it returns.
+/// Runs one of the runtime's helpers and exits, if that is what this process was started for.
+/// Otherwise returns immediately.
 ///
-/// Call it first in `main` of a program that uses [`ProcessRuntime`](crate::ProcessRuntime).
+/// [`ProcessRuntime`](crate::ProcessRuntime) and [`EngineRuntime`](crate::EngineRuntime) re-execute
+/// your binary for shims, init processes, health checks, pause containers and the built-in server,
+/// so call this first thing in `main` if you use either.
 pub fn run_helper_process() {
     let args: Vec<OsString> = env::args_os().skip(1).collect();
     let Some((command, rest)) = args.split_first() else {

@@ -1,34 +1,37 @@
-//! What a runtime gets to know about a task.
+//! The description of a task that a runtime receives.
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 use swarm_state::spec::{HealthCheck, PortConfig, RegistryAuth, TaskSpec};
 
-/// How to start a task. A runtime stores it for [`adopt`](crate::TaskRuntime::adopt); its
-/// serialised form contains no secrets. Missing fields have their defaults and unknown ones are
-/// ignored, so that a task survives both upgrades and downgrades of its daemon.
+/// Everything needed to start a task.
+///
+/// A runtime stores this for [`adopt`](crate::TaskRuntime::adopt); the serialised form contains no
+/// secrets. Missing fields take their defaults and unknown ones are ignored, so that a task
+/// survives both upgrades and downgrades of the daemon.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub struct LaunchSpec {
     /// The task's id.
     pub task: String,
-    /// The task's name for users: `helloworld.1`. Its container is named `NAME.TASK`.
+    /// The task's display name, such as `helloworld.1`. Its container is named `NAME.TASK`.
     pub name: String,
     /// The host name of the node.
     pub node: String,
     /// The image in the service's specification, see [`Catalog`](crate::Catalog).
     pub image: String,
-    /// Replaces the image's program.
+    /// Overrides the image's entrypoint.
     pub command: Vec<String>,
     /// Appended to the program's own arguments.
     pub args: Vec<String>,
     /// Environment variables, `KEY=value`.
     pub env: Vec<String>,
-    /// The task's host name; at most 64 bytes. If the service specifies none, a container uses the
-    /// beginning of its ID instead, as in Docker.
+    /// The task's hostname, up to 64 bytes. If the service specifies none, a container uses its
+    /// short id instead, as in Docker.
     pub hostname: String,
-    /// `UID`, `UID:GID` or `root`. Empty: `nobody`, or the daemon's user if its user namespace has no `nobody`.
+    /// `UID`, `UID:GID` or `root`. If empty, a process runs as `nobody`, or as the daemon's user if
+    /// its user namespace has no `nobody`.
     pub user: String,
     /// Working directory; by default an empty one that is removed with the task.
     pub dir: Option<String>,
@@ -44,15 +47,15 @@ pub struct LaunchSpec {
     pub default_dns_servers: Vec<IpAddr>,
     /// The labels of its container, with Docker's `com.docker.swarm.*`.
     pub labels: BTreeMap<String, String>,
-    /// The whole specification, with the values of its placeholders. Only a runtime with an
-    /// [engine](crate::TaskRuntime::engine) gets tasks with [`TaskSpec::engine_options`].
+    /// The full specification, with templates expanded. Tasks with [`TaskSpec::engine_options`] are
+    /// only given to a runtime that has an [engine](crate::TaskRuntime::engine).
     pub spec: TaskSpec,
-    /// The health check that the node runs through [`exec`](crate::TaskRuntime::exec). It is set
-    /// after `prepare`. A runtime only stores it, and runs no health check by itself.
+    /// The health check, filled in after `prepare`. The runtime only stores it; the node runs it
+    /// through [`exec`](crate::TaskRuntime::exec).
     pub health_check: Option<HealthCheck>,
     /// The ports that the node has opened for this task alone. A runtime only stores them.
     pub host_ports: Vec<PortConfig>,
-    /// Its secrets and configs. They must not be written to a disk.
+    /// The task's secrets and configs, which must never be written to disk.
     #[serde(skip)]
     pub files: Vec<TaskFile>,
     /// The service's credentials for the registry of the image.
@@ -63,7 +66,7 @@ pub struct LaunchSpec {
 /// A secret or config as a read-only file of a task. `Debug` omits the content.
 #[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
 pub struct TaskFile {
-    /// An absolute path without `..`. No two files of a task have the same.
+    /// An absolute path without `..`, unique among the task's files.
     pub path: PathBuf,
     /// At most 1000 KiB, unless it comes from a template.
     pub content: Vec<u8>,

@@ -5,12 +5,12 @@
 //!
 //! | runtime | a task is | survives the daemon | logs |
 //! |---|---|---|---|
-//! | [`EngineRuntime`] | a container of Docker or Podman; built-in images as below | yes | yes |
-//! | [`ProcessRuntime`] | a program of the host, see [`Catalog`] | yes | yes |
-//! | [`FunctionRuntime`] | an asynchronous function of this process | no | no |
+//! | [`EngineRuntime`] | a Docker or Podman container; built-in images run as below | yes | yes |
+//! | [`ProcessRuntime`] | an executable on the host (see [`Catalog`]) | yes | yes |
+//! | [`FunctionRuntime`] | an async function in this process | no | no |
 //! | your own | anything that can use a network namespace | [`TaskRuntime::adopt`] | [`LogReader`] |
 //!
-//! `ProcessRuntime` starts the daemon's own executable twice (see [`run_helper_process`]):
+//! `ProcessRuntime` re-executes the daemon's binary twice per task (see [`run_helper_process`]):
 //!
 //! ```text
 //!   daemon ── spawn ──▶ shim ── spawn ──▶ init ── exec ──▶ program
@@ -18,8 +18,8 @@
 //!                    and the exit code  namespaces, in the task's network namespace
 //! ```
 //!
-//! The shim keeps running when the daemon stops. A restarted daemon finds the task in its directory
-//! and adopts it, without loss of output or exit code.
+//! The shim keeps running when the daemon stops, so a restarted daemon can adopt the task without
+//! losing its output or exit code.
 #![forbid(unsafe_code)]
 
 mod catalog;

@@ -12,18 +12,16 @@ use futures_util::{
 };
 pub use swarm_state::logs::{LogOptions, Stream};
 
-/// The lines of one task, the oldest first. [`TaskRuntime::logs`](crate::TaskRuntime::logs) returns
-/// it.
+/// A task's log lines, oldest first, as returned by [`TaskRuntime::logs`](crate::TaskRuntime::logs).
 ///
-/// It is a [`futures_util::Stream`]. The node stops reading at the first error, and drops the
-/// reader when its client has gone.
+/// This is a [`futures_util::Stream`]. The node stops reading at the first error, and drops the
+/// reader when its client disconnects.
 pub struct LogReader {
     entries: BoxStream<'static, io::Result<LogEntry>>,
 }
 
 impl LogReader {
-    /// A reader for a source that has applied the [`LogOptions`] already, such as a container
-    /// engine.
+    /// Wraps a source that has already applied the [`LogOptions`], such as a container engine.
     pub fn new(entries: impl stream::Stream<Item = io::Result<LogEntry>> + Send + 'static) -> Self {
         Self {
             entries: entries.boxed(),
@@ -84,7 +82,7 @@ impl fmt::Debug for LogReader {
 /// One line of output.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogEntry {
-    /// Time of the line, in nanoseconds since 1970.
+    /// The timestamp, in nanoseconds since the Unix epoch.
     pub at_ns: u64,
     /// The stream to which the program wrote it.
     pub stream: Stream,

@@ -1,8 +1,8 @@
-//! Shows secrets and configs to a program of the host, without changing the host's files.
+//! Makes secrets and configs visible to a host process without touching the host's files.
 //!
-//! A new file needs a directory that can be written. So its nearest existing directory is covered
-//! by a tmpfs, in which all entries of the real one are mounted again. This happens in the task's
-//! own mount namespace, and the kernel frees the memory with it.
+//! To have somewhere writable for each file, we cover its nearest existing directory with a tmpfs
+//! and bind mount the original entries back in. All of this happens in the task's own mount
+//! namespace, so the memory is freed when the task exits.
 
 use std::{
     collections::BTreeSet,
@@ -19,8 +19,8 @@ use nix::{
 
 use crate::launch::TaskFile;
 
-/// Writes the files into memory, for [`parse`]: one line of JSON that describes them, then their
-/// contents. As JSON, many megabytes would take longer to parse than a task may take to start.
+/// Serializes the files into a memfd for [`parse`]: one line of JSON metadata, then the raw
+/// contents. Parsing megabytes of content as JSON could exceed the task's start timeout.
 pub(crate) fn to_memory(files: &[TaskFile]) -> io::Result<File> {
     let descriptions = files.iter().map(|file| {
         let description = TaskFile {
@@ -82,7 +82,7 @@ fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>)
         own_devices.insert(existing.metadata()?.dev());
     }
 
-    // Whatever the umask is, every user of the task must get to the file.
+    // Create missing parents with an explicit mode, so that the umask cannot lock the task's user out.
     let missing: Vec<PathBuf> = parent
         .ancestors()
         .take_while(|dir| !dir.is_dir())
@@ -93,7 +93,7 @@ fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>)
         fs::set_permissions(dir, Permissions::from_mode(0o755))?;
     }
 
-    // The host's file of this name is only mounted here.
+    // A host file of the same name is only a bind mount here, so removing it does not affect the host.
     while umount2(&file.path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
     let _ = fs::remove_file(&file.path);
 
@@ -101,7 +101,8 @@ fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>)
     created.write_all(&file.content)?;
     created.set_permissions(Permissions::from_mode(file.mode))?;
     match fchown(&created, Some(file.uid), Some(file.gid)) {
-        // The user namespace of an ordinary user has only one id, with which the program runs.
+        // An unprivileged user namespace maps only one id, which is the one that the task runs as
+        // anyway.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
         result => result?,
     }
@@ -110,7 +111,7 @@ fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>)
     make_read_only(&file.path)
 }
 
-/// Replaces a directory by one in memory with the same entries.
+/// Covers a directory with a tmpfs that has the same entries.
 fn cover(dir: &Path, scratch: &Path) -> io::Result<()> {
     cover_with(dir, scratch, || {
         fs::read_dir(dir)?.try_for_each(|entry| mirror(&entry?, scratch))
@@ -141,7 +142,7 @@ pub(crate) fn cover_with(
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some("tmpfs"), scratch, Some("tmpfs"), flags, NONE)?;
 
-    // One of the entries may contain `scratch`, which must not be copied into itself.
+    // One of the entries may contain `scratch`, which must not be bind mounted into itself.
     mount(NONE, scratch, NONE, MsFlags::MS_UNBINDABLE, NONE)?;
     fill()?;
     mount(NONE, scratch, NONE, MsFlags::MS_PRIVATE, NONE)?;
@@ -150,7 +151,8 @@ pub(crate) fn cover_with(
     fs::set_permissions(scratch, original.permissions())?;
     let _ = chown(scratch, Some(original.uid()), Some(original.gid())); // the ids may be unmapped
 
-    // A mount on `/` takes effect only with a new root directory.
+    // Mounting over `/` takes effect only after a chroot, so keep hold of the new mount as our
+    // working directory.
     std::env::set_current_dir(scratch)?;
     mount(Some("."), dir, NONE, MsFlags::MS_MOVE, NONE)?;
     if dir == Path::new("/") {

@@ -1,5 +1,5 @@
-//! The default runtime: runs a task as a process of the host in namespaces of its own. It requires
-//! no other software.
+//! The default runtime, which runs each task as a host process in its own namespaces and needs no
+//! other software.
 
 use std::{
     collections::BTreeMap,
@@ -60,13 +60,13 @@ struct Watched {
     exit: Shared<BoxFuture<'static, TaskExit>>,
 }
 
-/// Interval in which the runtime checks a task whose shim it cannot wait for.
+/// How often to poll a shim that we cannot wait on.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval in which a signal or a read that may have failed is repeated.
+/// How often to retry a signal or a read that may have failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many failed attempts to read the exit of a task, it is considered lost.
 const MAX_EXIT_READS: usize = 10;
-/// Time for the shim to report that the program runs.
+/// How long the shim has to report that the task has started.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit of a program that was killed: 128 + SIGKILL.
 pub(crate) const KILLED: TaskExit = TaskExit::new(137);
@@ -86,7 +86,7 @@ impl ProcessRuntime {
         TaskDir::new(self.root.join(task))
     }
 
-    /// Remembers a running task. `shim` is its shim, unless an earlier daemon has started it.
+    /// Starts tracking a running task. `shim` is `None` if a previous daemon spawned it.
     fn watch(&self, task: &str, processes: Processes, shim: Option<Child>) {
         let exit = wait_for_exit(self.dir(task), processes, shim)
             .boxed()
@@ -127,8 +127,8 @@ impl ProcessRuntime {
             .map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
         self.forget(&launch.task);
 
-        // The shim gets the network namespace as its standard input, and has a process group of its
-        // own so that a signal to the daemon's group does not end it.
+        // The shim receives the network namespace as its standard input. A separate process group
+        // shields it from signals sent to the daemon's group.
         let netns = netns
             .as_fd()
             .try_clone_to_owned()
@@ -175,11 +175,11 @@ impl ProcessRuntime {
     }
 }
 
-/// Returns the shim's log, and a file in memory with the task's secrets if it has any. That file
-/// must stay open until the program runs.
+/// Creates the task's directory. Returns the shim's log and, if the task has secrets, a memfd that
+/// must stay open until it has started.
 fn create_files(dir: &TaskDir, launch: &LaunchSpec) -> Result<(File, Option<File>), RuntimeError> {
-    // An earlier attempt may have left the directory. If its program runs, deleting the records
-    // would leave a process that nobody can stop.
+    // A previous attempt may have left the directory behind. If its process is still running,
+    // deleting the records would leave no way to stop it.
     let earlier = dir
         .running_processes()
         .map_err(system_error("task directory"))?;
@@ -204,7 +204,7 @@ fn create_files(dir: &TaskDir, launch: &LaunchSpec) -> Result<(File, Option<File
     ))
 }
 
-/// Returns the task in `dir` if it runs. An error means that this is unknown.
+/// Returns the task in `dir` if it is running, or an error if that cannot be determined.
 fn find_running(dir: &TaskDir) -> io::Result<Option<(AdoptedTask, Processes)>> {
     let Some(processes) = dir.running_processes()? else {
         // A program can outlive a shim that was killed, see `wait_for_exit`.
@@ -230,10 +230,10 @@ fn running_task(task: &str, processes: Processes) -> RunningTask {
     }
 }
 
-/// Waits until the program of a task has ended.
+/// Waits for a task's process to exit.
 async fn wait_for_exit(dir: TaskDir, processes: Processes, shim: Option<Child>) -> TaskExit {
-    // The shim ends with the code of the program, unless it is killed. That code is the only record
-    // if the disk is full.
+    // Unless it is killed, the shim exits with the task's exit code. On a full disk, that is the
+    // only record.
     let shim_code = match shim {
         Some(mut shim) => shim.wait().await.ok().and_then(|status| status.code()),
         None => None,
@@ -245,20 +245,21 @@ async fn wait_for_exit(dir: TaskDir, processes: Processes, shim: Option<Child>) 
         sleep(POLL_INTERVAL).await;
     }
 
-    // The shim may have been killed. The kernel kills the program with it, unless the program has
-    // another user.
+    // If the shim was killed, the parent-death signal normally takes the task with it, but not if
+    // the task has switched users.
     signal_init(processes, Signal::SIGKILL);
 
     let shim_exit = shim_code.map(TaskExit::new);
     stored_exit(&dir).await.or(shim_exit).unwrap_or(KILLED)
 }
 
-/// The exit that the shim has stored. Without it, a job that has completed would run again, so this
-/// waits for a read error to pass.
+/// Reads the exit status that the shim stored. Read errors are retried, because losing the status
+/// would make a completed job run again.
 async fn stored_exit(dir: &TaskDir) -> Option<TaskExit> {
     let mut reads = 1;
     loop {
-        // Not `access`: while nobody waits for the task, its place in the queue would block others.
+        // Avoid `access`: this future is only polled while someone awaits the task, and would block
+        // the queue in between.
         let dir = dir.clone();
         match blocking(move || dir.exit()).await {
             Ok(exit) => return exit,
@@ -289,8 +290,8 @@ async fn read_report(shim: &mut Child) -> io::Result<Report> {
 }
 
 fn signal_init(processes: Processes, signal: Signal) {
-    // Not `is_running`, which is also true if the answer is unknown: the id may belong to another
-    // process now.
+    // `is_running` would not do, because it returns `true` when in doubt and the PID may have been
+    // reused.
     let is_same_process =
         start_time(processes.init).is_ok_and(|time| time == Some(processes.init_started));
     if is_same_process && let Ok(pid) = i32::try_from(processes.init) {
@@ -340,8 +341,8 @@ impl TaskRuntime for ProcessRuntime {
                 return exit;
             }
 
-            // No signal is sent while the process cannot be identified, for example because the
-            // daemon is out of descriptors.
+            // Keep retrying, because no signal is sent while the process cannot be identified, for
+            // example when the daemon is out of descriptors.
             loop {
                 self.signal(task, Signal::SIGKILL).await;
                 let is_watched = lock(&self.watched).contains_key(task);
@@ -445,7 +446,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Converts the error of an operation on `what`.
+/// Returns a closure that wraps an I/O error with `what` it concerned.
 pub(crate) fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
     move |source| RuntimeError::System { what, source }
 }
@@ -461,7 +462,8 @@ pub(crate) fn parse_signal(name: &str) -> Signal {
     format!("SIG{short}").parse().unwrap_or(Signal::SIGTERM)
 }
 
-/// The container id of a task that needs no engine: 64 hexadecimal digits that depend on the task only.
+/// Derives a stable, Docker-style container id (64 hexadecimal digits) for a task that runs without
+/// an engine.
 pub fn container_id(task: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, task.as_bytes());
     digest

@@ -1,4 +1,4 @@
-//! Runs a health check in the namespaces of a task that is a process.
+//! Runs a health check inside the namespaces of a process task.
 
 use std::{
     ffi::OsString,
@@ -35,10 +35,11 @@ pub(crate) const COMMAND: &str = "task-exec";
 /// The exit code of the process if it cannot enter the task.
 const NOT_ENTERED: i32 = 125;
 
-/// The processes of one check, which are killed when it ends in any way.
+/// A health check's process group, which is killed on drop.
 struct ProcessGroup(Option<Pid>);
 
-/// The daemon's side. An error means that the check has not run, so it says nothing about the task.
+/// Runs a check from the daemon. An error means that the check did not run, and says nothing about
+/// the task's health.
 pub(crate) async fn run(
     dir: &TaskDir,
     command: &[String],
@@ -63,7 +64,8 @@ pub(crate) async fn run(
     let pid = child.id().and_then(|id| i32::try_from(id).ok());
     let _group = ProcessGroup(pid.map(Pid::from_raw));
 
-    // A background process of the check may keep the pipe open after the check has ended.
+    // Don't insist on EOF, because a background process may keep the pipe open after the check has
+    // exited.
     let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
     let mut output = Vec::new();
     let status = timeout(limit, async {
@@ -95,7 +97,7 @@ pub(crate) async fn run(
     })
 }
 
-/// Reads to the end, so that the writer never blocks, and keeps the beginning.
+/// Keeps the start of the output and drains the rest, so that the writer never blocks.
 async fn read_beginning(reader: &mut (impl AsyncRead + Unpin), output: &mut Vec<u8>) {
     let mut chunk = [0; 1024];
     while let Ok(len @ 1..) = reader.read(&mut chunk).await {
@@ -112,8 +114,8 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// `task-exec <task directory> <program> <arguments…>`. Standard input is a pipe to the daemon,
-/// for the reason why the task cannot be entered.
+/// `task-exec <task directory> <program> <arguments…>`. Standard input is the write end of a pipe,
+/// used to tell the daemon why the task could not be entered.
 pub(crate) fn main(args: &[OsString]) -> i32 {
     let [dir, path, args @ ..] = args else {
         return 2;
@@ -136,7 +138,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
         }
     };
 
-    // Only a child is in the task's PID namespace.
+    // Spawn rather than exec, because joining a PID namespace only affects children.
     command.status().map_or_else(
         |error| {
             let _ = writeln!(io::stderr(), "cannot run {}: {error}", program.path);
@@ -157,7 +159,7 @@ fn enter(dir: &TaskDir, program: &Program) -> io::Result<std::process::Command> 
     let processes = dir.running_processes()?.ok_or(io::ErrorKind::NotFound)?;
     init::reset_process()?;
 
-    // All are opened first, because the task has another /proc.
+    // Open them all before entering any, because the task's mount namespace has a different /proc.
     let mut namespaces = Vec::new();
     for name in ["net", "uts", "ipc", "pid", "mnt"] {
         namespaces.push(File::open(format!("/proc/{}/ns/{name}", processes.init))?);

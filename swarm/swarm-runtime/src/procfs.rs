@@ -18,19 +18,19 @@ use nix::unistd::geteuid;
 use overlay_linux::process::ProcessId;
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// The start time of a process, in clock ticks since boot; `None` if it has ended.
+/// A process's start time in clock ticks since boot, or `None` if it has exited.
 pub(crate) fn start_time(pid: u32) -> io::Result<Option<u64>> {
     stat_field(pid, START_TIME_FIELD)
 }
 
-/// Whether the process `pid` that started at `started` still runs. Also if the answer is unknown,
-/// for example because this process has too many open files.
+/// Whether the process `pid` that started at `started` is still running. Returns `true` when in
+/// doubt, for example if we are out of file descriptors.
 pub(crate) fn is_running(pid: u32, started: u64) -> bool {
     start_time(pid).map_or(true, |time| time == Some(started))
 }
 
-/// Waits for the end of that process without polling. It returns at once if the kernel gives no
-/// descriptor of the process, so check [`is_running`] afterwards.
+/// Waits on a pidfd for the process to exit. Returns immediately if no pidfd is available, so check
+/// [`is_running`] afterwards.
 pub(crate) async fn wait_for_end(pid: u32, started: u64) {
     let id = ProcessId {
         pid,
@@ -67,8 +67,8 @@ pub(crate) fn parents() -> io::Result<BTreeMap<u32, u32>> {
     Ok(parents)
 }
 
-/// The arguments of a process, without the program; empty if it has ended or belongs to another
-/// user, who could choose them to impersonate one of our processes.
+/// A process's arguments, excluding `argv[0]`. Empty if it has exited or belongs to another user,
+/// who could be impersonating one of our processes.
 pub(crate) fn own_arguments(pid: u32) -> io::Result<Vec<OsString>> {
     let owner = unless_ended(fs::metadata(format!("/proc/{pid}")))?.map(|it| it.uid());
     if owner != Some(geteuid().as_raw()) {
@@ -88,7 +88,7 @@ pub(crate) fn boot_id() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
 }
 
-/// Converts the errors with which `/proc` reports that a process has ended to `None`.
+/// Maps the errors that `/proc` returns for an exited process to `None`.
 pub(crate) fn unless_ended<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -98,13 +98,13 @@ pub(crate) fn unless_ended<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// A field of `/proc/PID/stat`, numbered as in proc(5); `None` if the process has ended.
+/// A field of `/proc/PID/stat`, numbered as in proc(5), or `None` if the process has exited.
 fn stat_field<T: FromStr>(pid: u32, number: usize) -> io::Result<Option<T>> {
     let Some(stat) = unless_ended(fs::read(format!("/proc/{pid}/stat")))? else {
         return Ok(None);
     };
 
-    // Field 2 is the name of the program in parentheses. It can contain any bytes, also spaces and
+    // Field 2 is the command name in parentheses, which may contain any bytes, including spaces and
     // `)`. Field 3 is the state.
     let stat = String::from_utf8_lossy(&stat);
     let after_name = stat.rsplit_once(')').map_or("", |(_, fields)| fields);

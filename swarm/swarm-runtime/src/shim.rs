@@ -1,9 +1,8 @@
-//! The shim: the parent process of a task's program. It creates the PID, host name and IPC
-//! namespaces, writes the output to the log, and stores the exit code. It keeps running when the
-//! daemon stops.
+//! The shim, which is the parent of a task's process and outlives the daemon. It creates the PID,
+//! UTS and IPC namespaces, logs the task's output and records its exit code.
 //!
-//! Its standard input is the task's network namespace. Its standard output is a pipe to the daemon
-//! for one line, a [`Report`].
+//! Standard input is the task's network namespace, and standard output is a pipe on which the shim
+//! sends the daemon a one-line [`Report`].
 
 use std::{
     ffi::OsString,
@@ -35,7 +34,7 @@ use crate::{
 /// What the shim reports to the daemon.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Report {
-    /// The program runs.
+    /// The task is running.
     Started(Processes),
     /// The program could not be started.
     Failed { reason: String },
@@ -64,11 +63,11 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
 fn start(dir: &TaskDir, args: &[OsString]) -> io::Result<(Child, Processes, LogWriter)> {
     let log = LogWriter::open(dir.log())?;
 
-    // This fails if the process leads a group already, which is sufficient.
+    // This fails if we are already a process group leader, which is good enough.
     let _ = nix::unistd::setsid();
     setns(io::stdin().as_fd(), CloneFlags::CLONE_NEWNET)?;
 
-    // No mount namespace: the shim reads the node's /proc.
+    // Leave the mount namespace to init, because the shim needs the node's /proc.
     unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWPID)?;
 
     let (reader, writer) = io::pipe()?;
@@ -90,7 +89,7 @@ fn start(dir: &TaskDir, args: &[OsString]) -> io::Result<(Child, Processes, LogW
         }
     };
 
-    // Init writes its error to the pipe. When it executes the program, the pipe is closed.
+    // Init writes any error to the pipe, while a successful exec just closes it.
     let mut failure = String::new();
     reader.take(4096).read_to_string(&mut failure)?;
     if failure.is_empty() {
@@ -121,8 +120,8 @@ fn report(report: &Report) {
     let _ = io::stdout().flush();
 }
 
-/// Copies the program's output into the log until the program ends. It uses no threads: after
-/// `unshare(CLONE_NEWPID)` a process cannot create any.
+/// Copies the task's output to the log until it exits. This uses `poll` because a process cannot
+/// create threads after `unshare(CLONE_NEWPID)`.
 fn run_until_exit(dir: &TaskDir, mut child: Child, mut log: LogWriter) -> i32 {
     let mut pipes = Vec::new();
     if let Some(stdout) = child.stdout.take() {
@@ -146,13 +145,13 @@ fn run_until_exit(dir: &TaskDir, mut child: Child, mut log: LogWriter) -> i32 {
         pipes.retain(|pipe| !pipe.is_closed);
     }
 
-    // If the disk is full, the daemon gets the code as that of the shim.
+    // If the disk is full, the daemon still learns the code from the shim's own exit status.
     let code = child.wait().map_or(255, exit_code);
     let _ = dir.save_exit(TaskExit::new(code));
     code
 }
 
-/// Waits until at least one pipe has data or is closed. Returns for each pipe whether it has.
+/// Waits until at least one pipe is readable or closed, and returns which ones are.
 fn wait_until_readable(pipes: &[Pipe]) -> nix::Result<Vec<bool>> {
     let mut fds: Vec<_> = pipes
         .iter()

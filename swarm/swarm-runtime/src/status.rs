@@ -1,4 +1,4 @@
-//! What a runtime can do at present.
+//! The current status of a runtime's container engine.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -7,15 +7,16 @@ use std::{collections::BTreeMap, path::PathBuf};
 pub struct EngineStatus {
     /// The unix socket of its Engine API.
     pub socket: PathBuf,
-    /// Such as `Docker` or `Podman`; empty if it has never answered.
+    /// The engine's name, such as `Docker` or `Podman`. Empty if it has never responded.
     pub name: String,
-    /// Its version; empty if it has never answered.
+    /// The engine's version. Empty if it has never responded.
     pub version: String,
     /// The newest version of the Engine API that it speaks, such as `1.41`.
     pub api_version: String,
-    /// Why it cannot be used at present, with the remedy. The node then gets no tasks that need it.
+    /// Why the engine is currently unusable, and how to fix it. Meanwhile, the node is not assigned
+    /// tasks that need an engine.
     pub failure: Option<String>,
-    /// Why it cannot run tasks although it answers: a setting such as `userns-remap`.
+    /// Why a responsive engine still cannot run tasks, such as the `userns-remap` setting.
     pub incompatibility: Option<String>,
     /// Its labels, which placement constraints call `engine.labels`.
     pub labels: BTreeMap<String, String>,

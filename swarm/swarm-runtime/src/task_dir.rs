@@ -1,4 +1,4 @@
-//! The directory with the files of a task.
+//! A task's state directory.
 //!
 //! Each file is replaced atomically, but without fsync, because the task that it describes does not
 //! survive a power cut either. The methods block, so async code calls them through
@@ -38,8 +38,7 @@ ff02::2\tip6-allrouters
 #[derive(Clone, Debug)]
 pub(crate) struct TaskDir(PathBuf);
 
-/// The processes of a task. With their start times they are unique, even if the kernel uses an id
-/// again.
+/// A task's processes, with their start times to guard against PID reuse.
 #[derive(Clone, Copy, Debug, serde::Deserialize, Eq, PartialEq, serde::Serialize)]
 pub(crate) struct Processes {
     pub(crate) shim: u32,
@@ -115,9 +114,9 @@ impl TaskDir {
             })
     }
 
-    /// The task's processes, which may have ended; `None` if it has none.
+    /// The task's processes, which may have exited, or `None` if it has none.
     ///
-    /// An error means that this is unknown: it takes more than an unreadable file.
+    /// If the record is unreadable we search /proc, and fail only if that does too.
     pub(crate) fn processes(&self) -> io::Result<Option<Processes>> {
         let error = match self.load("processes.json") {
             Ok(processes) => return Ok(processes),
@@ -180,8 +179,7 @@ impl TaskDir {
         self.0.join("log")
     }
 
-    /// Creates an empty working directory. It is not below the data directory, which only root can
-    /// enter.
+    /// Creates an empty working directory outside the data directory, which only root can enter.
     pub(crate) fn create_work_dir(&self, owner: Option<User>) -> io::Result<PathBuf> {
         let path = self.work_dir();
         create_private_dir(&path, owner)

@@ -12,13 +12,13 @@ use crate::{
     status::EngineStatus,
 };
 
-/// What [`TaskRuntime::prepare`] has found out.
+/// The result of [`TaskRuntime::prepare`].
 #[derive(Clone, Debug, Default)]
 pub struct PreparedTask {
     /// The health check of the image.
     pub health_check: Option<HealthCheck>,
-    /// What the user should know, for example that a stand-in replaces the image. It becomes the
-    /// message of the running task.
+    /// A note for the user, such as that a stand-in replaces the image. It becomes the running
+    /// task's status message.
     pub note: Option<String>,
     /// Whether the task will be a container, to which [`TaskRuntime::name_defaults`] apply.
     pub is_container: bool,
@@ -27,14 +27,14 @@ pub struct PreparedTask {
 /// The result of [`TaskRuntime::exec`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ExecOutput {
-    /// The exit code; `None` if the command has not ended in time.
+    /// The exit code, or `None` if the command timed out.
     pub code: Option<i32>,
     /// The beginning of its standard output and error, at most [`Self::MAX_LEN`] bytes.
     pub output: String,
 }
 
 impl ExecOutput {
-    /// As in Docker's log of health checks.
+    /// The output limit, the same as in Docker's health check log.
     pub const MAX_LEN: usize = 4096;
 }
 
@@ -47,7 +47,7 @@ pub struct RunningTask {
     pub container_id: String,
 }
 
-/// A task that an earlier daemon has started.
+/// A running task that a previous daemon started.
 #[derive(Clone, Debug)]
 pub struct AdoptedTask {
     /// How it was started.
@@ -96,13 +96,13 @@ impl AdoptedTask {
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum RuntimeError {
-    /// The image is not in the catalog. The text is Docker's.
+    /// The image is not in the catalog. The message matches Docker's.
     #[error("No such image: {image}")]
     NoSuchImage { image: String },
     /// The engine does not have the image, and cannot pull it.
     #[error("No such image: {image}: {reason}")]
     Pull { image: String, reason: String },
-    /// The container engine has refused a request, or does not answer.
+    /// The container engine rejected a request or is not responding.
     #[error("cannot {what}: {reason}")]
     Engine { what: &'static str, reason: String },
     /// The program of a `host://` image does not exist or cannot be executed.
@@ -111,7 +111,7 @@ pub enum RuntimeError {
     /// The runtime does not support these options of the service.
     #[error("{reason}")]
     Unsupported { reason: String },
-    /// The operating system refused an operation.
+    /// A system call failed.
     #[error("{what}: {source}")]
     System {
         what: &'static str,
@@ -120,8 +120,7 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
-    /// The error for a task that cannot run without a container, because it has mounts, limits or
-    /// similar options; `None` if it has none.
+    /// Returns an error if the task has mounts, limits or other options that require a container.
     #[must_use]
     pub fn for_engine_options(launch: &LaunchSpec) -> Option<Self> {
         let options = launch.spec.engine_options();
@@ -138,16 +137,16 @@ impl RuntimeError {
     }
 }
 
-/// Runs tasks.
+/// Starts, stops and monitors tasks on behalf of a node.
 ///
-/// For each new task, the node's worker calls `check`, `prepare`, `start` and `wait`; `stop` during `wait`,
-/// unless the program ends by itself; and `remove` when the log is not kept any longer. When the
-/// node leaves the swarm, it calls `stop` for all tasks, also for ended ones and those that never
-/// started: then `stop` returns at once.
+/// For each new task, the node's worker calls `check`, `prepare`, `start` and `wait`, in that
+/// order. It may call `stop` while waiting, and calls `remove` once the log is no longer needed.
+/// When the node leaves the swarm, it calls `stop` for every task, so `stop` must return
+/// immediately for one that has already exited or never started.
 ///
-/// `adopt`, `ended` and `past_exit` tell a new worker what happened before it started. That is after
-/// a restart of the daemon, and when the node changes its role. By default they report nothing, so
-/// the new worker reports the earlier tasks as failed, and the managers replace them.
+/// `adopt`, `ended` and `past_exit` bring a new worker up to date after the daemon restarts or the
+/// node changes its role. Their default implementations return nothing, so the worker reports the
+/// previous tasks as failed and the managers replace them.
 ///
 /// No method may block, because they run on the threads that also send the node's heartbeats. Move
 /// file I/O to [`tokio::task::spawn_blocking`].
@@ -160,11 +159,11 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// The runtime does not support the image or an option. The task is rejected with this error.
     fn check(&self, launch: &LaunchSpec) -> Result<(), RuntimeError>;
 
-    /// Gets the image. The task's predecessor may still run, and its network does not exist yet.
-    /// The future is dropped if the task is not needed any more.
+    /// Fetches the image. At this point the task's network does not exist yet, and its predecessor
+    /// may still be running. The future is dropped if the task is no longer needed.
     ///
-    /// `progress` takes a short text for users, such as `pulling nginx: 12 of 70 MB`. It may be
-    /// called often. After an error, the task is rejected.
+    /// `progress` takes a short status message, such as `pulling nginx: 12 of 70 MB`, and may be
+    /// called often. Returning an error rejects the task.
     fn prepare<'a>(
         &'a self,
         _launch: &'a LaunchSpec,
@@ -173,18 +172,18 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         ready(Ok(PreparedTask::default())).boxed()
     }
 
-    /// Starts the program in the network namespace `netns`, and returns when it runs.
+    /// Starts the task in the network namespace `netns`, and returns once it is running.
     fn start<'a>(
         &'a self,
         launch: &'a LaunchSpec,
         netns: &'a NetNs,
     ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>>;
 
-    /// Waits until the program has ended. Also for adopted tasks.
+    /// Waits for the task to exit. This must work for adopted tasks too.
     fn wait<'a>(&'a self, task: &'a str) -> BoxFuture<'a, TaskExit>;
 
-    /// Sends `signal` to the program, and kills it after `grace`. Returns when it has ended. An
-    /// empty `signal` means that of the image, or else SIGTERM.
+    /// Sends `signal`, kills the task if it is still running after `grace`, and returns once it has
+    /// exited. An empty `signal` means the image's stop signal, or SIGTERM if there is none.
     fn stop<'a>(
         &'a self,
         task: &'a str,
@@ -192,8 +191,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         grace: Duration,
     ) -> BoxFuture<'a, TaskExit>;
 
-    /// Runs a health check in a running task, with the task's user, environment and directory. It
-    /// is given up after `timeout`.
+    /// Runs a health check inside a running task, with the task's user, environment and working
+    /// directory, giving up after `timeout`.
     ///
     /// A command that cannot be found or executed has the exit code 127 or 126. An error means that
     /// the runtime itself has failed, so it does not count against the task.
@@ -226,10 +225,10 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         ready(None).boxed()
     }
 
-    /// Deletes an ended task and its log.
+    /// Deletes a finished task and its log.
     fn remove<'a>(&'a self, task: &'a str) -> BoxFuture<'a, ()>;
 
-    /// Finds the running tasks of an earlier daemon.
+    /// Finds the tasks that a previous daemon left running.
     ///
     /// The node disconnects every task that is not in the result and reports it as failed, so a
     /// task must never be left out merely because one of its files cannot be read.
@@ -241,8 +240,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         ready(Ok(Vec::new())).boxed()
     }
 
-    /// The ended tasks that are not removed, the oldest first, also those of an earlier daemon. The
-    /// node may remove them, so a task whose state is unknown does not belong here.
+    /// Lists the finished tasks that have not been removed, oldest first, including a previous
+    /// daemon's. The node may remove any of them, so leave out tasks whose state is unknown.
     fn ended(&self) -> BoxFuture<'_, Vec<String>> {
         ready(Vec::new()).boxed()
     }
@@ -253,8 +252,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         pending().boxed()
     }
 
-    /// The container engine that runs its images; `None` if it has none. In a swarm with engines,
-    /// only the nodes with a working one get tasks that need it.
+    /// The status of the runtime's container engine, if it has one. In a swarm with engines, tasks
+    /// that need one are scheduled only on nodes where it works.
     fn engine(&self) -> Option<EngineStatus> {
         None
     }
@@ -270,8 +269,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         ready(Ok(NameDefaults::default())).boxed()
     }
 
-    /// The images that this runtime has pulled and that no task here uses, as their services name
-    /// them. The node removes those that no present or previous specification contains.
+    /// Lists the images that this runtime pulled and no local task uses, under the names that their
+    /// services gave. The node removes those that no current or previous specification refers to.
     fn unused_images(&self) -> BoxFuture<'_, Vec<String>> {
         ready(Vec::new()).boxed()
     }

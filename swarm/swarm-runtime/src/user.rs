@@ -1,4 +1,4 @@
-//! The user and the privileges of a task's program.
+//! The user and privileges that a task runs with.
 
 use std::{fs, io, ops::Range};
 
@@ -23,18 +23,18 @@ impl User {
         gid: 65_534,
     };
 
-    /// The user for the value of `--user`, which may be empty. `None`: the daemon's user.
+    /// Resolves the value of `--user`, which may be empty. Returns `None` to keep the daemon's user.
     pub(crate) fn resolve(name: &str) -> io::Result<Option<Self>> {
         if !name.is_empty() {
             return Self::parse(name).map(Some);
         }
 
-        // Tasks see the host's files, so they run as root only on request. `nobody` may not exist
-        // in the user namespace of an ordinary user, but there root has only that user's rights.
+        // Tasks can see the host's files, so they run as root only on request. An unprivileged user
+        // namespace may have no `nobody`, but root there has only that user's rights anyway.
         Ok(has_nobody().then_some(Self::NOBODY))
     }
 
-    /// `1000` is user and group, `1000:100` are both; `root` is the only name.
+    /// Parses `UID` or `UID:GID`. A lone id is used for both, and the only name accepted is `root`.
     fn parse(text: &str) -> io::Result<Self> {
         let (uid, gid) = text.split_once(':').unwrap_or((text, text));
         match (parse_id(uid), parse_id(gid)) {
@@ -81,7 +81,7 @@ fn parse_id(text: &str) -> Option<u32> {
     }
 }
 
-/// Whether `nobody` exists in the present user namespace.
+/// Whether `nobody` is mapped in the current user namespace.
 fn has_nobody() -> bool {
     let Ok(map) = fs::read_to_string("/proc/self/uid_map") else {
         return false;

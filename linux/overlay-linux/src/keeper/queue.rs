@@ -1,9 +1,9 @@
-//! Descriptors in the receive queue of a Unix socket (`SCM_RIGHTS`). They stay open as long as any
-//! process has that socket, which need not know about them.
+//! Stores descriptors in the receive queue of a Unix socket (`SCM_RIGHTS`). They stay open as long
+//! as some process holds that socket, even a process that is unaware of them.
 //!
-//! A message has up to [`BATCH_LEN`] descriptors, and a line `ID NAME` for each. Messages are read
-//! with `MSG_PEEK`, and removed only after their replacements are queued. So a crash may leave an
-//! entry twice, but never loses one.
+//! Each message carries up to [`BATCH_LEN`] descriptors and one `ID NAME` line per descriptor.
+//! Messages are read with `MSG_PEEK` and removed only after their replacements are queued, so a
+//! crash may duplicate an entry but never loses one.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
@@ -73,10 +73,10 @@ impl Queue {
         self.pushed >= MAX_SMALL_MESSAGES
     }
 
-    /// Removes all entries but these.
+    /// Removes every entry whose id is not in `ids`.
     ///
-    /// It works through the queue a batch at a time. Copying all of it first would double the queued
-    /// descriptors, which count against the limit on open files of a user without privilege.
+    /// The queue is rewritten one batch at a time. Copying all of it first would double the number
+    /// of queued descriptors, which count against an unprivileged user's open-file limit.
     pub(super) fn retain(&mut self, ids: &BTreeSet<u64>) -> io::Result<()> {
         let mut missing = ids.clone();
         let mut batch = Vec::new();
@@ -101,9 +101,10 @@ impl Queue {
         Ok(())
     }
 
-    /// The kernel keeps the position of [`peek`] on the same message.
+    /// Removes messages from the front. The kernel adjusts the [`peek`] offset to stay on the same
+    /// message.
     fn discard_first(&mut self, messages: usize) -> io::Result<()> {
-        // Without a buffer for them, the kernel closes the descriptors of a received message.
+        // Receiving without a control buffer makes the kernel close the message's descriptors.
         for _ in 0..messages {
             recv(self.receiver.as_raw_fd(), &mut [0], MsgFlags::empty())?;
             self.messages -= 1;
@@ -132,7 +133,7 @@ impl AsFd for Queue {
     }
 }
 
-/// Copies the entries of a queue, each id once.
+/// Copies a queue's entries, skipping duplicates.
 pub(super) fn read_all(queue: BorrowedFd<'_>) -> io::Result<Vec<Entry>> {
     let mut seen = BTreeSet::new();
     let mut entries = Vec::new();
@@ -191,8 +192,9 @@ struct Rights {
     fds: [RawFd; BATCH_LEN],
 }
 
-/// Returns the length of the text, and the descriptors. The function of `nix` would leak those of a
-/// message that arrives in part, at the limit of open files.
+/// Peeks at one message, returning the length of its text and its descriptors. This calls libc
+/// directly because `nix` would leak the descriptors of a message that is truncated at the
+/// open-file limit.
 #[allow(
     clippy::unnecessary_cast,
     clippy::cast_possible_truncation,

@@ -9,7 +9,7 @@ use super::ownership::Ownership;
 use super::plan::{plan, plan_update};
 use super::steps::Steps;
 
-/// The results of some steps.
+/// The outcome of applying a plan.
 #[derive(Debug, Default)]
 pub struct Report {
     /// The successful steps in order.
@@ -58,13 +58,15 @@ impl fmt::Display for Report {
 }
 
 impl Netlink {
-    /// Observes the namespace, plans the difference to the desired state and applies it.
+    /// Brings the namespace to the desired state by observing it, planning the changes and applying
+    /// them.
     ///
     /// # Errors
     ///
-    /// Those of [`observe`](Self::observe). Failed steps are in the report.
+    /// Fails only if [`observe`](Self::observe) does. Steps that fail are listed in the report.
     pub fn reconcile(&self, ownership: &Ownership, desired: &Desired) -> Result<Report, LinkError> {
-        // Only a crash leaves such links. If this fails, the steps that need their names do, too.
+        // Clean up after a crash in the middle of a deletion. An error can be ignored here, because
+        // it resurfaces in any step that needs one of those names.
         let _ = self.finish_deletions(ownership.group());
 
         let observed = self.observe(ownership, desired)?;
@@ -73,12 +75,13 @@ impl Netlink {
         Ok(report)
     }
 
-    /// Changes the namespace from one desired state, which was applied without a failure, to
-    /// another one. Lists nothing, so the kernel does only the work of the differences, and changes
-    /// by other programs are not repaired.
+    /// Applies the difference between `from`, which must have been applied successfully, and `to`.
+    /// This is cheaper than reconciling because nothing is read back, but it does not repair
+    /// outside changes.
     ///
-    /// Returns `None` and changes nothing if a link of both states differs in more than the
-    /// addresses of a veth peer. Then, and after failed steps, use [`reconcile`](Self::reconcile).
+    /// Returns `None` without changing anything if a link present in both states differs in more
+    /// than its veth peer's addresses. In that case, or if a step fails, fall back to
+    /// [`reconcile`](Self::reconcile).
     #[must_use = "the report has the failed steps"]
     pub fn update(&self, ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Report> {
         let report = self.apply(&plan_update(ownership, from, to)?);
@@ -87,8 +90,8 @@ impl Netlink {
         Some(report)
     }
 
-    /// Applies the steps in order. After a failure, the steps that do not depend on the failed one
-    /// are still applied. Links that consecutive steps delete are deleted together.
+    /// Applies the steps in order. A failure only skips the steps that depend on it. Consecutive
+    /// link deletions are batched.
     #[must_use = "the report has the failed steps"]
     pub fn apply(&self, ops: &[Op]) -> Report {
         let mut report = Report::default();
@@ -105,7 +108,7 @@ impl Netlink {
         report
     }
 
-    /// `missing` has the links that could not be created.
+    /// Applies steps one at a time, recording in `missing` the links that could not be created.
     fn apply_each(&self, ops: &[Op], missing: &mut BTreeSet<LinkKey>, report: &mut Report) {
         let mut steps = Steps::new(self);
 
@@ -126,7 +129,8 @@ impl Netlink {
                 None => steps.apply(op),
                 Some(netns) => match self.other(netns) {
                     Ok(other) => {
-                        // The kernel does not announce all changes.
+                        // Invalidate the cache ourselves, because not every change produces a
+                        // notification.
                         self.forget_namespace(netns);
                         self.start_watching(netns);
                         Steps::new(&other).apply(op)

@@ -12,8 +12,7 @@ use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink};
 use super::route::{Route, Rule};
 
-/// Whether the observed link can be changed into the desired one. Otherwise it has to be deleted
-/// and created again.
+/// Whether the observed link can be modified in place rather than recreated.
 pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
     match (&observed.kind, &desired.kind) {
         (_, LinkKind::Existing) | (ObservedKind::Bridge { .. }, LinkKind::Bridge) => true,
@@ -55,7 +54,8 @@ pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
     }
 }
 
-/// The state after these links were deleted.
+/// Predicts the state after deleting these links, including everything that the kernel deletes with
+/// them.
 pub(super) fn without_links(observed: &Observed, deleted: &BTreeSet<LinkName>) -> Observed {
     let mut state = observed.clone();
     if deleted.is_empty() {
@@ -87,7 +87,7 @@ pub(super) fn without_links(observed: &Observed, deleted: &BTreeSet<LinkName>) -
     state
 }
 
-/// The entry as the kernel lists it: without the VNI if it is that of the device.
+/// Normalizes an entry to the form that the kernel reports, which omits a VNI equal to the device's.
 pub(super) fn as_listed(desired: &Desired, entry: &FdbEntry) -> FdbEntry {
     let mut listed = entry.clone();
     if let Some(Link {
@@ -105,7 +105,7 @@ pub(super) fn has_one_endpoint(mac: MacAddr) -> bool {
     mac != MacAddr::ZERO && !mac.is_multicast()
 }
 
-/// Whether the kernel lists the desired route like this. It adds the interface if none was given.
+/// Whether an observed route is the desired one, allowing for the kernel filling in an omitted device.
 pub(super) fn is_same_route(observed: &Route, desired: &Route) -> bool {
     observed.via == desired.via
         && (desired.dev.is_none() || observed.dev == desired.dev)
@@ -115,8 +115,8 @@ pub(super) fn is_same_route(observed: &Route, desired: &Route) -> bool {
         && observed.tos == desired.tos
 }
 
-/// Whether this rule selects the local table and no desired one does. Without such a rule a host
-/// receives no packets.
+/// Whether this is the rule for the local table and no desired rule replaces it. Deleting it would
+/// stop the host from receiving any packets.
 pub(super) fn is_only_local_rule(rule: &Rule, desired: &Desired) -> bool {
     let has_replacement = desired
         .rules

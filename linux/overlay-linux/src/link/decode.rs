@@ -1,5 +1,5 @@
-//! Netlink messages → links, addresses, routes. `None`: the message describes an object that this
-//! crate does not support.
+//! Decodes netlink messages into links, addresses and routes. The functions return `None` for
+//! objects that this crate does not support.
 
 use std::net::IpAddr;
 
@@ -44,7 +44,7 @@ pub(super) struct RawLink {
     pub(super) index: u32,
     pub(super) name: LinkName,
     pub(super) group: LinkGroup,
-    /// Without the other end of a veth pair.
+    /// The link type. A veth's peer is not filled in yet.
     pub(super) kind: ObservedKind,
     pub(super) kind_name: String,
     pub(super) mac: Option<MacAddr>,
@@ -56,7 +56,7 @@ pub(super) struct RawLink {
     /// The index of the other end of a veth pair, or of the lower device of a macvlan, in its
     /// namespace.
     pub(super) other_end: Option<u32>,
-    /// The number of that namespace, if it is another one.
+    /// The nsid of that namespace, if it is not the link's own.
     pub(super) other_nsid: Option<i32>,
     /// Whether it is a macvlan in bridge mode.
     pub(super) bridge_mode: bool,
@@ -144,7 +144,7 @@ fn vxlan(options: &[InfoVxlan]) -> ObservedVxlan {
     }
 }
 
-/// The number of a namespace.
+/// Extracts a namespace id. A negative value means that none is assigned.
 pub(super) fn nsid(message: &NsidMessage) -> Option<i32> {
     first!(message.attributes, NsidAttribute::Id(id) => Some(*id)).filter(|id| *id >= 0)
 }
@@ -152,6 +152,8 @@ pub(super) fn nsid(message: &NsidMessage) -> Option<i32> {
 /// The index of the link, and an address with its prefix length.
 pub(super) fn address(message: &AddressMessage) -> Option<(u32, IpNet)> {
     let attributes = &message.attributes;
+
+    // On a point-to-point link, `IFA_ADDRESS` is the peer's address, so prefer `IFA_LOCAL`.
     let local = first!(attributes, AddressAttribute::Local(addr) => Some(*addr));
     let addr =
         local.or_else(|| first!(attributes, AddressAttribute::Address(addr) => Some(*addr)))?;
@@ -216,7 +218,7 @@ pub(super) struct RawRoute {
     pub(super) index: Option<u32>,
     pub(super) protocol: RouteProtocol,
     pub(super) metric: u32,
-    /// Without the link.
+    /// The route, with `dev` not filled in yet.
     pub(super) route: Route,
 }
 
@@ -302,8 +304,7 @@ fn mac_addr(bytes: &[u8]) -> Option<MacAddr> {
     Some(MacAddr::new(octets))
 }
 
-/// FDB entries do not tell the IP version of the tunnel endpoint. It follows from the length of the
-/// address.
+/// FDB entries do not state the VTEP's address family, so it is inferred from the length.
 fn ip_addr(addr: &NeighbourAddress) -> Option<IpAddr> {
     if let NeighbourAddress::Inet(addr) = addr {
         Some(IpAddr::V4(*addr))

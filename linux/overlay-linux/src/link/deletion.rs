@@ -1,12 +1,12 @@
-//! Deletes links together, and without waiting until the kernel has freed them.
+//! Deletes links in batches, without waiting for the kernel to free them.
 //!
-//! The kernel removes a link within a few milliseconds. But it answers the request only after RCU
-//! grace periods, which take about 30 ms. So another thread sends the request and waits for the
-//! answer, and the caller waits only for the removal.
+//! The kernel unregisters a link within a few milliseconds, but acknowledges the request only after
+//! RCU grace periods totalling about 30 ms. A helper thread therefore sends the request and waits
+//! for the reply, while the caller waits only until the link has disappeared.
 //!
-//! The removal has grace periods, too, during which no other request runs. The links of one request
-//! share them. A request can name several links only by their group, so they first get the
-//! [group for deletion](LinkGroup::for_deletion) of their owner.
+//! Unregistering involves grace periods too, which block all other requests but are shared by the
+//! links in one request. The only way to delete several links with one request is by group, so they
+//! are first moved to their owner's [deletion group](LinkGroup::for_deletion).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ use super::name::LinkName;
 use super::op::{Change, Op};
 use crate::netlink::RequestError;
 
-/// A request that another thread has sent.
+/// A deletion request in flight on a helper thread.
 struct Deletion {
     indexes: Vec<u32>,
     answer: Receiver<Result<(), RequestError>>,
@@ -75,7 +75,7 @@ impl Netlink {
         are_gone
     }
 
-    /// Deletes the links that a process of this owner has selected for deletion before it crashed.
+    /// Deletes any links that a crashed process left in this owner's deletion group.
     pub(super) fn finish_deletions(&self, owner: LinkGroup) -> Result<(), RequestError> {
         let request = Message::DelLink(links_of(owner.for_deletion()));
         allow_missing(self.request(&request, 0))
@@ -117,7 +117,7 @@ impl Netlink {
         Ok(Some(Deletion { indexes, answer }))
     }
 
-    /// Returns the message that names all links of the group.
+    /// Moves links into `group` and returns a message that selects the whole group.
     fn move_to_group(
         &self,
         indexes: &[u32],
@@ -146,7 +146,8 @@ impl Netlink {
         Ok(())
     }
 
-    /// The query waits for the lock that the kernel holds during a removal.
+    /// Whether a link still exists. The query blocks on the RTNL lock, so it never sees a
+    /// half-removed link.
     fn has_link(&self, index: u32) -> bool {
         let reply = self.request(&Message::GetLink(encode::indexed_link(index)), 0);
         !reply.is_err_and(|error| is_missing(&error))

@@ -10,7 +10,7 @@ use super::route::{Route, Rule};
 
 /// The desired state of a network namespace.
 ///
-/// What is [owned](super::Ownership) but not desired is deleted.
+/// Anything that is [owned](super::Ownership) but not listed here is deleted.
 ///
 /// ```
 /// use overlay_core::Vni;
@@ -34,15 +34,14 @@ pub struct Desired {
     pub neighbours: BTreeMap<NeighbourKey, MacAddr>,
     /// Permanent FDB entries of VXLAN devices.
     pub fdb: BTreeSet<FdbEntry>,
-    /// Routes. At most one per table and destination: the kernel would replace one by the other.
+    /// Routes, at most one per table and destination, since a second would replace the first.
     pub routes: BTreeSet<Route>,
     /// Policy rules.
     pub rules: BTreeSet<Rule>,
-    /// Values below `/proc/sys`. Names are separated by dots or slashes: `net.ipv4.ip_forward`,
-    /// `net/ipv4/conf/eth0.7/rp_filter`.
+    /// Values under `/proc/sys`, with name components separated by dots or slashes:
+    /// `net.ipv4.ip_forward`, `net/ipv4/conf/eth0.7/rp_filter`.
     ///
-    /// Use slashes if the name of an interface can contain a dot. Values of `all` interfaces are
-    /// written last.
+    /// Use slashes if an interface name may contain a dot. Settings under `all` are written last.
     pub sysctls: BTreeMap<String, String>,
 }
 
@@ -60,12 +59,12 @@ pub struct NeighbourKey {
 pub struct FdbEntry {
     /// The VXLAN device.
     pub dev: LinkName,
-    /// The destination of the frames. [`MacAddr::ZERO`]: unknown and broadcast destinations, which
-    /// may have several `dst`.
+    /// The destination MAC address. [`MacAddr::ZERO`] is the flood entry for unknown and broadcast
+    /// destinations, and may appear with several values of `dst`.
     pub mac: MacAddr,
     /// The tunnel endpoint.
     pub dst: IpAddr,
-    /// The VNI of the packets; `None`: that of the device.
+    /// The VNI to send with, or `None` to use the device's.
     pub vni: Option<Vni>,
 }
 
@@ -81,7 +80,7 @@ pub struct RemoteEndpoint {
 }
 
 impl Desired {
-    /// Adds the neighbour and the FDB entry with which a VXLAN device reaches an endpoint.
+    /// Adds the neighbour and FDB entries that a VXLAN device needs to reach a remote endpoint.
     pub fn add_remote(&mut self, dev: &LinkName, remote: RemoteEndpoint) {
         let key = NeighbourKey {
             dev: dev.clone(),

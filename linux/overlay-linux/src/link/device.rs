@@ -28,23 +28,22 @@ use crate::netns::NetNs;
 pub struct Link {
     /// The type of the device.
     pub kind: LinkKind,
-    /// The MAC address; `None`: any.
+    /// The MAC address, or `None` to leave it as it is.
     pub mac: Option<MacAddr>,
-    /// The MTU in bytes; `None`: any.
+    /// The MTU in bytes, or `None` to leave it as it is.
     pub mtu: Option<u32>,
-    /// The maximum length of packets that the device segments, in bytes; `None`: any. The kernel's
-    /// default is 65536.
+    /// The largest GSO packet in bytes, or `None` to leave it as it is. The kernel's default is 65536.
     pub gso_max_size: Option<u32>,
-    /// The bridge that the device is a port of; `None`: it is no port.
+    /// The bridge that the device is a port of, if any.
     pub master: Option<LinkName>,
-    /// Whether this bridge port exchanges no frames with other isolated ports.
+    /// Whether this bridge port is cut off from other isolated ports.
     pub isolated: bool,
-    /// The addresses with their prefix lengths. For IPv6 there is no duplicate address detection.
+    /// The addresses, with prefix lengths. IPv6 duplicate address detection is skipped.
     ///
     /// Other addresses are deleted, except link-local IPv6 addresses and those of
     /// [`LinkKind::Existing`] links.
     pub addresses: BTreeSet<IpNet>,
-    /// Whether the link is set up.
+    /// Whether the link is administratively up.
     pub up: bool,
 }
 
@@ -64,21 +63,20 @@ pub enum LinkKind {
     Veth(NetnsLink),
     /// A macvlan in another namespace, on top of a device of this one.
     Macvlan(Macvlan),
-    /// A link of another owner, such as `lo` or an interface of the host. It is neither created nor
-    /// deleted; missing settings and addresses are added, and stay when they are not desired any
-    /// more.
+    /// A link that someone else owns, such as `lo` or a physical interface. It is never created or
+    /// deleted. Missing settings and addresses are added, but are not removed when no longer
+    /// desired.
     Existing,
 }
 
-/// The options of a VXLAN device. If one of them has to change, the device is deleted and created
-/// again.
+/// The options of a VXLAN device. Changing any of them recreates the device.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Vxlan {
     /// The network identifier.
     pub vni: Vni,
     /// The source address of the tunnel's packets: an address of this host.
     pub local: IpAddr,
-    /// The UDP port. 4789, as in RFC 7348.
+    /// The UDP port, normally 4789 (RFC 7348).
     pub port: u16,
     /// Whether the device answers ARP and ND requests from the neighbour table instead of
     /// forwarding them.
@@ -87,11 +85,11 @@ pub struct Vxlan {
     pub learning: bool,
 }
 
-/// A macvlan in bridge mode: macvlans on the same device exchange frames directly, all other frames
-/// go through the device.
+/// A macvlan in bridge mode. Macvlans on the same lower device exchange frames directly, and all
+/// other frames go through that device.
 ///
-/// Packets pass two devices less than with a veth pair and a bridge. The lower device must not be a
-/// port of a bridge. Its namespace cannot reach the macvlans through it.
+/// Packets traverse two fewer devices than with a veth pair and a bridge. The lower device must not
+/// be a bridge port, and its own namespace cannot reach the macvlans through it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Macvlan {
     /// The lower device, in this namespace.
@@ -100,8 +98,7 @@ pub struct Macvlan {
     pub link: NetnsLink,
 }
 
-/// A link in another network namespace: the other end of a veth pair, or a macvlan. It is always
-/// set up.
+/// A link in another network namespace, either a veth peer or a macvlan. It is always brought up.
 ///
 /// New links of one namespace are created in the order of their keys in
 /// [`Desired::links`](super::Desired::links), unless the lower device of a macvlan has to be
@@ -112,17 +109,18 @@ pub struct NetnsLink {
     pub netns: Arc<NetNs>,
     /// Its name there, such as `eth0`.
     pub name: LinkName,
-    /// The MAC address; `None`: any.
+    /// The MAC address, or `None` to leave it as it is.
     pub mac: Option<MacAddr>,
-    /// The MTU in bytes; `None`: any.
+    /// The MTU in bytes, or `None` to leave it as it is.
     pub mtu: Option<u32>,
-    /// The maximum length of packets that the device segments, in bytes; `None`: any.
+    /// The largest GSO packet in bytes, or `None` to leave it as it is.
     pub gso_max_size: Option<u32>,
-    /// The addresses with their prefix lengths. Formerly desired ones are deleted. Those that other
-    /// programs have added stay.
+    /// The addresses, with prefix lengths. Addresses that we added earlier are deleted when no
+    /// longer listed, while those added by others are left alone.
     pub addresses: BTreeSet<IpNet>,
-    /// The routes through this link; [`Route::dev`] is ignored. They are in the main table. Those
-    /// to multicast addresses may be in the local table, where the kernel has its own for IPv6.
+    /// The routes through this link; [`Route::dev`] is ignored. They must be in the main table,
+    /// except that multicast routes may be in the local table, where the kernel keeps its own for
+    /// IPv6.
     pub routes: BTreeSet<Route>,
 }
 
@@ -148,19 +146,19 @@ impl Link {
         }
     }
 
-    /// A bridge, set up.
+    /// Describes a bridge that is up.
     #[must_use]
     pub fn bridge() -> Self {
         Self::of_kind(LinkKind::Bridge)
     }
 
-    /// A VXLAN device, set up.
+    /// Describes a VXLAN device that is up.
     #[must_use]
     pub fn vxlan(vxlan: Vxlan) -> Self {
         Self::of_kind(LinkKind::Vxlan(vxlan))
     }
 
-    /// This end of a veth pair, set up.
+    /// Describes the local end of a veth pair that is up.
     #[must_use]
     pub fn veth(other_end: NetnsLink) -> Self {
         Self::of_kind(LinkKind::Veth(other_end))
@@ -168,15 +166,15 @@ impl Link {
 
     /// A macvlan `link` on top of `lower`.
     ///
-    /// It is not in this namespace. Its key in [`Desired::links`](super::Desired::links) only has
-    /// to differ from the names of the links here, and the settings of the [`Link`] are ignored;
-    /// those of `link` count.
+    /// The macvlan lives in `link`'s namespace and takes its settings from `link`; the other fields
+    /// of the returned [`Link`] are ignored. Its key in [`Desired::links`](super::Desired::links)
+    /// can be any name that no local link has.
     #[must_use]
     pub fn macvlan(lower: LinkName, link: NetnsLink) -> Self {
         Self::of_kind(LinkKind::Macvlan(Macvlan { lower, link }))
     }
 
-    /// A link of another owner, set up.
+    /// Describes a link that someone else owns and that should be up.
     #[must_use]
     pub fn existing() -> Self {
         Self::of_kind(LinkKind::Existing)
@@ -200,7 +198,7 @@ impl Link {
         }
     }
 
-    /// Sets the maximum length of packets that the device segments, in bytes: at most 65536.
+    /// Sets the size of the largest GSO packet, up to 65536 bytes.
     #[must_use]
     pub fn with_gso_max_size(self, size: u32) -> Self {
         Self {
@@ -218,7 +216,7 @@ impl Link {
         }
     }
 
-    /// Exchanges no frames with other isolated ports of the bridge.
+    /// Isolates this bridge port from other isolated ports.
     #[must_use]
     pub fn isolated(self) -> Self {
         Self {
@@ -304,7 +302,7 @@ impl NetnsLink {
         }
     }
 
-    /// Sets the maximum length of packets that the device segments, in bytes: at most 65536.
+    /// Sets the size of the largest GSO packet, up to 65536 bytes.
     #[must_use]
     pub fn with_gso_max_size(self, size: u32) -> Self {
         Self {

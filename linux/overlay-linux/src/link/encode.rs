@@ -1,4 +1,4 @@
-//! Links, addresses, routes → netlink messages.
+//! Encodes links, addresses and routes as netlink messages.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, AsRawFd};
@@ -69,8 +69,8 @@ pub(super) fn link_up(name: &LinkName, up: bool) -> LinkMessage {
     message
 }
 
-/// A new link without master and addresses, and down; `None`: for macvlans, see [`new_macvlan`];
-/// existing links are not created.
+/// A request to create a link, initially down and without a master or addresses. Returns `None` for
+/// existing links and for macvlans, which use [`new_macvlan`].
 pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option<LinkMessage> {
     let mut message = link_with(name, LinkAttribute::Group(group.into()));
     put_settings(&mut message, link.mac, link.mtu, link.gso_max_size);
@@ -94,7 +94,8 @@ pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option
     Some(message)
 }
 
-/// A new macvlan without addresses, and down. `lower` is the index of its lower device.
+/// A request to create a macvlan, initially down and without addresses, on the device with index
+/// `lower`.
 pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan, group: LinkGroup) -> LinkMessage {
     let mut message = netns_link(&macvlan.link, group);
     message.attributes.push(LinkAttribute::Link(lower));
@@ -107,7 +108,7 @@ pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan, group: LinkGroup) -> Li
     message
 }
 
-/// A macvlan in a namespace of which only the number is known.
+/// Identifies a macvlan in a namespace that we know only by its nsid.
 pub(super) fn orphan_macvlan(macvlan: &OrphanMacvlan) -> LinkMessage {
     link_with(&macvlan.name, LinkAttribute::IfNetnsId(macvlan.nsid))
 }
@@ -133,7 +134,7 @@ pub(super) fn macvlans_in(nsid: i32) -> LinkMessage {
     message
 }
 
-/// A request for the number that this namespace has for another one.
+/// A request for the nsid by which this namespace refers to `netns`.
 pub(super) fn nsid_request(netns: &NetNs) -> NsidMessage {
     let mut message = NsidMessage::default();
     // Descriptors are never negative.
@@ -143,7 +144,7 @@ pub(super) fn nsid_request(netns: &NetNs) -> NsidMessage {
     message
 }
 
-/// A request to give another namespace a free number.
+/// A request to assign `netns` a free nsid.
 pub(super) fn new_nsid(netns: &NetNs) -> NsidMessage {
     let mut message = nsid_request(netns);
     message
@@ -223,7 +224,7 @@ pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
         .push(AddressAttribute::Address(net.addr()));
     message.attributes.push(AddressAttribute::Local(net.addr()));
 
-    // Programs ask the interface for it. Networks of one or two addresses have none (RFC 3021).
+    // Applications read the broadcast address from the interface. A /31 or /32 has none (RFC 3021).
     if let IpNet::V4(net) = net
         && net.prefix_len() < 31
     {
@@ -237,7 +238,7 @@ pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
         .attributes
         .push(AddressAttribute::Protocol(protocol));
 
-    // Without duplicate address detection the address is usable at once.
+    // Skip duplicate address detection so that the address is usable immediately.
     if net.addr().is_ipv6() {
         message.header.flags = AddressHeaderFlags::Nodad;
         message
@@ -328,7 +329,7 @@ pub(super) fn deleted_route(index: Option<u32>, deleted: &Route) -> RouteMessage
     message
 }
 
-/// A rule to add. Unlike one to delete, it names our protocol number.
+/// A rule to add, tagged with our protocol number.
 pub(super) fn new_rule(added: &Rule) -> RuleMessage {
     let mut message = rule(added);
     let protocol = RouteProtocol::from(Ownership::PROTOCOL);
@@ -369,12 +370,13 @@ pub(super) const fn address_family(ip_version: IpVersion) -> AddressFamily {
     }
 }
 
-/// The table in the header, which has 8 bits; 0 if it is greater. The attribute has 32 bits.
+/// The value for the 8-bit table field in the header. Larger numbers go only in the 32-bit attribute.
 fn header_table(table: u32) -> u8 {
     u8::try_from(table).unwrap_or(0)
 }
 
 /// `NETNSA_NSID_NOT_ASSIGNED`.
 const NSID_NOT_ASSIGNED: i32 = -1;
-/// Programs add routes for multicast with the metric 0. Those must neither fail nor be replaced.
+/// Applications add their own multicast routes with metric 0, so ours use a higher one to avoid
+/// colliding.
 const GROUP_ROUTE_METRIC: u32 = 1024;

@@ -11,8 +11,8 @@ use crate::netlink::{RequestError, explanation};
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum LinkError {
-    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network
-    /// namespace.
+    /// The kernel rejected an operation. `EPERM` means that the process lacks `CAP_NET_ADMIN` in
+    /// the namespace.
     #[error("{operation}: {errno:?} ({}){}", errno.desc(), explanation(reason))]
     Rejected {
         operation: String,
@@ -28,13 +28,13 @@ pub enum LinkError {
         port: u16,
         holder: LinkName,
     },
-    /// A link of another owner has the name of a desired link. It was not changed.
+    /// The name of a desired link is taken by a foreign link, which was left untouched.
     #[error("{operation}: link {name:?} already exists and belongs to another program")]
     NameTaken { operation: String, name: LinkName },
-    /// There is no link of this name.
+    /// The link does not exist.
     #[error("{operation}: no link {name:?}")]
     NoLink { operation: String, name: LinkName },
-    /// A socket, a namespace or a file failed.
+    /// An operation on a socket, namespace or file failed.
     #[error("{operation}: {source}")]
     Io {
         operation: String,

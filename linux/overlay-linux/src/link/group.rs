@@ -1,11 +1,11 @@
-//! The mark by which an owner recognizes its links.
+//! The tag that marks a link as belonging to an owner.
 
 use std::fmt;
 
-/// The group of a link (`IFLA_GROUP`), as `ip link` shows it. It marks the link's owner.
+/// A link's group (`IFLA_GROUP`, shown by `ip link`), which this crate uses as an ownership tag.
 ///
-/// The kernel sets it in the request that creates the link, so a crash cannot leave a link without
-/// it. Links of programs that set no group have 0.
+/// The group is set in the same request that creates the link, so a crash cannot leave a link
+/// untagged. The kernel's default group is 0.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct LinkGroup(u32);
 
@@ -25,13 +25,14 @@ impl LinkGroup {
         Self(self.0 | 1)
     }
 
-    /// The group that links of this group get just before they are deleted together.
+    /// The group that this owner's links are moved to for batch deletion.
     #[must_use]
     pub const fn for_deletion(self) -> Self {
         Self(self.0 | 0x8000_0000)
     }
 
-    /// The 32-bit FNV-1a hash of the name. It must never change: links outlive programs.
+    /// Derives a group from the FNV-1a hash of `name`. This must never change, because links
+    /// outlive the process and newer versions have to recognize them.
     pub(super) fn of_owner(name: &str) -> Self {
         let mut hash: u32 = 0x811c_9dc5;
         for byte in name.bytes() {

@@ -6,23 +6,23 @@ use overlay_core::MacAddr;
 use super::group::LinkGroup;
 use super::name::LinkName;
 
-/// An interface of the namespace, of any owner.
+/// A network interface, whoever owns it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Interface {
     /// The index.
     pub index: u32,
     /// The name.
     pub name: LinkName,
-    /// The mark of its owner; see [`Ownership::owns_link`](super::Ownership::owns_link).
+    /// The ownership tag; see [`Ownership::owns_link`](super::Ownership::owns_link).
     pub group: LinkGroup,
-    /// The kernel's name of its type: `veth`, `bridge`, `vxlan`; `loopback`, or `device` for
-    /// hardware.
+    /// The link type as the kernel names it (`veth`, `bridge`, `vxlan`, …), or `loopback`, or
+    /// `device` for hardware.
     pub kind: String,
     /// The MAC address, if it has one of six bytes.
     pub mac: Option<MacAddr>,
     /// The MTU in bytes.
     pub mtu: u32,
-    /// Whether the interface is set up.
+    /// Whether the interface is administratively up.
     pub up: bool,
     /// The addresses with their prefix lengths.
     pub addresses: BTreeSet<IpNet>,

@@ -39,7 +39,8 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
+    /// [`LinkError::NoLink`] if the link does not exist, or [`LinkError::Rejected`] if the kernel
+    /// rejects a request.
     pub fn retain_learned_neighbours(
         &self,
         dev: &LinkName,

@@ -1,13 +1,13 @@
-//! Links, addresses, routes, policy rules, neighbours (ARP and ND), FDB entries and sysctls of a
-//! network namespace, as desired state.
+//! Declarative configuration of a network namespace's links, addresses, routes, policy rules,
+//! neighbours (ARP and ND), FDB entries and sysctls.
 //!
 //! ```text
 //!   Desired ───────────────────────┬─ plan ─▶ [Op] ─▶ Netlink::apply ─▶ Report
 //!   Netlink::observe ─▶ Observed ──┘
 //! ```
 //!
-//! [`plan()`] is a pure function; [`Netlink::reconcile`] is all three steps. Repeat it regularly:
-//! if nothing has changed it does nothing, and changes by other programs are undone.
+//! [`Netlink::reconcile`] runs all three steps, of which [`plan()`] is a pure function. Call it
+//! periodically to undo outside changes; it does nothing if the namespace already matches.
 
 mod apply;
 mod compare;

@@ -21,11 +21,11 @@ impl LinkName {
     /// The maximum length of a name, in bytes.
     pub const MAX_LEN: usize = 15;
 
-    /// Checks a name.
+    /// Validates a name.
     ///
     /// # Errors
     ///
-    /// [`LinkNameError`] if the kernel does not allow it.
+    /// Fails if the kernel would not accept the name.
     pub fn new(name: impl Into<String>) -> Result<Self, LinkNameError> {
         let name = name.into();
 
@@ -40,7 +40,7 @@ impl LinkName {
         Ok(Self(name))
     }
 
-    /// The name as text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -23,7 +23,7 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// [`LinkError`] if a list cannot be read, also one of another namespace with a desired link.
+    /// Fails if this namespace, or another one that contains a desired link, cannot be read.
     pub fn observe(&self, ownership: &Ownership, desired: &Desired) -> Result<Observed, LinkError> {
         self.close_others(desired);
 

@@ -11,11 +11,11 @@ use super::name::LinkName;
 use super::route::{Route, Rule};
 use crate::netns::NetNs;
 
-/// The observed state of a namespace, as read by [`Netlink::observe`](super::Netlink::observe):
-/// what is owned, and what the desired state contains.
+/// The state of a namespace as read by [`Netlink::observe`](super::Netlink::observe), limited to
+/// objects that are owned or desired.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Observed {
-    /// Links by name. Macvlans in other namespaces have the key of the desired state.
+    /// Links by name. Macvlans in other namespaces appear under their key in the desired state.
     pub links: BTreeMap<LinkName, ObservedLink>,
     /// Owned macvlans on top of links of this namespace that are not desired.
     pub orphan_macvlans: BTreeSet<OrphanMacvlan>,
@@ -25,7 +25,7 @@ pub struct Observed {
     pub fdb: BTreeSet<FdbEntry>,
     /// Routes.
     pub routes: BTreeSet<Route>,
-    /// Policy rules in order. The kernel may have equal ones.
+    /// Policy rules in order, including any duplicates.
     pub rules: Vec<Rule>,
     /// The values of the desired sysctls that exist.
     pub sysctls: BTreeMap<String, String>,
@@ -34,7 +34,7 @@ pub struct Observed {
 /// An observed link.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ObservedLink {
-    /// The mark of its owner.
+    /// The ownership tag.
     pub group: LinkGroup,
     /// The type of the device.
     pub kind: ObservedKind,
@@ -42,15 +42,15 @@ pub struct ObservedLink {
     pub mac: Option<MacAddr>,
     /// The MTU in bytes.
     pub mtu: u32,
-    /// The maximum length of packets that the device segments, in bytes.
+    /// The largest GSO packet in bytes.
     pub gso_max_size: u32,
     /// The bridge that the device is a port of.
     pub master: Option<LinkName>,
-    /// Whether this bridge port exchanges no frames with other isolated ports.
+    /// Whether this bridge port is cut off from other isolated ports.
     pub isolated: bool,
     /// The addresses with their prefix lengths.
     pub addresses: BTreeSet<IpNet>,
-    /// Whether the link is set up.
+    /// Whether the link is administratively up.
     pub up: bool,
 }
 
@@ -66,10 +66,10 @@ pub enum ObservedKind {
     Vxlan(ObservedVxlan),
     /// One end of a veth pair.
     Veth {
-        /// The other end, if it is where the desired state wants it.
+        /// The peer, if it has the desired namespace and name.
         other_end: Option<ObservedNetnsLink>,
     },
-    /// A macvlan that is where the desired state wants it.
+    /// A macvlan with the desired namespace and name.
     Macvlan {
         /// The lower device, in this namespace.
         lower: LinkName,
@@ -86,7 +86,7 @@ pub enum ObservedKind {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[expect(missing_docs, reason = "described in `Vxlan`")]
 pub struct ObservedVxlan {
-    /// `None`: the device is for any VNI.
+    /// `None` for a device in external mode, which takes the VNI from each packet's metadata.
     pub vni: Option<Vni>,
     pub local: Option<IpAddr>,
     pub port: u16,
@@ -99,7 +99,7 @@ pub struct ObservedVxlan {
 /// An owned macvlan in another namespace, on top of a link of this one, that is not desired.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct OrphanMacvlan {
-    /// The number that this namespace has for the other one.
+    /// The id by which this namespace refers to the macvlan's.
     pub nsid: i32,
     /// The name of the macvlan.
     pub name: LinkName,
@@ -118,11 +118,11 @@ pub struct ObservedNetnsLink {
     pub mac: Option<MacAddr>,
     /// The MTU in bytes.
     pub mtu: u32,
-    /// The maximum length of packets that the device segments, in bytes.
+    /// The largest GSO packet in bytes.
     pub gso_max_size: u32,
     /// The addresses with their prefix lengths.
     pub addresses: BTreeSet<IpNet>,
-    /// Whether the link is set up.
+    /// Whether the link is administratively up.
     pub up: bool,
     /// The routes through this link that have our protocol number.
     pub routes: BTreeSet<Route>,

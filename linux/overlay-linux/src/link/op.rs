@@ -16,20 +16,20 @@ use crate::netns::NetNs;
 /// One step from the observed to the desired state.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Op {
-    /// The namespace to change; `None`: that of the [`Netlink`](super::Netlink) that applies the
-    /// step.
+    /// The namespace to change. Defaults to the namespace of the [`Netlink`](super::Netlink) that
+    /// applies the step.
     pub netns: Option<Arc<NetNs>>,
     /// The change.
     pub change: Change,
 }
 
-/// A change of a namespace. All but `CreateLink` may be repeated.
+/// A change to a namespace. All except `CreateLink` are idempotent.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[expect(missing_docs, reason = "the variants name their fields")]
 #[non_exhaustive]
 pub enum Change {
-    /// Creates a device, with the other end of a veth pair, or a macvlan, for the owner that has
-    /// this group. It has no master and no addresses, and is down.
+    /// Creates a device, a veth pair or a macvlan, tagged with `group`. It starts out down, with no
+    /// master or addresses.
     CreateLink {
         name: LinkName,
         link: Link,
@@ -37,15 +37,15 @@ pub enum Change {
     },
     /// Deletes a device with its addresses, routes and entries, if it has this group.
     DeleteLink { name: LinkName, group: LinkGroup },
-    /// Deletes a macvlan in a namespace of which only the number is known.
+    /// Deletes a macvlan in a namespace that is known only by its nsid.
     DeleteOrphanMacvlan { macvlan: OrphanMacvlan },
     /// Sets the MAC address.
     SetMac { name: LinkName, mac: MacAddr },
     /// Sets the MTU in bytes.
     SetMtu { name: LinkName, mtu: u32 },
-    /// Sets the maximum length of packets that the device segments, in bytes.
+    /// Sets the size of the largest GSO packet in bytes.
     SetGsoMaxSize { name: LinkName, size: u32 },
-    /// Makes the link a port of a bridge; `None`: removes it from its bridge.
+    /// Adds the link to a bridge or, with `None`, removes it from its bridge.
     SetMaster {
         name: LinkName,
         master: Option<LinkName>,
@@ -81,7 +81,7 @@ pub enum Change {
 }
 
 impl Op {
-    /// A change of the namespace of the [`Netlink`](super::Netlink) that applies it.
+    /// Creates a step that applies to the [`Netlink`](super::Netlink)'s own namespace.
     #[must_use]
     pub const fn new(change: Change) -> Self {
         Self {
@@ -90,7 +90,7 @@ impl Op {
         }
     }
 
-    /// The link that must exist for this step; `None`: there is none, or the step deletes it.
+    /// The link that must exist for this step to succeed, if any.
     #[must_use]
     pub fn required_link(&self) -> Option<&LinkName> {
         match &self.change {

@@ -3,21 +3,22 @@ use std::ops::RangeInclusive;
 use super::group::LinkGroup;
 use super::interface::Interface;
 
-/// The objects of a namespace that belong to one program. They are deleted if they are not desired.
+/// Defines which objects in a namespace belong to your application. Reconciliation deletes owned
+/// objects that are not desired.
 ///
-/// A link is owned if it was created with an `Ownership` of the same name, also by an earlier
-/// process: it has the owner's [`LinkGroup`]. Its name does not matter. Other links are never
-/// replaced or deleted. If one of them has the name of a desired link, the report has
-/// [`LinkError::NameTaken`](super::LinkError::NameTaken). To configure such a link, desire it as
-/// [`Link::existing`](super::Link::existing).
+/// A link is owned if it carries the owner's [`LinkGroup`], which means that it was created under
+/// an `Ownership` of the same name, possibly by a previous process. Other links are never replaced
+/// or deleted, and if one has the name of a desired link, the report contains
+/// [`LinkError::NameTaken`](super::LinkError::NameTaken). To configure a link that you do not own,
+/// describe it with [`Link::existing`](super::Link::existing).
 ///
-/// Besides these links and the routing tables and rules given here, the owner has
+/// In addition to those links and the routing tables and rules configured here, ownership covers
 /// - the addresses, neighbours and FDB entries on its links,
 /// - the routes over its links that have the protocol number [`Ownership::PROTOCOL`].
 ///
-/// A route with this protocol number over another link is replaced if a desired route has the same
-/// destination, but not deleted: put such routes into an owned table. Several owners may share a
-/// namespace if their names, tables and rules differ.
+/// A route with this protocol number over a foreign link is replaced by a desired route to the same
+/// destination, but is never deleted, so put such routes in an owned table. Several owners can
+/// share a namespace as long as their names, tables and rules differ.
 ///
 /// ```no_run
 /// use overlay_linux::link::{Netlink, Ownership};
@@ -44,7 +45,7 @@ impl Ownership {
     /// The protocol number of our routes and rules. No known routing daemon uses it.
     pub const PROTOCOL: u8 = 147;
 
-    /// The links of the owner with this name, such as the name of your program.
+    /// Owns the links created under the name `owner`, typically the name of your application.
     #[must_use]
     pub fn new(owner: &str) -> Self {
         Self {
@@ -54,7 +55,7 @@ impl Ownership {
         }
     }
 
-    /// All routes in these tables.
+    /// Also owns all routes in these tables.
     #[must_use]
     pub fn with_tables(self, tables: RangeInclusive<u32>) -> Self {
         Self {
@@ -63,7 +64,8 @@ impl Ownership {
         }
     }
 
-    /// The policy rules with these preferences and the protocol number [`Ownership::PROTOCOL`].
+    /// Also owns the policy rules with these preferences and the protocol number
+    /// [`Ownership::PROTOCOL`].
     ///
     /// A range that begins at 0 includes the rule for the local table. That one is deleted only if
     /// another desired rule selects the local table.

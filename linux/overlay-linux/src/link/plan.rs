@@ -18,15 +18,17 @@ use super::ownership::Ownership;
 use super::route::Route;
 use crate::netns::NetNs;
 
-/// The steps from the observed to the desired state; none if they are equal.
+/// Computes the steps that turn the observed state into the desired one.
 ///
-/// New objects are created before old ones are deleted, with two exceptions. Links that cannot be
-/// changed as desired (such as a VXLAN device with another VNI), and owned devices with a VNI that
-/// a new device needs, are deleted first. So are orphan macvlans: their lower device cannot become
-/// a bridge port, and has each MAC address only once.
+/// New objects are normally created before old ones are deleted. These are deleted first because
+/// they would be in the way:
 ///
-/// After an address was deleted a second plan may be necessary, because the kernel may delete other
-/// addresses with it.
+/// - links that cannot be modified in place, such as a VXLAN device whose VNI changes
+/// - owned VXLAN devices whose VNI a new device needs
+/// - orphan macvlans, which keep their lower device from joining a bridge and tie up a MAC address
+///
+/// A plan that deletes an address may need to be followed by a second one, because the kernel can
+/// delete other addresses along with it.
 #[must_use]
 pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Vec<Op> {
     let mut plan = Plan::new(ownership);
@@ -46,8 +48,8 @@ pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Ve
     plan.finish(&observed, desired)
 }
 
-/// The steps from a state that was applied to another one; `None` if a link that both contain
-/// differs in more than the addresses of its other end.
+/// Computes the steps from one desired state to another. Returns `None` if a link present in both
+/// differs in more than its veth peer's addresses.
 pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Vec<Op>> {
     let mut plan = Plan::new(ownership);
 
@@ -260,8 +262,8 @@ impl Plan {
         self.steps.into_iter().map(|(_, op)| op).collect()
     }
 
-    /// Creates a macvlan together with the veth pairs if its lower device is ready by then. So the
-    /// links of another namespace get their indexes in the order of their names here.
+    /// Moves a macvlan into the same stage as the veth pairs if its lower device is ready by then,
+    /// so that the links in another namespace are indexed in the order of their keys.
     fn create_macvlans_early(&mut self) {
         let mut unready = BTreeSet::new();
         for (stage, op) in &self.steps {
@@ -300,7 +302,7 @@ impl Plan {
         self.push(Stage::DeleteConflicting, Some(netns), change);
     }
 
-    /// Deletes what prevents other steps. Returns the names of the deleted links.
+    /// Deletes the links that are in the way of other steps, and returns their names.
     fn delete_conflicting_links(
         &mut self,
         observed: &Observed,
@@ -315,7 +317,7 @@ impl Plan {
             self.push(Stage::DeleteConflicting, None, change);
         }
 
-        // Macvlans before their lower devices: those would delete them, too.
+        // Delete macvlans first, because deleting a lower device would take them with it.
         let mut others = Vec::new();
         for name in &conflicting {
             let kind = observed.links.get(name).map(|link| &link.kind);
@@ -348,7 +350,7 @@ impl Plan {
             self.push(stage, None, change);
         }
 
-        // A macvlan has no part in this namespace.
+        // A macvlan has nothing to configure in this namespace.
         if let LinkKind::Macvlan(Macvlan { link, .. }) = &desired.kind {
             self.netns_link(netns_link(observed), link);
             return;
@@ -420,7 +422,7 @@ impl Plan {
             self.push(Stage::Settings, None, change);
         }
 
-        // A new port is not isolated.
+        // Joining a bridge resets the port to not isolated.
         let isolated = !changes_master && observed.is_some_and(|link| link.isolated);
         if isolated != desired.isolated && desired.master.is_some() {
             let change = Change::SetIsolated {
@@ -521,7 +523,7 @@ impl Plan {
             self.push(Stage::DeleteAddress, netns, change);
         }
 
-        // With the first address of a network the kernel deletes the others: add them again.
+        // Deleting a subnet's primary address also deletes its secondaries, so add those back.
         for address in after {
             let network = address.trunc();
             if deleted.iter().any(|deleted| deleted.trunc() == network) {
@@ -562,8 +564,7 @@ impl Plan {
             .collect();
         let new: Vec<&FdbEntry> = after.difference(&observed.fdb).collect();
 
-        // A new unicast entry replaces the old one of its MAC address, which needs no deletion
-        // then.
+        // A new unicast entry replaces the old one for its MAC address, which then needs no deletion.
         let replaced: BTreeSet<(&LinkName, MacAddr)> = new
             .iter()
             .filter(|entry| has_one_endpoint(entry.mac))
@@ -647,8 +648,7 @@ impl Plan {
     }
 
     fn sysctls(&mut self, observed: &Observed, desired: &Desired) {
-        // A value for all interfaces can change those of single ones, which therefore are written
-        // first.
+        // Writing an `all` setting can affect individual interfaces, so configure those first.
         let (all, single): (Vec<_>, Vec<_>) = desired
             .sysctls
             .iter()

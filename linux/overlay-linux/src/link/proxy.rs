@@ -18,12 +18,13 @@ impl Netlink {
     /// Makes these addresses the only proxy entries of a link (`ip neigh add proxy`). Returns the
     /// number of changes.
     ///
-    /// The kernel uses them only while it forwards packets. For IPv6, the sysctl `proxy_ndp` must
-    /// be set too. It deletes them when the link is set down.
+    /// The kernel uses the entries only while forwarding is enabled, and for IPv6 only if
+    /// `proxy_ndp` is set. They are lost when the link goes down.
     ///
     /// # Errors
     ///
-    /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
+    /// [`LinkError::NoLink`] if the link does not exist, or [`LinkError::Rejected`] if the kernel
+    /// rejects a request.
     pub fn set_proxied_addresses(
         &self,
         dev: &LinkName,

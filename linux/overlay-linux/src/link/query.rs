@@ -8,7 +8,7 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// [`LinkError`] if a list cannot be read.
+    /// Fails if the netlink dump does.
     pub fn interfaces(&self) -> Result<Vec<Interface>, LinkError> {
         let table = self.link_table()?;
         let interfaces = table.links.values().map(|raw| Interface {
@@ -25,11 +25,11 @@ impl Netlink {
         Ok(interfaces.collect())
     }
 
-    /// The interface of this name; `None`: there is none.
+    /// Looks up an interface by name.
     ///
     /// # Errors
     ///
-    /// Those of [`interfaces`](Self::interfaces).
+    /// See [`interfaces`](Self::interfaces).
     pub fn interface(&self, name: &str) -> Result<Option<Interface>, LinkError> {
         let mut interfaces = self.interfaces()?.into_iter();
         Ok(interfaces.find(|interface| interface.name.as_str() == name))
@@ -39,7 +39,7 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// [`LinkError`] if a list cannot be read.
+    /// Fails if the netlink dump does.
     pub fn routes(&self) -> Result<Vec<Route>, LinkError> {
         let mut routes = self.routes_of_all_tables()?;
         routes.retain(|route| route.table == Route::MAIN);
@@ -51,7 +51,7 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// [`LinkError`] if a list cannot be read.
+    /// Fails if the netlink dump does.
     pub fn rules_of_others(&self) -> Result<Vec<Rule>, LinkError> {
         Ok(self.rules()?.others)
     }
@@ -60,7 +60,7 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// [`LinkError`] if a list cannot be read.
+    /// Fails if the netlink dump does.
     pub fn routes_of_all_tables(&self) -> Result<Vec<Route>, LinkError> {
         let table = self.link_table()?;
         let mut routes = self.raw_routes()?;

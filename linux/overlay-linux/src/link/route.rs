@@ -7,43 +7,44 @@ pub use overlay_core::wire::IpVersion;
 
 use super::name::LinkName;
 
-/// A route. One to multicast or broadcast addresses has the metric 1024, so that a route which
-/// another program adds takes precedence.
+/// A route. Multicast and broadcast routes are given metric 1024, so that an application's own
+/// routes take precedence.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Route {
     /// The routing table; usually [`Route::MAIN`].
     pub table: u32,
     /// The destination; a prefix of length 0 is the default route.
     pub dest: IpNet,
-    /// The next hop; `None`: the destination is on the link.
+    /// The next hop, or `None` if the destination is on-link.
     pub via: Option<IpAddr>,
-    /// The outgoing interface; `None`: the one through which `via` is reached.
+    /// The outgoing interface, or `None` to let the kernel derive it from `via`.
     pub dev: Option<LinkName>,
-    /// Treat `via` as being on the link, even if no address of the interface has its network.
+    /// Treat `via` as on-link even if it is outside the interface's subnets.
     pub onlink: bool,
     /// The source address of packets that this host sends.
     pub src: Option<IpAddr>,
-    /// The MTU of the path in bytes, which also limits the TCP segments of both sides; `None`: that
-    /// of the interface.
+    /// The path MTU in bytes, which also limits the TCP segment size in both directions. Defaults
+    /// to the interface's MTU.
     pub mtu: Option<u32>,
     /// Limits an IPv4 route to packets with this TOS byte; 0 means all packets.
     pub tos: u8,
 }
 
-/// A policy rule: selects packets, and the routing table for them.
+/// A policy routing rule, which selects the routing table for matching packets. A selector that is
+/// `None` matches everything.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Rule {
     /// Packets of this IP version.
     pub ip_version: IpVersion,
     /// The preference. Rules with a lower one are evaluated first.
     pub pref: u32,
-    /// Packets from this interface; `None`: any.
+    /// Matches packets from this interface.
     pub iif: Option<LinkName>,
-    /// Packets with this mark; `None`: any.
+    /// Matches packets with this mark.
     pub mark: Option<Mark>,
-    /// Packets from this network; `None`: any.
+    /// Matches packets from this network.
     pub from: Option<IpNet>,
-    /// Packets to this network; `None`: any.
+    /// Matches packets to this network.
     pub to: Option<IpNet>,
     /// The routing table.
     pub table: u32,

@@ -52,7 +52,7 @@ impl<'a> Steps<'a> {
         let message = match self.message(op) {
             Ok(Some(message)) => message,
             Ok(None) => return Ok(()),
-            // What is to be deleted was deleted with its link.
+            // The object has already been deleted along with its link.
             Err(LinkError::NoLink { .. }) if op.change.is_deletion() => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -67,8 +67,8 @@ impl<'a> Steps<'a> {
     }
 
     fn handle_error(&mut self, op: &Op, error: RequestError) -> Result<(), LinkError> {
-        // Older kernels, such as 6.1, look for the name of a new macvlan in the namespace of the
-        // request. They refuse `eth0` in a task if the host has an `eth0`.
+        // Older kernels, such as 6.1, check a new macvlan's name against the requesting namespace,
+        // and so reject `eth0` in a task if the host has an `eth0`.
         if let RequestError::Rejected {
             errno: Errno::EEXIST,
             ..
@@ -183,8 +183,8 @@ impl<'a> Steps<'a> {
             return Ok(encode::new_link(name, link, group).map(Message::NewLink));
         };
 
-        // With a number for its namespace, the macvlan is found again when it is not desired any
-        // more. Most namespaces have a number already, and then this request fails.
+        // Assign the namespace an nsid, so that we can still find the macvlan once it is no longer
+        // desired. The request fails harmlessly if there already is one.
         let assign_nsid = Message::NewNsId(encode::new_nsid(&macvlan.link.netns));
         let _ = self.netlink.request(&assign_nsid, 0);
 
@@ -270,7 +270,7 @@ impl<'a> Steps<'a> {
         })
     }
 
-    /// The name of a new link or of its veth peer that a link of another owner has.
+    /// The name of the new link or of its peer, if a foreign link already has it.
     fn taken_name(&self, name: &LinkName, link: &Link, group: LinkGroup) -> Option<LinkName> {
         let is_macvlan = matches!(link.kind, LinkKind::Macvlan(_));
         if !is_macvlan
@@ -289,7 +289,7 @@ impl<'a> Steps<'a> {
         Some(holder.name)
     }
 
-    /// The device of another name that has this VNI and port.
+    /// Finds the other device that already uses this VNI and port.
     fn vni_holder(&self, name: &LinkName, vxlan: &Vxlan) -> Option<LinkName> {
         for link in self.netlink.link_table().ok()?.links.into_values() {
             if let ObservedKind::Vxlan(other) = &link.kind
@@ -342,7 +342,7 @@ fn flags(change: &Change) -> u16 {
     }
 }
 
-/// Whether this error means that the change is applied already.
+/// Whether this error just means that the change has already been made.
 fn is_applied_already(change: &Change, errno: Errno) -> bool {
     match change {
         // EINVAL: the namespace was deleted.

@@ -10,7 +10,7 @@ pub(super) fn read<'a>(
     netns: &NetNs,
     names: impl ExactSizeIterator<Item = &'a String> + Send,
 ) -> io::Result<BTreeMap<String, String>> {
-    // Entering the namespace needs a new thread.
+    // Avoid spawning a thread to enter the namespace when there is nothing to read.
     if names.len() == 0 {
         return Ok(BTreeMap::new());
     }
@@ -45,7 +45,7 @@ pub(super) fn device(name: &str) -> Option<&str> {
     }
 }
 
-/// The file of a dotted or slashed name.
+/// Converts a sysctl name to its path, rejecting names that would escape `/proc/sys`.
 fn path(name: &str) -> io::Result<PathBuf> {
     let relative = if name.contains('/') {
         name.to_owned()

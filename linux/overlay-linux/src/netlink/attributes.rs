@@ -3,8 +3,8 @@
 
 /// A sequence of netlink attributes under construction.
 ///
-/// The length of an attribute has 16 bits. After a longer value [`Attributes::finish`] returns
-/// `None`.
+/// An attribute's length field is 16 bits. If any value overflows it, [`Attributes::finish`]
+/// returns `None`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Attributes {
     bytes: Vec<u8>,

@@ -44,7 +44,7 @@ pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>>
     })
 }
 
-/// Appends a request whose body is given in parts. `None`: it is longer than 4 GiB.
+/// Appends a request whose body is given in parts. Returns `None` if it exceeds 4 GiB.
 pub(crate) fn put_request(
     out: &mut Vec<u8>,
     kind: u16,
@@ -67,7 +67,7 @@ pub(crate) fn put_request(
     Some(())
 }
 
-/// What precedes the attributes in each netfilter message.
+/// The `nfgenmsg` header that precedes the attributes in every netfilter message.
 pub(crate) fn netfilter_header(family: u8, resource: u16) -> [u8; 4] {
     let [high, low] = resource.to_be_bytes();
     [family, 0, high, low]
@@ -76,7 +76,7 @@ pub(crate) fn netfilter_header(family: u8, resource: u16) -> [u8; 4] {
 /// An `NLMSG_ERROR`: the result of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct ErrorReply {
-    /// `None`: the request succeeded.
+    /// `None` if the request succeeded.
     pub(crate) errno: Option<Errno>,
     /// The kernel's own explanation, often empty.
     pub(crate) reason: String,

@@ -1,5 +1,4 @@
-//! Netlink: the sockets, messages and attributes by which the kernel's network configuration is
-//! read and changed.
+//! Netlink sockets, messages and attributes.
 //!
 //! This is the transport below [`link`](crate::link), [`nft`](crate::nft) and
 //! [`conntrack`](crate::conntrack).

@@ -28,7 +28,7 @@ pub(crate) enum RequestError {
         errno: Errno,
         reason: String,
     },
-    /// The objects changed while the kernel listed them: the list may lack some or have some twice.
+    /// The objects changed during the dump, so some may be missing or duplicated.
     Interrupted,
     Malformed,
 }
@@ -40,7 +40,7 @@ impl Socket {
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
 
-        // Without them errors are longer and have no explanation.
+        // Ask for errors that carry an explanation and do not echo the whole request.
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_ext_ack(true);
 
@@ -68,7 +68,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Requests a list and passes each message of it to `each`.
+    /// Runs a dump and passes every message to `each`.
     pub(crate) fn list(
         &mut self,
         kind: u16,
@@ -92,7 +92,8 @@ impl Socket {
         }
     }
 
-    /// Returns the error with which a list has ended, if any.
+    /// Sends a request and reads the whole reply. Returns the error code in a dump's `NLMSG_DONE`,
+    /// if any.
     fn exchange(
         &mut self,
         kind: u16,
@@ -110,7 +111,8 @@ impl Socket {
         loop {
             self.receive(&mut datagram, 0)?;
 
-            // Other sequence numbers belong to earlier requests that were not read to their end.
+            // Other sequence numbers are leftovers from requests whose replies were not read
+            // completely.
             for message in messages(&datagram).filter(|message| message.sequence == sequence) {
                 interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
                 match message.kind {
@@ -140,7 +142,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Replaces `datagram` by the next one. `false`: there is none, and `flags` has `MSG_DONTWAIT`.
+    /// Reads the next datagram into `datagram`. With `MSG_DONTWAIT`, returns `false` if none is
+    /// waiting.
     pub(crate) fn receive(&self, datagram: &mut Vec<u8>, flags: i32) -> io::Result<bool> {
         datagram.clear();
         datagram.reserve(MAX_DATAGRAM_LEN);
@@ -157,8 +160,7 @@ impl Socket {
         }
     }
 
-    /// Discards the rest of a reply that was not read to its end. The kernel rejects a list request
-    /// before that.
+    /// Drains an unfinished reply, because the kernel rejects a new dump while one is in progress.
     pub(crate) fn discard_replies(&self) -> io::Result<()> {
         let mut datagram = Vec::new();
         while self.receive(&mut datagram, libc::MSG_DONTWAIT)? {}
@@ -208,7 +210,7 @@ impl From<RequestError> for io::Error {
     }
 }
 
-/// The kernel's explanation as the end of an error message: empty, or with a colon in front.
+/// Formats the kernel's explanation, if there is one, as a suffix for an error message.
 pub(crate) fn explanation(reason: &str) -> String {
     if reason.is_empty() {
         String::new()
@@ -218,5 +220,5 @@ pub(crate) fn explanation(reason: &str) -> String {
 }
 
 const REPLY_TIMEOUT_SECONDS: i64 = 5;
-/// The kernel sends up to 32 KiB of a list at once.
+/// The kernel sends dumps in datagrams of up to 32 KiB.
 const MAX_DATAGRAM_LEN: usize = 64 * 1024;

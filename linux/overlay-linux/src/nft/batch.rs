@@ -1,17 +1,17 @@
-//! A plan: operations in the order in which the kernel gets them.
+//! A plan: the operations to send to the kernel, in order.
 
 use std::fmt;
 
 use super::program::{EncodedElement, Program};
 use super::ruleset::{BaseChain, Policy, Set, TableKey};
 
-/// The operations that change the observed state into the desired one. The kernel applies all
-/// changes of tables, chains, rules and sets, or none. Tables that were dormant or have lost their
-/// protection are activated afterwards.
+/// The operations that turn the observed state into the desired one. Changes to tables, chains,
+/// rules and sets are applied atomically. Tables that were dormant or have lost their protection
+/// are then activated in a second transaction.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub(super) ops: Vec<Op>,
-    /// The kernel's generation of rules that was observed.
+    /// The ruleset generation that the plan is based on.
     pub(super) generation: Option<u32>,
 }
 
@@ -26,9 +26,8 @@ impl Batch {
         &self.ops
     }
 
-    /// The operations of each transaction: the changes, then the activations. The kernel refuses a
-    /// transaction that changes the flags of a table and also adds, changes or deletes one of its
-    /// base chains.
+    /// Splits the batch into the changes and the activations, because the kernel rejects a
+    /// transaction that touches both a table's flags and one of its base chains.
     pub(super) fn transactions(&self) -> impl Iterator<Item = &[Op]> {
         self.ops
             .chunk_by(|one, next| is_activation(one) == is_activation(next))
@@ -57,8 +56,8 @@ pub(super) enum Action {
         owner: String,
         protected: bool,
     },
-    /// Clears the flag `dormant`, which excludes the table from packet processing. Protects a table
-    /// again whose socket was closed.
+    /// Clears the `dormant` flag, which disables a table, and takes over a protected table whose
+    /// owning socket was closed.
     ActivateTable {
         protected: bool,
     },

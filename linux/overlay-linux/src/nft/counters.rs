@@ -1,4 +1,4 @@
-//! Reads the counters of the elements of a set.
+//! Reads per-element set counters.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -48,7 +48,8 @@ impl Nft {
         })
     }
 
-    /// One of the two numbers of each element's counter.
+    /// Reads either the packet or the byte count of each element, as selected by the attribute
+    /// `number`.
     fn counters<K: Ord>(
         &mut self,
         table: &TableKey,

@@ -21,8 +21,8 @@ pub enum NftError {
     /// The desired state is invalid.
     #[error(transparent)]
     Plan(#[from] PlanError),
-    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network
-    /// namespace.
+    /// The kernel rejected an operation. `EPERM` means that the process lacks `CAP_NET_ADMIN` in
+    /// the namespace.
     #[error("{operation}: {errno:?} ({}){}", errno.desc(), explanation(reason))]
     Rejected {
         operation: String,
@@ -30,7 +30,7 @@ pub enum NftError {
         errno: Errno,
         reason: String,
     },
-    /// Other programs changed rules each time this one read or changed them.
+    /// The operation lost a race with another process that was changing the ruleset.
     #[error("{operation}: other programs keep changing the rules")]
     Busy { operation: String },
     /// The kernel's reply is malformed.

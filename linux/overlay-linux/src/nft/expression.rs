@@ -9,9 +9,9 @@ use super::value::Value;
 /// A value that the kernel computes for each packet.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Expression {
-    /// A constant; its type follows from where it is used.
+    /// A constant, whose type is inferred from where it is used.
     Value(Value),
-    /// A field of the packet or of what the kernel knows about it.
+    /// A packet field or packet metadata.
     Field(Field),
     /// A value of one component, and a mask: `value & mask`.
     Masked(Box<Self>, u32),
@@ -19,7 +19,7 @@ pub enum Expression {
     Network(Box<Self>, IpAddr),
     /// An address, combined with a constant of the same IP version: `value ^ constant`.
     Xor(Box<Self>, IpAddr),
-    /// Several components.
+    /// A concatenation of several values.
     Concat(Vec<Self>),
     /// The Jenkins hash of the input: `hash % modulus + offset`.
     Hash {
@@ -41,7 +41,7 @@ pub enum Expression {
         /// Added to the result.
         offset: u32,
     },
-    /// The value that a map has for the key. If there is none, the rule ends.
+    /// Looks up a key in a map. If it is missing, the rule does not match.
     Lookup {
         /// The key.
         key: Box<Self>,
@@ -51,19 +51,19 @@ pub enum Expression {
 }
 
 impl Expression {
-    /// The bits of this value that are set in the mask.
+    /// Computes `self & mask`.
     #[must_use]
     pub fn masked(self, mask: u32) -> Self {
         Self::Masked(Box::new(self), mask)
     }
 
-    /// The first address of the network with this netmask that contains this address.
+    /// Masks an address down to its network address.
     #[must_use]
     pub fn network(self, netmask: IpAddr) -> Self {
         Self::Network(Box::new(self), netmask)
     }
 
-    /// This address with the bits inverted that are set in `other`.
+    /// Computes `self ^ other` for an address.
     #[must_use]
     pub fn xor(self, other: IpAddr) -> Self {
         Self::Xor(Box::new(self), other)
@@ -74,7 +74,7 @@ impl Expression {
         Self::Concat(parts.into_iter().map(Into::into).collect())
     }
 
-    /// The value of this key in a map of the table.
+    /// Looks this key up in one of the table's named maps.
     #[must_use]
     pub fn lookup(self, map: impl Into<String>) -> Self {
         Self::Lookup {
@@ -83,7 +83,7 @@ impl Expression {
         }
     }
 
-    /// The value of this key in an anonymous map.
+    /// Looks this key up in an anonymous map.
     #[must_use]
     pub fn map<K: Into<Value>, V: Into<Value>>(
         self,

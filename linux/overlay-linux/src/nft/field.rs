@@ -2,7 +2,7 @@
 
 use super::value::Type;
 
-/// A field of a packet, or of what the kernel knows about the packet.
+/// A packet header field, or metadata such as the device, route or connection.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[expect(missing_docs, reason = "each is named after the header and field")]
 pub enum Field {
@@ -14,9 +14,11 @@ pub enum Field {
     IifGroup,
     /// The group of the outgoing device.
     OifGroup,
-    /// The driver of the incoming device, such as `vxlan`. The rule ends for hardware.
+    /// The link type of the incoming device, such as `vxlan`. The rule never matches for hardware
+    /// devices.
     IifKind,
-    /// The driver of the outgoing device, such as `bridge`. The rule ends for hardware.
+    /// The link type of the outgoing device, such as `bridge`. The rule never matches for hardware
+    /// devices.
     OifKind,
     /// The hardware type of the incoming device: 1 for Ethernet.
     IifType,
@@ -72,18 +74,19 @@ pub enum Field {
     /// The index of the incoming device if the route back to the packet's source uses it, else 0.
     /// This is a strict reverse path check, and works only at the prerouting hook.
     ReversePath,
-    /// 1 if the packet's socket has `IP_TRANSPARENT`, which needs `CAP_NET_ADMIN` or `CAP_NET_RAW`.
-    /// The rule ends if there is no socket. Needs `CONFIG_NFT_SOCKET`.
+    /// 1 if the packet's socket has `IP_TRANSPARENT`, which takes `CAP_NET_ADMIN` or `CAP_NET_RAW`
+    /// to set. The rule does not match if there is no socket. Requires `CONFIG_NFT_SOCKET`.
     SocketTransparent,
-    /// 1 if the socket that would get the packet is bound to all addresses, else 0. The rule ends
-    /// if there is no such socket. Needs `CONFIG_NFT_SOCKET`.
+    /// 1 if the socket that would receive the packet is bound to the wildcard address, otherwise 0.
+    /// The rule does not match if there is no such socket. Requires `CONFIG_NFT_SOCKET`.
     SocketWildcard,
     CtState,
     CtDirection,
     CtStatus,
     CtMark,
-    /// The transport protocol of the connection. Like the following fields, it is that of the first
-    /// packet before NAT, also in replies. The rule ends for packets without a connection.
+    /// The connection's transport protocol. This and the following fields come from the original
+    /// tuple (the first packet, before NAT), even for replies. The rule does not match untracked
+    /// packets.
     CtProtocol,
     CtIpSource,
     CtIpDestination,
@@ -196,9 +199,10 @@ pub enum WritableField {
     Priority,
     /// The mark of the packet's connection.
     CtMark,
-    /// For whom the frame is: 0 for this host, whatever its destination MAC address.
+    /// Who the frame is addressed to. Setting 0 makes this host accept it whatever its destination
+    /// MAC address.
     PacketType,
-    /// The maximum segment size in a SYN. A packet without this option ends the rule.
+    /// The MSS option of a SYN. The rule stops here for packets without that option.
     TcpSegmentSize,
 }
 

@@ -1,10 +1,10 @@
-//! Fingerprints of rules and set definitions. They are stored in the kernel, so that an observation
-//! shows what has changed.
+//! Fingerprints of rules and set definitions. They are stored in the kernel as user data, so that
+//! we can tell what has changed without decompiling anything.
 
 use super::ruleset::{Set, SetData};
 use super::value::Type;
 
-/// A 128-bit FNV-1a hash. It is the same in all runs and builds on machines of one byte order.
+/// A 128-bit FNV-1a hash, stable across runs and builds on machines with the same byte order.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Fingerprint(u128);
 
@@ -84,7 +84,7 @@ fn type_numbers(types: &[Type]) -> Vec<u8> {
         .collect()
 }
 
-/// Increase it when fingerprints cover something else than before.
+/// Bump this whenever the input to fingerprints changes.
 const FORMAT: u8 = 2;
 const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
 const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;

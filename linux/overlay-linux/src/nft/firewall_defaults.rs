@@ -1,4 +1,4 @@
-//! Finds the places where another program's firewall drops whatever none of its rules has accepted.
+//! Locates a foreign firewall's *default*: the point at which it drops whatever no rule has accepted.
 //!
 //! | firewall | its default for forwarded packets |
 //! |---|---|
@@ -46,12 +46,12 @@ pub(super) enum Effect {
     DropsByOutputDevice,
     /// Jumps or goes to this chain with every packet.
     Calls(String),
-    /// Anything else. This is a decision of the administrator.
+    /// Anything else, which we treat as a deliberate decision by the administrator.
     Decides,
 }
 
-/// The chains in which a default applies, each with the handle of the rule that begins it. `None`
-/// stands for the end of the chain.
+/// The chains that end in a default, each with the handle of the default's first rule, or `None`
+/// for the end of the chain.
 pub(super) type Defaults<'t> = BTreeMap<&'t str, Option<u64>>;
 
 impl ForeignTable {
@@ -74,8 +74,8 @@ impl ForeignTable {
         rules.filter(|rule| !rule.is_ours())
     }
 
-    /// The effect of a rule, including that of the chain that it calls. `None` if it has none, as
-    /// with a call of an empty chain.
+    /// A rule's effect, following any jump. Returns `None` if it does nothing, such as jumping to
+    /// an empty chain.
     fn resolve(&self, effect: &Effect, depth: usize) -> Option<Effect> {
         let Effect::Calls(chain) = effect else {
             return Some(effect.clone());
@@ -97,7 +97,7 @@ impl ForeignTable {
     }
 }
 
-/// A walk through the chains that every forwarded packet reaches unless a rule decides before.
+/// Walks the chains that every forwarded packet passes through unless an earlier rule decides its fate.
 struct Search<'t> {
     table: &'t ForeignTable,
     /// firewalld 2 ends the rules of each pair of zones with a rejection, which is their default.
@@ -108,13 +108,14 @@ struct Search<'t> {
 
 impl<'t> Search<'t> {
     fn visit(&mut self, chain: &'t str, has_drop_policy: bool) {
-        // Even a rule without conditions in DOCKER-USER was written with containers in mind.
+        // Respect everything in DOCKER-USER: even an unconditional rule there was written with
+        // containers in mind.
         if chain == DOCKER_USER || !self.visited.insert(chain) {
             return;
         }
 
-        // Programs often append rules after the final rejection, where no packet reaches them. But a
-        // drop that was inserted in front of all other rules is meant to stop everything.
+        // Ignore the unreachable rules that tools often append after the final rejection. A drop at
+        // the very top is different: it is meant to stop everything, and is not a default.
         let mut rules: Vec<&ForeignRule> = self.table.rules(chain).collect();
         let last = rules.iter().enumerate().position(|(index, rule)| {
             rule.effect == Effect::Rejects || (rule.effect == Effect::Drops && index > 0)
@@ -174,7 +175,8 @@ impl Effect {
             let kind = find_str(instruction, NFTA_EXPR_NAME).unwrap_or_default();
             let data = find(instruction, NFTA_EXPR_DATA).unwrap_or_default();
 
-            // Matches and targets of iptables have their name in the same attribute.
+            // For iptables extensions, use the extension's name. Matches and targets keep it in the
+            // same attribute.
             let name = match kind.as_str() {
                 "match" | "target" => find_str(data, NFTA_MATCH_NAME).unwrap_or_default(),
                 _ => kind,

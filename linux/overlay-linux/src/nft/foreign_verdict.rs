@@ -6,14 +6,14 @@ use crate::netlink::{find, find_str, find_u32};
 #[derive(Clone, Debug)]
 pub(crate) enum Verdict {
     Accept,
-    /// Also a rejection.
+    /// Includes rejections.
     Drop,
     Return,
     Jump(String),
     Goto(String),
 }
 
-/// `None` for a value, and if the next rule follows.
+/// Decodes a verdict. Returns `None` for plain data and for `continue`.
 pub(crate) fn verdict(data: &[u8]) -> Option<Verdict> {
     let verdict = find(data, NFTA_DATA_VERDICT)?;
     let chain = find_str(verdict, NFTA_VERDICT_CHAIN);

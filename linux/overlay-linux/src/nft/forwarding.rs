@@ -1,4 +1,4 @@
-//! Rules in the forward chains of other owners.
+//! Inserts accept rules into the forward chains of the host's firewall.
 //!
 //! A packet that one chain accepts can still be dropped by another chain at the same hook, so a
 //! table of our own cannot get packets past a firewall that drops forwarded traffic by default, as
@@ -31,8 +31,8 @@ impl Nft {
     /// including their copies in a firewall that was saved and restored.
     ///
     /// # Errors
-    /// Those of [`Nft::reconcile`], after all other tables were changed. Tables that belong to a
-    /// running process (`flags owner`) cannot be changed.
+    /// As for [`Nft::reconcile`], but one failing table does not prevent changes to the others.
+    /// Tables held by a running process (`flags owner`) cannot be changed.
     pub fn accept_forwarding(&mut self, devices: &[&str]) -> Result<Report, NftError> {
         let mut report = Report::default();
         let mut is_unchanged = true;
@@ -41,8 +41,7 @@ impl Nft {
             let mut generation = Some(self.generation()?);
             is_unchanged &= generation == self.known_generation;
 
-            // One transaction for each table: the kernel discards all of it if the table cannot be
-            // changed.
+            // Use one transaction per table, so that an unchangeable table does not abort the rest.
             let mut errors = Vec::new();
             for ops in self.plan_forwarding(devices)?.into_values() {
                 let batch = Batch { ops, generation };
@@ -55,8 +54,8 @@ impl Nft {
                 generation = self.known_generation;
             }
 
-            // Our own tables were not read: an earlier change by another program may have affected
-            // them.
+            // We have not read our own tables, so if someone else changed the ruleset before this
+            // call, they must stay marked as unverified.
             self.known_generation = if is_unchanged { generation } else { None };
 
             let is_busy = errors
@@ -142,7 +141,7 @@ impl Nft {
     }
 }
 
-/// The table of a chain or rule. Both name it in the same attribute.
+/// The table that a chain or rule belongs to. Both use the same attribute number for it.
 fn table_key(family: u8, attributes: &[u8]) -> Option<TableKey> {
     Some(TableKey {
         family: Family::from_number(family)?,

@@ -43,8 +43,7 @@ impl Report {
     }
 }
 
-/// The nf_tables of one network namespace. It belongs to the namespace in which it was opened,
-/// wherever it is used.
+/// A handle to nf_tables in the network namespace in which it was opened, usable from any thread.
 ///
 /// Calls block for microseconds to milliseconds. They need `CAP_NET_ADMIN` in the namespace.
 ///
@@ -66,7 +65,7 @@ pub struct Nft {
     socket: Socket,
     owner: String,
     protect: bool,
-    /// The generation after the last call that changed rules or found them as desired.
+    /// The ruleset generation at which our tables were last known to be correct.
     pub(super) known_generation: Option<u32>,
 }
 
@@ -92,7 +91,7 @@ impl Nft {
     /// Opens another namespace, as owner `overlay`.
     ///
     /// # Errors
-    /// Those of [`Nft::open`] and [`NetNs::run`].
+    /// See [`Nft::open`] and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> Result<Self, NftError> {
         netns
             .run(Self::open)
@@ -106,20 +105,20 @@ impl Nft {
         self
     }
 
-    /// Protects new tables as long as this value exists: other programs cannot change them, and
-    /// `nft flush ruleset` skips them. Afterwards the tables stay, and the next `Nft` can change
-    /// them. Has no effect before Linux 6.9.
+    /// Protects new tables for as long as this handle exists: other processes cannot change them,
+    /// and `nft flush ruleset` skips them. The tables outlive the handle and can be taken over by
+    /// the next one. Has no effect before Linux 6.9.
     #[must_use]
     pub const fn with_protection(mut self) -> Self {
         self.protect = true;
         self
     }
 
-    /// Observes the tables, plans the difference to the desired ones and applies it. Starts again
-    /// if another program changes rules meanwhile.
+    /// Brings this owner's tables to the desired state, retrying if another process changes the
+    /// ruleset concurrently.
     ///
     /// # Errors
-    /// [`NftError::Plan`] if `desired` is invalid; those of [`observe`](Self::observe) and
+    /// [`NftError::Plan`] if `desired` is invalid. See also [`observe`](Self::observe) and
     /// [`apply`](Self::apply).
     pub fn reconcile(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
         for _ in 0..MAX_ATTEMPTS {
@@ -142,16 +141,15 @@ impl Nft {
         })
     }
 
-    /// Changes chains and elements of sets without reading the tables: the cost depends only on the
-    /// arguments.
+    /// Changes chains and set elements without reading the tables, so that the cost depends only on
+    /// the size of the arguments.
     ///
-    /// Both rulesets contain only the elements and chains that may differ. Those of `from` are in
-    /// the kernel, as an earlier call has left them. No table or set is created or deleted.
+    /// The two rulesets need only contain the elements and chains that may differ, and `from` must
+    /// match what a previous call left in the kernel. Tables and sets are never created or deleted.
     ///
     /// # Errors
-    /// [`NftError::Busy`] if any program has changed rules since the last call: then use
-    /// [`reconcile`](Self::reconcile), which repairs them. Otherwise those of
-    /// [`apply`](Self::apply).
+    /// [`NftError::Busy`] if anyone else has changed the ruleset since the last call, in which case
+    /// you should fall back to [`reconcile`](Self::reconcile). See also [`apply`](Self::apply).
     pub fn update(&mut self, from: &Ruleset, to: &Ruleset) -> Result<Report, NftError> {
         let batch = Batch {
             ops: plan_update(from, to)?,
@@ -168,10 +166,10 @@ impl Nft {
         Ok(Report::of(&batch))
     }
 
-    /// Whether no other program has changed rules since the last successful call of this value.
+    /// Whether the ruleset is untouched since this handle last changed or verified it.
     ///
     /// # Errors
-    /// [`NftError::Rejected`], [`NftError::Io`].
+    /// Fails if the ruleset generation cannot be read.
     pub fn is_unchanged(&mut self) -> Result<bool, NftError> {
         let present = self.generation()?;
         Ok(self.known_generation == Some(present))
@@ -180,7 +178,7 @@ impl Nft {
     /// Deletes all tables of this owner.
     ///
     /// # Errors
-    /// Those of [`reconcile`](Self::reconcile).
+    /// See [`reconcile`](Self::reconcile).
     pub fn clear(&mut self) -> Result<Report, NftError> {
         self.reconcile(&Ruleset::default())
     }
@@ -188,17 +186,18 @@ impl Nft {
     /// Reads the tables of this owner, and the names of the others.
     ///
     /// # Errors
-    /// [`NftError::Busy`] if other programs keep changing rules; [`NftError::Rejected`].
+    /// [`NftError::Busy`] if the ruleset keeps changing, or [`NftError::Rejected`] if the kernel
+    /// rejects a dump.
     pub fn observe(&mut self) -> Result<Observed, NftError> {
         for _ in 0..MAX_ATTEMPTS {
             let generation = self.generation()?;
-            // The lists are consistent only if no transaction happened between them.
+            // The dumps are consistent only if no transaction was committed between them.
             match self.tables() {
                 Ok(mut observed) if self.generation()? == generation => {
                     observed.generation = Some(generation);
                     return Ok(observed);
                 }
-                // ENOENT: a set was deleted between two lists.
+                // `ENOENT` means that a set was deleted between two dumps.
                 Ok(_)
                 | Err(
                     NftError::Busy { .. }
@@ -216,13 +215,13 @@ impl Nft {
         })
     }
 
-    /// Applies a plan: all its changes, or none.
+    /// Applies a plan atomically.
     ///
     /// # Errors
-    /// [`NftError::Busy`] if rules were changed since the observation; [`NftError::Rejected`] names
-    /// the first operation that the kernel rejected.
+    /// [`NftError::Busy`] if the ruleset has changed since it was observed, or
+    /// [`NftError::Rejected`] with the first operation that the kernel rejected.
     pub fn apply(&mut self, batch: &Batch) -> Result<(), NftError> {
-        // After a failure it is unknown what the kernel has.
+        // Reset this first, so that a failure leaves the kernel's state marked as unknown.
         self.known_generation = None;
 
         let mut generation = batch.generation;
@@ -240,6 +239,8 @@ impl Nft {
     /// Applies operations as one transaction, if the rules still have this generation.
     fn commit(&mut self, ops: &[Op], generation: Option<u32>) -> Result<(), NftError> {
         let transaction = self.transaction(ops, generation)?;
+
+        // A transaction has to be sent as a single datagram.
         self.socket
             .set_send_buffer(transaction.bytes.len() + SEND_BUFFER_OVERHEAD)
             .map_err(|error| NftError::new(APPLY, error))?;
@@ -255,14 +256,15 @@ impl Nft {
         Ok(())
     }
 
-    /// Reads all replies to a transaction, and returns its first error. `ops` has the operation of
-    /// each sequence number.
+    /// Reads all replies to a transaction and returns the first error. `ops` maps sequence numbers
+    /// to operations.
     fn read_result(&self, ops: &BTreeMap<u32, &Op>) -> Result<(), NftError> {
         let mut is_acknowledged = false;
         let mut first_error = None;
         let mut datagram = Vec::new();
 
-        // The kernel processes the transaction during `send`: all replies are there now.
+        // The kernel processes the transaction synchronously in `send`, so every reply is already
+        // queued.
         while self
             .socket
             .receive(&mut datagram, MSG_DONTWAIT)
@@ -342,7 +344,7 @@ impl Nft {
         Ok(Transaction { bytes, ops })
     }
 
-    /// The number of the current ruleset; every transaction of any program increases it.
+    /// Reads the ruleset generation, which every transaction in the namespace increments.
     pub(super) fn generation(&mut self) -> Result<u32, NftError> {
         let operation = "read the generation of nf_tables";
         let kind = (SUBSYSTEM << 8) | NFT_MSG_GETGEN;
@@ -458,7 +460,7 @@ struct Transaction<'b> {
     ops: BTreeMap<u32, &'b Op>,
 }
 
-/// Appends a message to a transaction. `None`: it is too long.
+/// Appends a message to a transaction. Returns `None` if it is too long.
 fn append(bytes: &mut Vec<u8>, request: &Request, sequence: u32) -> Option<()> {
     let kind = (SUBSYSTEM << 8) | request.kind;
     let header = netfilter_header(request.family, 0);
@@ -484,9 +486,9 @@ fn rejection(op: Option<&Op>, errno: Errno, reason: String) -> NftError {
 
 const OPEN: &str = "open nf_tables";
 const DEFAULT_OWNER: &str = "overlay";
-/// The operation in errors of a transaction.
+/// How errors describe a transaction as a whole.
 const APPLY: &str = "change nf_tables";
-/// How often a call starts again because other programs change rules meanwhile.
+/// How many times to try when racing with other changes to the ruleset.
 pub(super) const MAX_ATTEMPTS: usize = 8;
 /// Room for the errors of a large transaction.
 const RECEIVE_BUFFER_LEN: usize = 4 << 20;

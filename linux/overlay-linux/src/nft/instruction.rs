@@ -203,8 +203,8 @@ pub(super) fn number_generator(dest: u32, random: bool, range: NumberRange) -> I
     })
 }
 
-/// Looks up a key in a set of the table. `dest` is the register for the data; `None`: only whether
-/// there is the key counts.
+/// Looks up a key in a named set and stores its data in `dest`. Without `dest`, this is a
+/// membership test.
 pub(super) fn lookup(set: &str, source: u32, dest: Option<u32>, negate: bool) -> Instruction {
     plain("lookup", |a| {
         a.put_str(NFTA_LOOKUP_SET, set);
@@ -247,7 +247,7 @@ fn put_lookup_operands(a: &mut Attributes, source: u32, dest: Option<u32>, negat
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NatRegisters {
     pub(super) addr: u32,
-    /// The last address of a network. The host part of the packet's address stays.
+    /// The last address of the target network, for a netmap translation that preserves the host part.
     pub(super) last_addr: Option<u32>,
     pub(super) port: Option<u32>,
 }

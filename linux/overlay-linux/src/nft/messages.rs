@@ -18,7 +18,7 @@ use crate::netlink::Attributes;
 /// A message of a transaction.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    /// Without the number of the subsystem.
+    /// The message type, without the subsystem byte.
     pub(super) kind: u16,
     pub(super) flags: u16,
     pub(super) family: u8,
@@ -26,8 +26,7 @@ pub(super) struct Request {
 }
 
 impl Op {
-    /// The messages of this operation. `set_id` is the number of the last set that the batch
-    /// creates; it is increased.
+    /// Encodes this operation. `set_id` is the batch's counter for numbering new sets.
     pub(super) fn requests(&self, set_id: &mut u32) -> Vec<Request> {
         match &self.action {
             Action::AddTable { owner, protected } => {
@@ -256,8 +255,8 @@ impl Op {
         )
     }
 
-    /// Splits the elements into several messages: the list is one attribute, whose length has 16
-    /// bits.
+    /// Spreads the elements over several messages, because the list is a single attribute with a
+    /// 16-bit length.
     fn element_requests(
         &self,
         kind: u16,
@@ -393,8 +392,8 @@ fn type_number(types: &[Type]) -> u32 {
 
     let mut number = 0;
     for ty in types {
-        // For `nft` an integer has no length, and it crashes if one is a component. A mark has the
-        // same length and byte order.
+        // `nft` treats integers as having no fixed length and crashes on one in a concatenation, so
+        // declare it as a mark, which has the same size and byte order.
         let listed = if is_concatenation && *ty == Type::Integer {
             Type::Mark
         } else {
@@ -417,8 +416,8 @@ fn set_tags(key: &[Type], data: &SetData) -> Vec<u8> {
     tags
 }
 
-/// The types of each end if the data are a range of addresses with a port. `nft` can list NAT to a
-/// range only in this form.
+/// If the data is an address range with a port, returns the types of one bound. `nft` can only list
+/// NAT to a range when it is declared this way.
 fn interval_of(types: &[Type]) -> Option<&[Type]> {
     match types {
         [Type::Ipv4, Type::Port, Type::Ipv4, Type::Port]
@@ -427,7 +426,7 @@ fn interval_of(types: &[Type]) -> Option<&[Type]> {
     }
 }
 
-/// The byte order of a value in the numbers of `nft`: 1 is that of the host, 2 that of the network.
+/// The byte order as `nft` encodes it: 1 for host order, 2 for network order.
 fn byte_order(types: &[Type]) -> u32 {
     match types {
         [ty] if ty.is_host_order() => 1,

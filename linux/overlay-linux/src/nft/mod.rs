@@ -1,15 +1,15 @@
-//! nf_tables: tables, chains, rules and sets as desired state. Changes are atomic transactions; the
-//! `nft` program is not needed.
+//! Declarative nf_tables configuration. Tables, chains, rules and sets are changed in atomic
+//! transactions over netlink, without the `nft` binary.
 //!
 //! ```text
 //!   Ruleset (desired) ──┬─▶ plan ─▶ Batch ─▶ Nft::apply ─▶ kernel: all operations, or none and the rejected one
 //!   Nft::observe ───────┘
 //! ```
 //!
-//! [`plan()`] is a pure function; [`Nft::reconcile`] is all three steps.
+//! [`Nft::reconcile`] runs all three steps, of which [`plan()`] is a pure function.
 //!
-//! Each table names its owner in the kernel, and each set and rule has a fingerprint there. So a
-//! restarted process finds its tables again, and tables of other owners are not changed.
+//! Every table is tagged in the kernel with its owner, and every set and rule with a fingerprint.
+//! This lets a restarted process pick up its own tables while leaving everyone else's alone.
 //!
 //! | here | in the language of `nft` |
 //! |---|---|
@@ -23,7 +23,8 @@
 //! | `.when(Field::VxlanVni, 4097_u32)` | `udp … @th,96,24 4097` |
 //! | `Statement::TransparentProxy(socket)` | `tproxy to socket` |
 //!
-//! No statement writes packet bytes: Linux 6.18.44 and later reject that in user namespaces.
+//! There is no statement for rewriting raw packet bytes, because Linux 6.18.44 and later reject
+//! that in user namespaces.
 
 mod batch;
 mod compile;

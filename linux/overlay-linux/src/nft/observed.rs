@@ -22,7 +22,7 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// No tables, observed for this owner.
+    /// Creates an observation with no tables.
     pub fn empty(owner: impl Into<String>) -> Self {
         Self {
             owner: owner.into(),
@@ -126,7 +126,7 @@ impl Observed {
         );
     }
 
-    /// The named sets except for tallies. The elements of each are listed by a request of their own.
+    /// The named sets whose elements need to be dumped, which excludes tallies.
     pub(super) fn named_sets(&self) -> Vec<(TableKey, String)> {
         let mut sets = Vec::new();
         for (key, table) in &self.tables {
@@ -202,7 +202,7 @@ pub(super) struct ObservedRule {
 #[derive(Clone, Debug)]
 pub(super) struct ObservedSet {
     pub(super) fingerprint: Option<Fingerprint>,
-    /// Its elements are not read, so they never count as differences.
+    /// Whether the kernel fills this set itself. Its elements are then neither read nor compared.
     pub(super) is_tally: bool,
     pub(super) elements: BTreeMap<Vec<u8>, EncodedData>,
 }

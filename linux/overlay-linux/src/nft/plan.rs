@@ -1,5 +1,5 @@
-//! The planner: the operations from the observed to the desired state, in an order that the kernel
-//! accepts.
+//! Computes the operations that turn the observed state into the desired one, in an order that the
+//! kernel accepts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use super::ruleset::{
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum PlanError {
-    /// A table of that name exists and has another owner.
+    /// A table with this name already exists and belongs to someone else.
     #[error("table {table} exists and has another owner")]
     Foreign { table: TableKey },
     /// A rule is invalid.
@@ -41,11 +41,10 @@ pub enum PlanError {
     Name { name: String },
 }
 
-/// The operations from the observed to the desired state; none if they are equal.
+/// Computes the operations that turn the observed state into the desired one.
 ///
-/// Unchanged rules are not touched and keep their counters. Of a changed chain only the rules
-/// between the first and the last difference are replaced. Elements of sets are added and deleted
-/// one by one.
+/// Unchanged rules are left alone and keep their counters. In a changed chain, only the rules from
+/// the first difference to the last are replaced. Set elements are added and deleted individually.
 ///
 /// # Errors
 /// [`PlanError`] if the desired state is invalid.
@@ -97,11 +96,10 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
     })
 }
 
-/// The operations that change the elements of existing sets and the chains of existing tables,
-/// without an observation of the tables.
+/// Plans changes to set elements and chains in existing tables, without observing them.
 ///
-/// Both rulesets contain only the elements and chains that may differ: those of `from` are in the
-/// kernel, those of `to` shall be.
+/// The rulesets contain only what may differ: `from` is what the kernel has, and `to` what it
+/// should have.
 pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanError> {
     let mut stages = Stages::default();
 
@@ -182,7 +180,7 @@ struct Stages {
     create: Vec<Op>,
     add_elements: Vec<Op>,
     add_rules: Vec<Op>,
-    /// Last, so that no packet meets the outdated rules of a dormant table.
+    /// Comes last, so that no packet hits a dormant table's outdated rules.
     activate: Vec<Op>,
 }
 
@@ -297,8 +295,7 @@ impl TablePlan<'_> {
         Ok(())
     }
 
-    /// Returns whether an existing set is replaced, so that all rules that use it have to be
-    /// replaced, too.
+    /// Plans one set. Returns whether it is recreated, in which case the rules that use it must be too.
     fn plan_set(&mut self, name: &str, set: &Set) -> Result<bool, CompileError> {
         check_set(name, set)?;
         for data in set.elements.values() {
@@ -312,7 +309,7 @@ impl TablePlan<'_> {
         let unchanged = current
             .is_some_and(|current| current.fingerprint == Some(Fingerprint::of_definition(set)));
 
-        // The kernel cannot change the definition of a set, so a changed one is created again.
+        // A set's definition is immutable, so changing it means recreating the set.
         if let Some(current) = current
             && unchanged
         {
@@ -453,7 +450,7 @@ impl TablePlan<'_> {
         mut programs: Vec<Program>,
         replaced_sets: &BTreeSet<String>,
     ) {
-        // The rules that stay at the beginning and at the end. They must not overlap.
+        // Find the common prefix and suffix, making sure that they do not overlap.
         let shorter = programs.len().min(current.rules.len());
         let head = programs
             .iter()
@@ -530,7 +527,7 @@ impl TablePlan<'_> {
     }
 }
 
-/// Whether a rule can stay: it is the desired one, and its sets stay.
+/// Whether a rule can be kept, because it is unchanged and none of its sets is being recreated.
 fn is_current(program: &Program, rule: &ObservedRule, replaced_sets: &BTreeSet<String>) -> bool {
     rule.fingerprint == Some(program.fingerprint) && program.named_sets.is_disjoint(replaced_sets)
 }
@@ -555,8 +552,7 @@ fn difference(
     keys
 }
 
-/// Whether the chain can stay. The kernel cannot change the type, the hook, the priority or the
-/// device of a chain.
+/// Whether the existing chain can be kept. A chain's type, hook, priority and device are immutable.
 fn same_hook(
     family: Family,
     desired: Option<&BaseChain>,

@@ -1,5 +1,4 @@
-//! Maps that distribute the connections of ports among destinations. The chains are the same for
-//! all ports.
+//! Load-balances connections by destination port, using maps so that all ports share the same chains.
 //!
 //! ```text
 //!   ports   protocol . port          → goto CHAINS-N     N: number of slots of this port
@@ -15,11 +14,12 @@ use super::rule::{NatTarget, Rule, Statement, Verdict, VerdictMapRef};
 use super::ruleset::{Chain, ElementData, Set, Table};
 use super::value::{Type, Value};
 
-/// DNAT for new connections by their protocol and port, for rules of your own.
+/// A building block for your own rules that DNATs new connections according to their protocol and port.
 ///
-/// A hash of the client selects a slot of the port's table. The caller decides which destination is
-/// in which slot; `overlay-lb` computes such tables. When ports and destinations come and go, only
-/// elements of maps change, and the time for a connection does not depend on their number.
+/// Each port has a table of slots, and a hash of the client selects one. You decide which
+/// destination goes in which slot; `overlay-lb` can compute such tables. Adding or removing ports
+/// and destinations only changes map elements, and the per-connection cost does not depend on how
+/// many there are.
 ///
 /// ```
 /// use std::net::SocketAddr;
@@ -59,20 +59,21 @@ pub struct PortBalancer<'a> {
 
 /// What is hashed to select a slot.
 ///
-/// There is no round robin: ports share the chains, so a client that alternates between two ports
-/// would always get the same destinations.
+/// Round robin is not offered because ports share their chains, and would share the counter too. A
+/// client that alternated between two ports would always reach the same destinations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum SlotHash {
-    /// The client's address and port. Up to 32 slots get equal shares; the shares of more differ by at
-    /// most 1/16.
+    /// The client's address and port. With up to 32 slots the shares are equal; with more, they
+    /// differ by at most 1/16.
     ClientSocket,
     /// The client's address, so that all of its connections use one slot.
     ClientAddress,
 }
 
 impl PortBalancer<'_> {
-    /// Adds the empty maps and the chains. Ports with [`SlotHash::ClientSocket`] can then have up to
-    /// 262,144 slots, and those with [`SlotHash::ClientAddress`] one of the `by_address` numbers.
+    /// Adds the chains and the empty maps. Ports that use [`SlotHash::ClientSocket`] can then have
+    /// up to 262,144 slots, while for [`SlotHash::ClientAddress`] the slot count must be one of
+    /// `by_address`.
     pub fn add_chains(&self, table: &mut Table, by_address: impl IntoIterator<Item = usize>) {
         self.add_maps(table);
 
@@ -97,12 +98,12 @@ impl PortBalancer<'_> {
         }
     }
 
-    /// Adds the elements of a port, and the maps if the table does not have them. So a table with
-    /// only the changed ports can be passed to [`Nft::update`](super::Nft::update).
+    /// Adds a port's elements. The maps are created if missing, so that you can build a table of
+    /// only the changed ports for [`Nft::update`](super::Nft::update).
     ///
-    /// `protocol` is the number in the IP header, such as 6 for TCP. `slots` has the destination of
-    /// each slot. The kernel refuses the port unless [`add_chains`](Self::add_chains) has provided for
-    /// this hash and number of slots. Without slots, the port has no DNAT.
+    /// `protocol` is the IP protocol number, such as 6 for TCP, and `slots` holds each slot's
+    /// destination. The kernel rejects the port unless [`add_chains`](Self::add_chains) created a
+    /// chain for this hash and slot count. A port without slots is not DNATed.
     pub fn add_port(
         &self,
         table: &mut Table,
@@ -199,5 +200,5 @@ impl PortBalancer<'_> {
 /// Each number of slots up to this one has its own chain.
 const MAX_EXACT_SLOTS: usize = 32;
 const MAX_SLOTS: usize = 1 << 18;
-/// How often a connection is hashed into a table with empty slots.
+/// How many times a connection is hashed in search of a filled slot.
 const ATTEMPTS: u32 = 4;

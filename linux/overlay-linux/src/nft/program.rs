@@ -1,4 +1,4 @@
-//! A rule in the form that the kernel executes, and the errors of compiling a rule into it.
+//! Compiled rules and compilation errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,16 +22,16 @@ pub enum CompileError {
         found: Vec<Type>,
         expected: Vec<Type>,
     },
-    /// The type of a constant does not follow from where it is used.
+    /// A constant's type cannot be inferred from its context.
     #[error("the type of {value} is unknown")]
     Untyped { value: Value },
-    /// Packets of this table never have this field.
+    /// The field does not exist in this table's family.
     #[error("{field} does not exist in a table of family {family}")]
     Family { field: String, family: Family },
     /// The table has no set of that name.
     #[error("the table has no set {set:?}")]
     NoSet { set: String },
-    /// The set cannot be used like this.
+    /// The set is of the wrong kind for this use.
     #[error("set {set:?} is not {expected}")]
     SetKind { set: String, expected: &'static str },
     /// The table has no chain of that name.

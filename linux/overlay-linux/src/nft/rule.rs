@@ -9,9 +9,9 @@ use super::expression::Expression;
 use super::field::{Field, WritableField};
 use super::value::{Type, Value};
 
-/// A list of statements. The first match that fails ends the rule.
+/// A list of statements, evaluated in order until a match fails.
 ///
-/// Checks for the protocol of a field are added: `TcpDestination` matches only TCP packets.
+/// Protocol checks are implicit, so `TcpDestination` matches only TCP packets.
 ///
 /// ```
 /// use overlay_linux::nft::{Field, Rule, WritableField};
@@ -27,7 +27,7 @@ use super::value::{Type, Value};
 pub struct Rule {
     /// The statements in order.
     pub statements: Vec<Statement>,
-    /// A text for `nft list`; at most 127 bytes.
+    /// A comment of up to 127 bytes, shown by `nft list`.
     pub comment: Option<String>,
 }
 
@@ -44,7 +44,7 @@ impl Rule {
         self
     }
 
-    /// Continues if the field has this value.
+    /// Matches if the field equals `value`.
     #[must_use]
     pub fn when(self, left: impl Into<Expression>, value: impl Into<Value>) -> Self {
         self.then(Statement::Match {
@@ -54,7 +54,7 @@ impl Rule {
         })
     }
 
-    /// Continues if the field has another value.
+    /// Matches if the field does not equal `value`.
     #[must_use]
     pub fn unless(self, left: impl Into<Expression>, value: impl Into<Value>) -> Self {
         self.then(Statement::Match {
@@ -64,13 +64,13 @@ impl Rule {
         })
     }
 
-    /// Continues if at least one of these bits is set: `ct state new`.
+    /// Matches if at least one of these bits is set, as in `ct state new`.
     #[must_use]
     pub fn when_any_bit(self, field: Field, bits: u32) -> Self {
         self.unless(Expression::from(field).masked(bits), 0_u32)
     }
 
-    /// Continues if the field has one of these values.
+    /// Matches if the field equals one of `values`.
     #[must_use]
     pub fn when_in<V: Into<Value>>(
         self,
@@ -85,7 +85,7 @@ impl Rule {
         })
     }
 
-    /// Continues if a set of the table contains the field's value.
+    /// Matches if the field's value is in the named set.
     #[must_use]
     pub fn when_in_set(self, left: impl Into<Expression>, set: impl Into<String>) -> Self {
         self.then(Statement::In {
@@ -95,7 +95,7 @@ impl Rule {
         })
     }
 
-    /// Continues if a set of the table does not contain the field's value.
+    /// Matches if the field's value is not in the named set.
     #[must_use]
     pub fn unless_in_set(self, left: impl Into<Expression>, set: impl Into<String>) -> Self {
         self.then(Statement::In {
@@ -105,7 +105,7 @@ impl Rule {
         })
     }
 
-    /// Continues if the field's value is in a range, both ends included.
+    /// Matches if the field's value is in an inclusive range.
     #[must_use]
     pub fn when_between(
         self,
@@ -121,13 +121,13 @@ impl Rule {
         })
     }
 
-    /// Continues if an address is in this network.
+    /// Matches if the address is in `network`.
     #[must_use]
     pub fn when_in_network(self, address: Field, network: IpNet) -> Self {
         self.when_between(address, network.network(), network.broadcast())
     }
 
-    /// Continues if an address is outside of this network.
+    /// Matches if the address is outside `network`.
     #[must_use]
     pub fn unless_in_network(self, address: Field, network: IpNet) -> Self {
         self.then(Statement::Between {
@@ -153,7 +153,7 @@ impl Rule {
         self.then(Statement::Verdict(verdict))
     }
 
-    /// Calls a chain; after its last rule the next rule follows.
+    /// Jumps to a chain, resuming at the next rule when that chain returns.
     #[must_use]
     pub fn jump(self, chain: impl Into<String>) -> Self {
         self.verdict(Verdict::Jump(chain.into()))
@@ -176,7 +176,7 @@ impl Rule {
 /// One statement of a rule.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Statement {
-    /// Continues if the comparison holds.
+    /// Matches if the comparison holds.
     Match {
         /// The expression.
         left: Expression,
@@ -185,28 +185,27 @@ pub enum Statement {
         /// The constant.
         right: Value,
     },
-    /// Continues if the value is in a range, both ends included.
+    /// Matches if the value is in an inclusive range.
     Between {
-        /// The expression; it has one component.
+        /// The expression, which must not be a concatenation.
         left: Expression,
         /// The lowest value.
         from: Value,
         /// The highest value.
         to: Value,
-        /// Continues if the value is *not* in the range.
+        /// Inverts the match.
         negate: bool,
     },
-    /// Continues if a set contains the key.
+    /// Matches if a set contains the key.
     In {
         /// The key.
         left: Expression,
         /// The set.
         set: SetRef,
-        /// Continues if the set does *not* contain the key.
+        /// Inverts the match.
         negate: bool,
     },
-    /// Writes a field. If the value is looked up in a map that does not have the key, the rule
-    /// ends.
+    /// Writes a field. If the value comes from a map lookup that misses, the rule stops here.
     Set {
         /// The field.
         target: WritableField,
@@ -215,7 +214,7 @@ pub enum Statement {
     },
     /// Ends the rule with a verdict.
     Verdict(Verdict),
-    /// Ends the rule with the verdict that a map has for the key. Continues if there is none.
+    /// Applies the verdict that a map holds for the key, or moves on to the next rule if there is none.
     VerdictMap {
         /// The key.
         key: Expression,
@@ -230,7 +229,7 @@ pub enum Statement {
     Masquerade,
     /// DNAT to this host.
     Redirect {
-        /// The new port; `None`: the port stays.
+        /// The new port, or `None` to keep the original.
         port: Option<u16>,
     },
     /// Excludes the packet from conntrack.
@@ -239,8 +238,8 @@ pub enum Statement {
     Reject(Reject),
     /// Counts packets and bytes.
     Counter,
-    /// Counts the packet in the element of a [tally](super::Set::tally), which is added if it is
-    /// missing. If the set is full, the rule ends.
+    /// Counts the packet under `key` in a [tally](super::Set::tally), adding the element if
+    /// necessary. If the set is full, the rule stops here.
     Tally {
         /// The key of the element.
         key: Expression,
@@ -252,17 +251,16 @@ pub enum Statement {
     Forward {
         /// The device's index.
         device: Expression,
-        /// The neighbour's address. The rule ends for packets of the other IP version.
+        /// The neighbour's address. Packets of the other IP version do not match.
         neighbour: Expression,
     },
-    /// Sends the frame through the device with this index, and changes nothing in it (family
-    /// netdev).
+    /// Sends the frame unmodified through the device with this index (netdev family only).
     Transmit(Expression),
     /// Sends a copy of the frame through the device with this index, and continues (family netdev).
     Duplicate(Expression),
-    /// Delivers the packet to a local socket that listens at this address, whatever the packet's
-    /// destination (hook prerouting). The socket needs `IP_TRANSPARENT`. If there is no such
-    /// socket, the rule ends.
+    /// Delivers the packet to the local socket bound to this address, regardless of its destination
+    /// (prerouting hook only). The socket needs `IP_TRANSPARENT`. If there is no such socket, the
+    /// rule stops here.
     TransparentProxy(SocketAddr),
 }
 
@@ -308,9 +306,9 @@ pub enum Verdict {
     Accept,
     /// The packet is dropped.
     Drop,
-    /// The calling chain continues.
+    /// Returns to the calling chain.
     Return,
-    /// The next rule follows.
+    /// Moves on to the next rule.
     Continue,
     /// Calls a chain.
     Jump(String),
@@ -329,7 +327,7 @@ pub struct NatTarget {
 }
 
 impl NatTarget {
-    /// An address; the port stays.
+    /// Translates the address and keeps the port.
     pub fn address(addr: impl Into<IpAddr>) -> Self {
         let addr = addr.into();
         Self {

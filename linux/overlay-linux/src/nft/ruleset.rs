@@ -9,7 +9,7 @@ use super::value::{Type, Value};
 
 /// The desired tables of one owner in one network namespace.
 ///
-/// [`plan`](super::plan()) deletes the owner's other tables.
+/// [`plan`](super::plan()) deletes any of the owner's tables that are not listed.
 ///
 /// ```
 /// use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, TableKey, Verdict};
@@ -30,7 +30,7 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
-    /// The table of that key. If it does not exist, an empty one is created.
+    /// Returns the table with this key, creating an empty one if necessary.
     pub fn table(&mut self, key: TableKey) -> &mut Table {
         self.tables.entry(key).or_default()
     }
@@ -157,7 +157,7 @@ impl Table {
 /// A list of rules, evaluated in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Chain {
-    /// The hook from which the kernel calls the chain; `None`: only other chains call it.
+    /// The hook that the chain is attached to, or `None` for a regular chain.
     pub base: Option<BaseChain>,
     /// The rules.
     pub rules: Vec<Rule>,
@@ -195,7 +195,7 @@ pub struct BaseChain {
     /// The order among the chains of one hook, lowest first: raw is -300, mangle -150, dstnat -100,
     /// filter 0.
     pub priority: i32,
-    /// The verdict on packets for which no rule has one.
+    /// The default verdict, for packets that no rule decides.
     pub policy: Policy,
 }
 
@@ -301,7 +301,7 @@ impl Hook {
     }
 }
 
-/// The verdict of a base chain on packets for which no rule has one.
+/// A base chain's default verdict.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Policy {
     /// The packet is accepted.
@@ -326,11 +326,11 @@ pub struct Set {
     pub key: Vec<Type>,
     /// The type of the data.
     pub data: SetData,
-    /// The maximum number of elements; `None`: no limit.
+    /// The maximum number of elements, if limited.
     pub size: Option<u32>,
-    /// Whether each element counts the packets that rules find it for.
+    /// Whether each element counts the packets that match it.
     pub has_counters: bool,
-    /// If it is set, rules add the elements, and each expires after this time without a packet.
+    /// If set, elements are added by rules and expire after this long without a packet.
     pub timeout: Option<Duration>,
     /// The desired elements.
     pub elements: BTreeMap<Value, ElementData>,
@@ -407,11 +407,11 @@ impl Set {
 /// The type of the data that a set has for each key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum SetData {
-    /// None: it is a set.
+    /// No data: a plain set.
     Nothing,
-    /// A value of these components: it is a map.
+    /// Values with these components: a map.
     Values(Vec<Type>),
-    /// A verdict: it is a verdict map.
+    /// Verdicts: a verdict map.
     Verdicts,
 }
 

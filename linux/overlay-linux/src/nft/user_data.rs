@@ -1,7 +1,7 @@
 //! The tags that we store in the user data of tables, sets and rules.
 //!
-//! User data is a list of types, lengths and values. `nft` stores comments there, and skips types
-//! that it does not know.
+//! User data is a type-length-value list. `nft` keeps its comments there and skips types that it
+//! does not recognize.
 
 /// Appends a tag. Values longer than 255 bytes are truncated.
 pub(super) fn put_tag(out: &mut Vec<u8>, kind: u8, value: &[u8]) {

@@ -41,7 +41,7 @@ pub enum Type {
     NfProtocol,
     /// The hardware type of a device: 1 for Ethernet.
     HardwareType,
-    /// For whom a frame is: 0 for this host, 3 for another one.
+    /// Who a frame is addressed to: 0 for this host, 3 for another.
     PacketType,
     /// The size of a TCP segment or UDP datagram.
     SegmentSize,
@@ -81,7 +81,7 @@ impl Type {
         }
     }
 
-    /// Whether a register holds it in the byte order of the host.
+    /// Whether values of this type are held in host byte order.
     pub(super) const fn is_host_order(self) -> bool {
         match self {
             Self::Mark
@@ -110,7 +110,7 @@ impl Type {
         }
     }
 
-    /// The number of the type in the `nft` program. The kernel only stores it.
+    /// The id that the `nft` tool uses for this type. The kernel treats it as opaque.
     pub(super) const fn number(self) -> u32 {
         match self {
             Self::NfProtocol => 2,
@@ -221,7 +221,8 @@ impl Value {
             (Self::Name(name), Type::DeviceName)
                 if name.len() < ty.byte_len() && !name.is_empty() =>
             {
-                // The kernel compares as many bytes as the constant has.
+                // The kernel compares only as many bytes as the constant has, so omitting the
+                // padding gives a prefix match.
                 if let Some(prefix) = name.strip_suffix('*') {
                     return Some(prefix.as_bytes().to_vec());
                 }

@@ -7,10 +7,10 @@
 //!   refused    virtual IP
 //! ```
 //!
-//! For round robin, the chain `rewrite` takes the next slot until one has a server. So no rule
-//! depends on the number of servers, except for the number of slots: 8, or the next power of two.
-//! Each virtual IP has its own counter. With a shared one, a client that uses two services in turn
-//! would reach only half of their servers.
+//! For round robin, the `rewrite` chain advances through the slots until it finds a server. The
+//! rules therefore depend only on the number of slots (a power of two, at least 8), not on the
+//! number of servers. Each VIP has its own counter, because with a shared one a client that
+//! alternates between two services would reach only half of their servers.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -23,7 +23,7 @@ use super::value::{Type, Value};
 /// The servers of a virtual IP, and how a new connection selects one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum VipServers {
-    /// They get connections in turn.
+    /// The servers take turns.
     RoundRobin(Vec<IpAddr>),
     /// The server of each slot. A hash of the client's address selects the slot, and is the same in
     /// all namespaces. `overlay-lb` computes such tables.
@@ -37,18 +37,19 @@ impl From<Vec<IpAddr>> for VipServers {
 }
 
 impl Ruleset {
-    /// Rules for the network namespace of clients: new connections to a virtual IP go to one of its
-    /// [servers](VipServers), or are refused if it has none. A plain list means round robin.
+    /// Builds the rules for a client's network namespace that send each new connection to a virtual
+    /// IP to one of its [servers](VipServers), or refuse it if there are none. A plain list means
+    /// round robin.
     ///
-    /// DNAT happens where the client is, so the servers see the client's address. `name` is that of
-    /// the tables. Servers of the other IP version are ignored. The rules overwrite the conntrack
-    /// mark of these connections.
+    /// Because DNAT happens on the client's side, servers see the client's real address. The tables
+    /// are called `name`. Servers of the wrong IP version are ignored, and the rules overwrite the
+    /// conntrack mark of the connections that they handle.
     ///
-    /// Existing connections keep their server. A UDP client that goes on sending keeps a removed
-    /// one until its [conntrack entry](crate::conntrack) is deleted.
+    /// Existing connections keep their server. A UDP client that keeps sending stays with a removed
+    /// server until its [conntrack entry](crate::conntrack) is deleted.
     ///
-    /// The time for a connection does not depend on the number of virtual IPs. To change some of
-    /// them, see [`virtual_ip_entries`](Self::virtual_ip_entries).
+    /// The per-connection cost does not depend on the number of virtual IPs. For incremental
+    /// changes, see [`virtual_ip_entries`](Self::virtual_ip_entries).
     ///
     /// ```no_run
     /// use std::{collections::BTreeMap, net::IpAddr};
@@ -160,7 +161,7 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
     table.chain(counter_name, counter);
 
     for (index, server) in servers.iter().enumerate() {
-        // Evenly distributed, so that fewer than `MIN_SLOTS` empty ones follow each other.
+        // Spread the servers evenly, so that any `MIN_SLOTS` consecutive slots contain at least one.
         let slot = u32::try_from(index * slots / servers.len()).unwrap_or(u32::MAX);
         let key = Value::concat([Value::from(vip), slot.into()]);
         insert(table, "servers", key, ElementData::Value((*server).into()));
@@ -192,14 +193,15 @@ fn add_base_chains(table: &mut Table, destination: Field) {
     });
     let try_slot = dnat_to_slot(destination, Field::CtMark.into());
 
-    // A lookup of an empty slot ends its rule, so the next pair of rules tries the next slot.
+    // nf_tables has no loops, so unroll the search. An empty slot fails the lookup and falls
+    // through to the next pair of rules.
     let mut rewrite = Chain::base(BaseChain::nat(Hook::Output, -100));
     for _ in 0..MIN_SLOTS {
         rewrite.rules.extend([next_slot.clone(), try_slot.clone()]);
     }
 
-    // Connections on other processors may have taken all slots with servers. If there is a server,
-    // the first slot has one.
+    // Connections on other CPUs advance the same counter, so every attempt can miss. Fall back to
+    // slot 0, which is filled whenever there is a server.
     rewrite.rules.push(dnat_to_slot(destination, 0_u32.into()));
     table.chain("rewrite", rewrite);
 
@@ -227,5 +229,5 @@ fn insert(table: &mut Table, set: &str, key: Value, data: ElementData) {
 
 /// Any constant would do.
 const HASH_SEED: u32 = 0x5eed;
-/// The least number of slots of a virtual IP, and the number of slots that a connection tries.
+/// The minimum number of slots per virtual IP, and the number that a connection tries.
 const MIN_SLOTS: usize = 8;

@@ -1,12 +1,11 @@
-//! When the thread polls its sockets again at once, and when it sleeps.
+//! Adaptive busy polling.
 
 use std::time::{Duration, Instant};
 
-/// Decides between polling and sleeping. Polling without result backs off exponentially: the thread
-/// then sleeps at once after the next 2, 4, … 64 pieces of work.
+/// Decides whether to poll or sleep after handling a packet. Fruitless polling backs off
+/// exponentially: the thread goes straight to sleep after each of the next 2, 4, … 64 batches.
 ///
-/// How soon the next work comes depends on the last one: a local program answers sooner than
-/// another node. So both have their own history.
+/// Each direction has its own history, because a local process responds sooner than a remote node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BusyPoll {
     duration: Duration,
@@ -21,17 +20,17 @@ pub(super) struct BusyPoll {
 /// Where work came from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum WorkSource {
-    /// Frames of local tasks.
+    /// Frames from local tasks.
     Frames,
-    /// Messages of other nodes.
+    /// Messages from other nodes.
     Messages,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct History {
-    /// The number of consecutive periods of polling without result.
+    /// The number of consecutive polling periods that found nothing.
     misses: u32,
-    /// Polling is skipped until there was work so many times.
+    /// How many more batches to handle before polling again.
     skipped: u32,
 }
 
@@ -58,7 +57,7 @@ impl BusyPoll {
             return true;
         }
 
-        // The period of polling has ended without work: back off.
+        // The polling period expired without finding work, so back off.
         if self.polled {
             self.polled = false;
             let history = self.history();
@@ -82,7 +81,7 @@ impl BusyPoll {
         self.polled = false;
     }
 
-    /// What happened after work of the same source as the last one.
+    /// The history for the source of the most recent work.
     const fn history(&mut self) -> &mut History {
         match self.last_source {
             WorkSource::Frames => &mut self.after_frames,

@@ -104,5 +104,5 @@ impl CommandSender {
     }
 }
 
-/// If so many commands are queued, the sender of the next one waits.
+/// Senders block once this many commands are queued.
 const MAX_QUEUED_COMMANDS: usize = 64;

@@ -16,65 +16,67 @@ use overlay_core::seal::Session;
 /// ```
 #[derive(Clone, Debug)]
 pub struct UserPlaneConfig {
-    /// The address that receives datagrams, and the source address of sent ones. `0.0.0.0:4789`.
+    /// The address to listen on, which is also the source address of outgoing datagrams. Defaults
+    /// to `0.0.0.0:4789`.
     ///
-    /// `[::]` is for both IP versions. Encrypted networks need a specific address, because it is
-    /// part of their keys.
+    /// `[::]` covers both IP versions. Encrypted networks need a specific address, because it is an
+    /// input to key derivation.
     pub local: SocketAddr,
-    /// Whether the sockets have `IP_TRANSPARENT`. An nf_tables rule can then redirect datagrams for
-    /// other ports to them (`tproxy`), and tell what they send from the datagrams of unprivileged
-    /// processes. False; needs `CAP_NET_ADMIN`.
+    /// Whether to set `IP_TRANSPARENT` on the sockets, which requires `CAP_NET_ADMIN`. This lets
+    /// nf_tables rules redirect datagrams from other ports to them (`tproxy`) and distinguish their
+    /// traffic from an unprivileged process's. Defaults to `false`.
     pub transparent: bool,
-    /// The UDP port of the other nodes. 4789.
+    /// The UDP port that other nodes listen on. Defaults to 4789.
     pub remote_port: u16,
-    /// The number of source ports. Each inner flow uses one, so that routers and network cards can
-    /// balance by it. 4; at least 1.
+    /// How many source ports to spread inner flows over, so that routers and network cards can
+    /// balance them. Defaults to 4, with a minimum of 1.
     pub source_ports: usize,
-    /// Which checksums are verified. [`VerifiedChecksum::Outer`].
+    /// Which checksums to verify. Defaults to [`VerifiedChecksum::Outer`].
     ///
     /// `Outer`: the kernel verifies the checksum of the outer datagram, and a socket filter drops
     /// datagrams without one. `Inner`: this thread verifies the checksums of the inner TCP and UDP
     /// packets, for peers that send datagrams without an outer checksum.
     pub verify: VerifiedChecksum,
-    /// The session of this node in encrypted networks. It must be newer than all earlier ones of
-    /// this node. By default it is made of the current time and a random number.
+    /// This node's nonce session for encrypted networks, which must be newer than any it has used
+    /// before. The default is derived from the current time and a random number.
     pub session: Session,
-    /// How long the thread polls its sockets after it had work, before it sleeps. 100 µs; 0: not at
-    /// all.
+    /// How long to busy-poll after handling a packet before going to sleep. Defaults to 100 µs;
+    /// zero disables polling.
     ///
-    /// This saves the time for waking up if answers arrive soon. While they do not, the thread
-    /// polls more and more rarely. With [`Priority::RealTime`] it never polls.
+    /// Polling avoids the wake-up latency when a response follows quickly, and backs off when none
+    /// does. It is always disabled with [`Priority::RealTime`].
     pub busy_poll: Duration,
     /// The scheduling priority of the thread.
     pub priority: Priority,
-    /// The processor that the thread is bound to; `None`: any.
+    /// The CPU to pin the thread to, if any.
     pub processor: Option<usize>,
-    /// The maximum number of frames that one call reads from a port, each into a buffer of 64 KiB.
-    /// 32; from 1 to 1024.
+    /// How many frames to read from a port at a time, from 1 to 1024. Each needs a 64 KiB buffer.
+    /// Defaults to 32.
     pub frame_batch: usize,
-    /// The same while the frames are large: small batches stay in the processor's cache. 8.
+    /// The batch size to use while frames are large, so that a batch still fits in the CPU cache.
+    /// Defaults to 8.
     pub large_frame_batch: usize,
-    /// The maximum number of messages that one call reads from the underlay, each into a buffer of
-    /// 64 KiB. 16; from 1 to 1024.
+    /// How many messages to read from the underlay at a time, from 1 to 1024. Each needs a 64 KiB
+    /// buffer. Defaults to 16.
     pub message_batch: usize,
-    /// The send and receive buffers of the underlay's sockets, in bytes. 8 MiB; without privilege
-    /// the kernel's limits apply.
+    /// The send and receive buffer size of the underlay sockets in bytes. Defaults to 8 MiB,
+    /// subject to the kernel's limits for unprivileged processes.
     pub socket_buffer: usize,
 }
 
-/// The scheduling priority of the data plane's thread. If it is not permitted, the thread runs
-/// without it; [`UserPlaneStats::scheduling_error`](super::UserPlaneStats::scheduling_error) tells
-/// the reason.
+/// The scheduling priority of the data plane's thread. If it cannot be set, the thread runs anyway
+/// and reports why in
+/// [`UserPlaneStats::scheduling_error`](super::UserPlaneStats::scheduling_error).
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Priority {
-    /// That of the thread that starts the data plane.
+    /// The priority of the thread that starts the data plane.
     #[default]
     Inherited,
     /// A nice value from -20, the highest priority, to 19. Values below 0 need `CAP_SYS_NICE` in
     /// the initial user namespace.
     Nice(i8),
-    /// `SCHED_RR` with a priority from 1 to 99: before all threads that are not real-time. Needs
+    /// `SCHED_RR` with a priority from 1 to 99, which preempts all normal threads. Requires
     /// `CAP_SYS_NICE`.
     RealTime(u8),
 }
@@ -105,14 +107,14 @@ fn new_session() -> Session {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
 
-    // Each `RandomState` has random keys.
+    // `RandomState` is randomly keyed, which makes it a source of random bits.
     let [a, b, c, d, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
     Session::at(since_1970, u32::from_ne_bytes([a, b, c, d]))
 }
 
-/// The greatest `gso_max_size` of a task's interface with which a super-frame fits into one UDP
-/// message, in bytes.
+/// The largest `gso_max_size` for a task's interface at which a super-frame still fits in one UDP
+/// message.
 ///
-/// Each of its packets gets outer headers and, in an encrypted network, a tag: 44 packets for an
-/// underlay with an MTU of 1500.
+/// This leaves room for outer headers and an authentication tag on every segment, of which there
+/// are 44 with an underlay MTU of 1500.
 pub const GSO_MAX_SIZE: u32 = 61_000;

@@ -50,14 +50,14 @@ impl Tap {
         })
     }
 
-    /// Whether the kernel passes super-frames of UDP (Linux 6.2 and later).
+    /// Whether the kernel supports UDP segmentation offload on this device (Linux 6.2 and later).
     #[must_use]
     pub const fn has_udp_segmentation(&self) -> bool {
         self.udp_segmentation
     }
 }
 
-/// For reading and writing single frames, each after a `virtio_net_hdr` of 10 bytes.
+/// Frames read from or written to the descriptor are prefixed with a 10-byte `virtio_net_hdr`.
 impl AsFd for Tap {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
@@ -110,7 +110,7 @@ impl PacketSocket {
     }
 }
 
-/// For reading and writing single frames, each after a `virtio_net_hdr` of 10 bytes.
+/// Frames read from or written to the descriptor are prefixed with a 10-byte `virtio_net_hdr`.
 impl AsFd for PacketSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use overlay_core::seal::{KeyError, SessionError};
 use overlay_core::{NetworkError, PortId};
 
-/// Why a call of a [`UserPlane`](super::UserPlane) failed. Nothing was changed.
+/// Why a [`UserPlane`](super::UserPlane) call failed. The failed call has no effect.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum UserPlaneError {
-    /// The receiving socket could not be opened. `EADDRINUSE`: a VXLAN device or another data plane
-    /// uses the port.
+    /// The receiving socket could not be opened. `EADDRINUSE` usually means that a VXLAN device or
+    /// another data plane has the port.
     #[error("cannot receive tunnel packets at {local}: {source}")]
     Listen {
         local: SocketAddr,
@@ -40,7 +40,7 @@ pub enum UserPlaneError {
     /// The device of a port cannot be opened or polled.
     #[error("cannot attach port {port}: {source}")]
     Attach { port: PortId, source: io::Error },
-    /// The thread has ended.
+    /// The forwarding thread has exited.
     #[error("the data plane has stopped")]
     Stopped,
 }

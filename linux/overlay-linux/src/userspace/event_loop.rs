@@ -1,4 +1,4 @@
-//! The thread of the data plane: waits for frames, datagrams and commands.
+//! The forwarding thread's event loop, which waits for frames, datagrams and commands.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(super) struct EventLoop {
     underlay: Underlay,
     commands: CommandReceiver,
     epoll: Epoll,
-    /// Whether packets wait in their sockets.
+    /// While paused, packets are left to queue up in their sockets.
     is_paused: bool,
     vtep: Vtep,
     seal: Seal,
@@ -53,7 +53,7 @@ pub(super) struct EventLoop {
     stats: UserPlaneStats,
     /// Ports that have coalesced packets.
     unflushed_ports: Vec<PortId>,
-    /// Buffers for the receivers of one frame.
+    /// Scratch space for the destinations of one frame.
     receiving_ports: Vec<PortId>,
     receiving_vteps: Vec<IpAddr>,
 }
@@ -67,7 +67,7 @@ enum Source {
 }
 
 impl EventLoop {
-    /// Creates the epoll instance in the calling thread, which can return the error.
+    /// Creates the epoll instance. This runs before the thread starts, so that errors reach the caller.
     pub(super) fn epoll(underlay: &Underlay, commands: &CommandReceiver) -> io::Result<Epoll> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         epoll.add(&*commands.wakeup, Source::Commands.event())?;
@@ -103,7 +103,7 @@ impl EventLoop {
         }
     }
 
-    /// Forwards from the command `Resume` until the command `Stop`.
+    /// Waits for `Resume`, then forwards packets until `Stop`.
     pub(super) fn run(mut self) {
         self.stats.scheduling_error = self.set_scheduling().err();
 
@@ -133,7 +133,7 @@ impl EventLoop {
             let ready = match self.epoll.wait(&mut events, timeout) {
                 Ok(ready) => ready,
                 Err(Errno::EINTR) => 0,
-                // The epoll instance itself is broken: no event could be received any more.
+                // The epoll instance itself is broken, so there is no way to continue.
                 Err(_) => return,
             };
 
@@ -167,7 +167,7 @@ impl EventLoop {
                     return;
                 }
 
-                // A single packet is probably a request, whose answer follows soon.
+                // A lone packet is probably a request, with a response soon to follow.
                 let count = self.receive(now, source);
                 if count == 1 && ready == 1 {
                     expected = self.answer_to(source);
@@ -178,8 +178,8 @@ impl EventLoop {
         }
     }
 
-    /// After a single packet, reads from where its answer is expected, which saves the call of
-    /// epoll. Returns what is expected next.
+    /// Polls the source that a response is expected from directly, saving an epoll call. Returns
+    /// the next expected source.
     fn poll_for_answers(
         &mut self,
         mut expected: Source,
@@ -231,7 +231,7 @@ impl EventLoop {
         }
     }
 
-    /// Where the answer to the packet that was just received from this source probably comes from.
+    /// Guesses where the response to the packet just received from `source` will come from.
     fn answer_to(&self, source: Source) -> Option<Source> {
         match source {
             Source::Commands => None,
@@ -240,7 +240,7 @@ impl EventLoop {
         }
     }
 
-    /// A polling real-time thread would keep the processor from all other threads.
+    /// A real-time thread never busy-polls, because it would starve every other thread on its CPU.
     const fn busy_poll_duration(&self) -> Duration {
         match self.config.priority {
             Priority::RealTime(_) => Duration::ZERO,
@@ -271,7 +271,8 @@ impl EventLoop {
         };
 
         let duration = deadline.saturating_duration_since(now());
-        // Epoll rounds down to milliseconds, and would return before the deadline.
+        // Add a millisecond because the timeout is rounded down, which would wake us before the
+        // deadline.
         EpollTimeout::try_from(duration + Duration::from_millis(1)).unwrap_or(EpollTimeout::MAX)
     }
 
@@ -280,7 +281,7 @@ impl EventLoop {
         // Reset the eventfd first: a command that is queued after this wakes the thread again.
         let _ = self.commands.wakeup.read();
 
-        // `reply.send` fails if the caller does not wait any more.
+        // `reply.send` fails only if the caller has stopped waiting.
         while let Ok(command) = self.commands.commands.try_recv() {
             match command {
                 Command::SetNetwork {
@@ -349,8 +350,8 @@ impl EventLoop {
 
     /// Detaches ports whose devices were deleted.
     ///
-    /// The kernel reports only that an interface is down. As long as one is, this checks regularly
-    /// whether it was deleted.
+    /// The kernel only tells a packet socket that its interface is down, so we keep checking such
+    /// interfaces to find out whether they were deleted.
     fn check_ports(&mut self, now: Instant) {
         let due = self.next_check.is_some_and(|time| time <= now);
         if !self.ports_need_check.take() && !due {
@@ -419,11 +420,10 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Data of epoll events. Ports have 32-bit numbers.
+/// Epoll tokens, chosen above the 32-bit range of port ids.
 const COMMANDS: u64 = u64::MAX;
 const UNDERLAY: u64 = u64::MAX - 1;
-/// The number of reads from the expected source between two calls of epoll, which serves the other
-/// sources.
+/// Limits direct reads between epoll calls, so that other sources are not starved.
 const MAX_DIRECT_READS: usize = 4;
 /// The maximum number of events that one call returns.
 const MAX_EVENTS: usize = 64;

@@ -9,17 +9,17 @@
 //!   task's eth0 ◀─veth─ AF_PACKET ┘                Vtep::handle_opened ◀─ Seal::open
 //! ```
 //!
-//! Super-frames of up to 64 KiB are forwarded as the task's kernel made them. They are segmented
-//! just before the UDP socket, by the kernel, and coalesced after it, so that most work is done
-//! once for dozens of packets. The wire format is that of the kernel's VXLAN devices ([RFC 7348]),
-//! so one network can use both. An encrypted network needs this data plane on all nodes.
+//! Tasks hand over GSO packets (*super-frames*) of up to 64 KiB. These are segmented only on their
+//! way into the UDP socket and are coalesced again on receipt, so most of the work is done once for
+//! dozens of packets. The wire format is standard VXLAN ([RFC 7348]), so a network can mix this
+//! data plane with kernel devices, unless it is encrypted.
 //!
-//! A packet socket needs no `/dev/net/tun` and works in a user namespace. The network stack of its
-//! namespace sees the packets, too: give this end of the veth pair no address, disable IPv6 on it
-//! and set `arp_ignore` to 8.
+//! A packet socket needs no `/dev/net/tun` and works in a user namespace. Because the namespace's
+//! own network stack sees the same packets, leave this end of the veth pair without an address,
+//! disable IPv6 on it and set `arp_ignore` to 8.
 //!
-//! Set `gso_max_size` of the task's interface to [`GSO_MAX_SIZE`]: then one system call sends a
-//! complete super-frame. On a veth pair, use [`PacketSocket::with_big_tcp`].
+//! For best throughput, set `gso_max_size` on the task's interface to [`GSO_MAX_SIZE`], so that one
+//! system call can send a whole super-frame, and use [`PacketSocket::with_big_tcp`] on veth pairs.
 //!
 //! [RFC 7348]: https://www.rfc-editor.org/rfc/rfc7348
 

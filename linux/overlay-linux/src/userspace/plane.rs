@@ -18,9 +18,9 @@ use crate::keeper::SocketKeeper;
 /// A running user-space data plane: a thread that forwards frames between the tasks of this node
 /// and other nodes.
 ///
-/// It belongs to the network namespace of the thread that started it, and stops when it is dropped.
-/// Calls may come from any thread. They wait until the current batch of frames is forwarded, which
-/// takes microseconds.
+/// The data plane runs in the network namespace of the thread that started it, and stops on drop.
+/// Its methods can be called from any thread, and block for the few microseconds it takes to finish
+/// the current batch.
 ///
 /// ```no_run
 /// use overlay_core::{Location, MacAddr, Network, PortId, Vni};
@@ -52,22 +52,22 @@ impl UserPlane {
     /// Opens the sockets in the calling thread's network namespace and starts the thread.
     ///
     /// # Errors
-    /// [`UserPlaneError::Listen`], [`UserPlaneError::Send`], [`UserPlaneError::Start`].
+    /// Fails if a socket cannot be opened or the thread cannot be started.
     pub fn start(config: UserPlaneConfig) -> Result<Self, UserPlaneError> {
         let plane = Self::start_paused(config, SocketKeeper::default())?;
         plane.resume();
         Ok(plane)
     }
 
-    /// Starts a data plane that continues with the sockets of the last one, and reads no packet
-    /// before [`resume`](Self::resume). So the packets that have arrived during a restart are
-    /// forwarded when their networks, keys and ports are set again.
+    /// Starts a data plane that takes over the previous one's sockets but does not read from them
+    /// until [`resume`](Self::resume). This gives you time to restore networks, keys and ports, so
+    /// that the packets queued during a restart can be forwarded.
     ///
-    /// `keeper` gets the receiving socket, and those that
+    /// `keeper` holds the receiving socket and any sockets that
     /// [`UserPlaneNetworks`](super::UserPlaneNetworks) opens.
     ///
     /// # Errors
-    /// Those of [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub fn start_paused(
         config: UserPlaneConfig,
         keeper: SocketKeeper,
@@ -93,7 +93,7 @@ impl UserPlane {
         })
     }
 
-    /// Begins to forward packets, if it has not yet.
+    /// Starts forwarding packets. Does nothing if the data plane is not paused.
     pub fn resume(&self) {
         let _ = self.commands.send(Command::Resume); // fails if the thread has stopped
     }
@@ -101,7 +101,7 @@ impl UserPlane {
     /// Adds or replaces a network.
     ///
     /// # Errors
-    /// [`UserPlaneError::Network`] if the network is invalid; [`UserPlaneError::Stopped`].
+    /// Fails if the network is invalid or the data plane has stopped.
     pub fn set_network(&self, vni: Vni, network: Network) -> Result<(), UserPlaneError> {
         let network = Box::new(network);
         self.commands.request(|reply| Command::SetNetwork {
@@ -121,7 +121,7 @@ impl UserPlane {
     /// Replaces the keys of an encrypted network: `active` encrypts, all of `keys` decrypt.
     ///
     /// # Errors
-    /// [`UserPlaneError::Keys`] if `active` is not one of them; [`UserPlaneError::Stopped`].
+    /// Fails if `active` is not in `keys` or the data plane has stopped.
     pub fn set_keys(
         &self,
         vni: Vni,
@@ -141,19 +141,18 @@ impl UserPlane {
     /// [`Seal::set_session`](overlay_core::seal::Seal::set_session).
     ///
     /// # Errors
-    /// [`UserPlaneError::Session`] if it is not newer than the current one;
-    /// [`UserPlaneError::Stopped`].
+    /// Fails if `session` is not newer than the current one or the data plane has stopped.
     pub fn set_session(&self, session: Session) -> Result<(), UserPlaneError> {
         self.commands
             .request(|reply| Command::SetSession { session, reply })??;
         Ok(())
     }
 
-    /// Sets the source address with which this node's datagrams arrive, for the keys of encrypted
-    /// networks. It differs from [`UserPlaneConfig::local`] behind NAT.
+    /// Sets this node's source address as its peers see it, which is an input to key derivation.
+    /// Behind NAT it differs from [`UserPlaneConfig::local`].
     ///
     /// # Errors
-    /// [`UserPlaneError::Stopped`].
+    /// Fails if the data plane has stopped.
     pub fn set_sender(&self, addr: IpAddr) -> Result<(), UserPlaneError> {
         self.commands
             .request(|reply| Command::SetSender { addr, reply })
@@ -162,8 +161,7 @@ impl UserPlane {
     /// Connects a port to a device, and closes its previous one.
     ///
     /// # Errors
-    /// [`UserPlaneError::Attach`] if the kernel cannot poll the device;
-    /// [`UserPlaneError::Stopped`].
+    /// Fails if the device cannot be polled or the data plane has stopped.
     pub fn attach(&self, port: PortId, device: PortDevice) -> Result<(), UserPlaneError> {
         let attached = self.commands.request(|reply| Command::Attach {
             port,
@@ -179,12 +177,12 @@ impl UserPlane {
         let _ = self.commands.send(Command::Detach { port });
     }
 
-    /// Stops the thread and waits for its end, as dropping does.
+    /// Stops the thread and waits for it to exit. Equivalent to dropping the data plane.
     pub fn shutdown(self) {
         drop(self);
     }
 
-    /// The counters since the start. All are 0 if the thread has stopped.
+    /// Returns the cumulative counters, or all zeros if the thread has stopped.
     #[must_use]
     pub fn stats(&self) -> UserPlaneStats {
         self.commands
@@ -195,11 +193,11 @@ impl UserPlane {
 }
 
 impl Drop for UserPlane {
-    /// Stops the thread and waits for its end.
+    /// Stops the thread and waits for it to exit.
     fn drop(&mut self) {
         let _ = self.commands.send(Command::Stop);
         if let Some(thread) = self.thread.take() {
-            // If it has panicked, it has printed the reason.
+            // A panic in the thread has already been printed.
             let _ = thread.join();
         }
     }

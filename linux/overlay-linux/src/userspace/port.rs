@@ -20,14 +20,13 @@ use super::sys::{self, ReceiveBatch};
 /// The device of a port, and the packets that are being coalesced for it.
 pub(super) struct Port {
     fd: OwnedFd,
-    /// The interface of a packet socket; `None`: a TAP device.
+    /// The interface that a packet socket is bound to, or `None` for a TAP device.
     interface_index: Option<u32>,
     coalescer: Coalescer,
     verify: VerifiedChecksum,
-    /// Whether the kernel accepts super-frames of UDP (Linux 6.2 and later).
+    /// Whether the kernel accepts UDP super-frames (Linux 6.2 and later).
     coalesces_udp: bool,
-    /// The number of frames until TCP packets may be longer than 64 KiB again; `None`: they never
-    /// may.
+    /// How many more frames to send before trying BIG TCP again, or `None` if it is unsupported.
     big_tcp_pause: Option<u32>,
     /// Whether all frames of the last batch were large.
     receives_large_frames: bool,
@@ -72,13 +71,14 @@ impl Port {
         port
     }
 
-    /// Closing a packet socket waits for an RCU grace period. Another thread does that, so that the
-    /// other ports are served meanwhile. A TAP device is free when this returns.
+    /// Closes the device. Closing a packet socket blocks for an RCU grace period, so that is done
+    /// on another thread while forwarding continues. A TAP device is closed synchronously and can
+    /// be reopened right away.
     pub(super) fn close(self) {
         if self.interface_index.is_some() {
             let fd = self.fd;
 
-            // If no thread starts, the socket is closed here.
+            // If spawning fails, dropping the closure closes the socket on this thread.
             let thread = thread::Builder::new().name("close-port".to_owned());
             let _ = thread.spawn(move || drop(fd));
         }
@@ -124,8 +124,7 @@ impl Port {
         }
     }
 
-    /// Adds a frame, which is at `offset` in `storage`, to the coalesced ones, or sends those
-    /// first.
+    /// Adds the frame at `offset` in `storage` to the coalescer, flushing first if it cannot be merged.
     pub(super) fn push(
         &mut self,
         storage: &[u8],
@@ -189,7 +188,7 @@ impl Port {
             .is_some_and(|segmentation| segmentation.kind == SegmentKind::Udp);
         self.record_write(written, packets);
 
-        // Kernels before 6.2 reject super-frames of UDP.
+        // Kernels before 6.2 reject UDP super-frames, so stop building them.
         if written == Err(Errno::EINVAL) && is_udp {
             self.coalesces_udp = false;
             self.reset_coalescer();
@@ -203,8 +202,8 @@ impl Port {
         }
     }
 
-    /// Sends the frames of a refused packet again. The kernel needs contiguous pages for a long
-    /// packet, and may not have them.
+    /// Resends a rejected BIG TCP packet in smaller pieces. Such a packet needs contiguous pages,
+    /// which the kernel may not have.
     fn send_without_big_tcp(&mut self, storage: &[u8], payload: &[BufferRange], header_len: usize) {
         self.big_tcp_pause = Some(BIG_TCP_PAUSE);
         self.reset_coalescer();
@@ -302,7 +301,7 @@ fn errno_of(error: &io::Error) -> Errno {
 const LARGE_FRAME_LEN: usize = 16 << 10;
 /// Two headers and the payloads of a coalesced frame.
 const MAX_SLICES: usize = 2 + Coalescer::BIG_TCP_MAX_SEGMENTS;
-/// The number of frames without BIG TCP after the kernel has refused such a packet.
+/// How many frames to send without BIG TCP after the kernel rejects such a packet.
 const BIG_TCP_PAUSE: u32 = 10_000;
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use super::{sys, underlay};
 /// A non-blocking UDP socket whose datagrams are never fragmented. It ignores the path MTU that
 /// ICMP errors have reported, so that a probe finds out what the path carries now.
 ///
-/// It receives what a [`tproxy` rule](crate::nft::Statement::TransparentProxy) passes to it. So it
-/// can be bound to a loopback address, and share the port of VXLAN with the kernel's devices.
+/// The socket receives whatever a [`tproxy` rule](crate::nft::Statement::TransparentProxy) steers
+/// to it, so it can be bound to a loopback address and still share the VXLAN port with kernel
+/// devices.
 #[derive(Debug)]
 pub struct ProbeSocket {
     fd: OwnedFd,
@@ -76,7 +77,7 @@ impl ProbeSocket {
     ///
     /// # Errors
     ///
-    /// Those of `sendmsg`; `EMSGSIZE` if it exceeds the MTU of the outgoing interface.
+    /// See `sendmsg(2)`. `EMSGSIZE` means that the datagram exceeds the outgoing interface's MTU.
     pub fn send_to(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {
         match self.source {
             IpAddr::V4(source) => {
@@ -120,7 +121,7 @@ impl ProbeSocket {
     }
 }
 
-/// For receiving: duplicate it, and make a UDP socket of your runtime from the copy.
+/// To receive, duplicate this descriptor and wrap the copy in your runtime's UDP socket type.
 impl AsFd for ProbeSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()

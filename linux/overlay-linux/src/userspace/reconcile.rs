@@ -9,10 +9,10 @@ use super::{PacketSocket, PortDevice, UserPlane, UserPlaneError};
 use crate::keeper::Kept;
 use crate::link::Netlink;
 
-/// The networks of a [`UserPlane`], as [`reconcile`](Self::reconcile) has set them.
+/// Manages a [`UserPlane`]'s networks and ports declaratively, through [`reconcile`](Self::reconcile).
 ///
-/// The number of each port is the interface index of the host's end of its task's veth
-/// pair. Virtual IPs need nothing here. As with the kernel's data plane, they are
+/// Each port's id must be the interface index of the host end of its task's veth pair. Virtual IPs
+/// need no support here: as with kernel forwarding, they are
 /// [rules](crate::nft::Ruleset::virtual_ips) in the client's namespace.
 ///
 /// ```no_run
@@ -50,8 +50,8 @@ impl UserPlaneNetworks {
     /// Sets the networks that have changed and attaches their ports. Removes other networks, with
     /// their keys and ports.
     ///
-    /// If a change is refused, the network stays as it is. But it forwards nothing if it should now
-    /// be encrypted or has lost a port.
+    /// If a change is rejected, the network keeps its old configuration, unless it should now be
+    /// encrypted or has lost a port. In those cases it fails closed and forwards nothing.
     ///
     /// Call it in the namespace of the ports' interfaces, always with the same data plane. An
     /// encrypted network also needs [`UserPlane::set_keys`].
@@ -102,8 +102,8 @@ impl UserPlaneNetworks {
         report
     }
 
-    /// The plane refuses a port that another network still has. So refused networks are tried again
-    /// after the others, until a round has no success.
+    /// Applies the changed networks in rounds. The data plane rejects a port that still belongs to
+    /// another network, so rejected networks are retried until a round makes no progress.
     fn set_networks(
         &mut self,
         plane: &UserPlane,
@@ -130,7 +130,7 @@ impl UserPlaneNetworks {
                 }
             }
 
-            // Networks that swap ports refuse each other. Emptying them frees the ports.
+            // Networks that swap ports block each other. Emptying them breaks the deadlock.
             let is_stuck = report.steps == steps_before;
             if is_stuck && !self.clear_unsafe_networks(plane, &refused) {
                 report.failed.extend(errors);
@@ -140,8 +140,8 @@ impl UserPlaneNetworks {
         }
     }
 
-    /// Empties the refused networks that should now be encrypted or have lost a port. Returns
-    /// whether there was one.
+    /// Empties the rejected networks that should now be encrypted or have lost a port, and returns
+    /// whether there were any.
     fn clear_unsafe_networks(
         &mut self,
         plane: &UserPlane,
@@ -186,8 +186,8 @@ fn attach(plane: &UserPlane, port: PortId) -> Result<Kept, UserPlaneError> {
     Ok(kept)
 }
 
-/// The kernel does not give the index of a deleted interface to a new one, so a kept socket is still
-/// bound to the right one.
+/// Opens a port's socket, or takes over a kept one. The kernel does not reuse interface indexes, so
+/// a kept socket is still bound to the right interface.
 fn open_socket(plane: &UserPlane, port: PortId) -> io::Result<(PacketSocket, Kept)> {
     let interface_index = port.get();
     let (fd, kept) = plane.keeper.open(&format!("port {interface_index}"), || {

@@ -4,7 +4,7 @@ use nix::errno::Errno;
 use overlay_core::seal::SealStats;
 use overlay_core::{PortId, VtepStats};
 
-/// The counters of a user-space data plane since its start.
+/// Cumulative counters for a user-space data plane.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct UserPlaneStats {
@@ -17,11 +17,11 @@ pub struct UserPlaneStats {
     /// Traffic with tasks. A port whose device was deleted stays in the list until it is detached
     /// or attached again.
     pub ports: BTreeMap<PortId, PortStats>,
-    /// How often the thread slept.
+    /// How many times the thread went to sleep.
     pub sleeps: u64,
-    /// How often the thread polled its sockets without result instead of sleeping.
+    /// How many times the thread busy-polled and found nothing.
     pub spins: u64,
-    /// Why the thread does not have the configured priority or processor.
+    /// Why the configured priority or CPU affinity could not be applied.
     pub scheduling_error: Option<Errno>,
 }
 
@@ -36,14 +36,14 @@ pub struct UnderlayStats {
     pub received_messages: u64,
     /// Received datagrams.
     pub received_datagrams: u64,
-    /// Received datagrams with an unsegmented super-frame: from a kernel's VXLAN device over a
-    /// virtual wire.
+    /// Received datagrams that contained an unsegmented super-frame, as a kernel VXLAN device sends
+    /// over a virtual link.
     pub received_unsegmented: u64,
     /// Bytes of received payloads.
     pub received_bytes: u64,
-    /// Dropped messages: too long, or without a sender address.
+    /// Messages dropped because they were too long or had no sender address.
     pub malformed: u64,
-    /// Datagrams that the kernel has dropped: the receive buffer was full, or they had no checksum.
+    /// Datagrams that the kernel dropped because the receive buffer was full or they had no checksum.
     pub kernel_drops: u64,
     /// Failed receive calls.
     pub receive_errors: u64,
@@ -59,11 +59,11 @@ pub struct UnderlayStats {
     pub queue_full: u64,
     /// Datagrams that the kernel rejected, for example because there was no route.
     pub send_errors: u64,
-    /// The last error of sending.
+    /// The most recent send error.
     pub last_error: Option<Errno>,
-    /// Messages that the kernel could not segment, so that each datagram needed a call. If this is
-    /// a large part, the MTU of the tasks is too large for the underlay, or the network card does
-    /// not compute checksums.
+    /// Messages that the kernel could not segment, so that each datagram took its own system call.
+    /// A high proportion means that the tasks' MTU is too large for the underlay, or that the
+    /// network card lacks checksum offload.
     pub segmented_in_userspace: u64,
     /// Frames from tasks that could not be segmented.
     pub malformed_frames: u64,
@@ -79,21 +79,21 @@ pub struct PortStats {
     pub receive_calls: u64,
     /// Frames received from the task.
     pub received_frames: u64,
-    /// Bytes of these frames.
+    /// Bytes received from the task.
     pub received_bytes: u64,
-    /// Dropped frames: too long, or with an invalid offload header.
+    /// Frames dropped because they were too long or had an invalid offload header.
     pub malformed: u64,
-    /// Dropped frames: with a VLAN tag.
+    /// Frames dropped because they had a VLAN tag.
     pub vlan_tagged: u64,
     /// Frames that the kernel has dropped because the receive buffer was full.
     pub kernel_drops: u64,
     /// Frames sent to the task.
     pub sent_frames: u64,
-    /// Packets of these frames.
+    /// Packets contained in the frames sent to the task.
     pub sent_packets: u64,
-    /// Bytes of these frames.
+    /// Bytes sent to the task.
     pub sent_bytes: u64,
-    /// Dropped frames: the inner checksum was wrong.
+    /// Frames dropped because of a bad inner checksum.
     pub bad_checksums: u64,
     /// Frames dropped because the kernel's send queue was full.
     pub queue_full: u64,

@@ -17,12 +17,12 @@ use super::underlay::Underlay;
 
 /// The datagrams of one batch.
 ///
-/// Headers and small or encrypted payloads are written to an arena. Large payloads stay in the
-/// storage of the received frames. Datagrams of the same length, node and socket are joined to one
-/// message, which the kernel segments.
+/// Headers and small or encrypted payloads are written to an arena, while large payloads are sent
+/// straight from the receive buffers. Datagrams with the same length, destination and socket are
+/// merged into one UDP GSO message.
 pub(super) struct TransmitQueue {
     arena: Vec<u8>,
-    /// Messages that are not queued any more are reused for their memory.
+    /// Entries beyond `queued` are kept so that their allocations can be reused.
     messages: Vec<Message>,
     /// The number of queued messages.
     queued: usize,
@@ -52,8 +52,7 @@ pub(super) struct TransmitContext<'c> {
     pub(super) stats: &'c mut UnderlayStats,
 }
 
-/// Datagrams for one node through one socket, with the same ECN field. All have the same length,
-/// only the last one may be shorter.
+/// Datagrams with the same destination, socket and ECN field. All but the last have the same length.
 struct Message {
     to: RawSocketAddr,
     vtep: IpAddr,
@@ -94,7 +93,7 @@ impl TransmitQueue {
         }
     }
 
-    /// Queues a frame for all of these nodes. If the queue is full, it is sent first.
+    /// Queues a frame for each of `vteps`, flushing first if the queue is full.
     pub(super) fn push(
         &mut self,
         frame: &OutgoingFrame<'_>,
@@ -143,7 +142,7 @@ impl TransmitQueue {
         }
     }
 
-    /// Sends all queued messages. `storage` is that of the queued frames.
+    /// Sends all queued messages. `storage` must be the buffer that the queued frames came from.
     pub(super) fn flush(&mut self, storage: &[u8], context: &mut TransmitContext<'_>) {
         if self.queued > 0 {
             for (index, socket) in context.underlay.senders.iter().enumerate() {
@@ -189,7 +188,7 @@ impl TransmitQueue {
         }
     }
 
-    /// `None`: the frame cannot be encrypted, for example because the network has no key.
+    /// Returns `None` if the frame cannot be encrypted, for example because the network has no key.
     fn encrypt(
         &mut self,
         vni: Vni,
@@ -253,7 +252,7 @@ impl TransmitQueue {
             return;
         };
 
-        // Reuse a message of an earlier batch with the memory of its chunks.
+        // Reuse a message from a previous batch to avoid reallocating its chunk list.
         if self.queued == self.messages.len() {
             self.messages.push(Message::new(to, vtep));
         }
@@ -327,7 +326,7 @@ impl TransmitQueue {
                     stats.queue_full += dropped as u64;
                     return;
                 }
-                // The error of sendmmsg(2) is that of its first message.
+                // sendmmsg(2) only fails if its first message does, so handle that one and carry on.
                 Err(errno) => {
                     if let Some(message) = messages.clone().nth(done) {
                         message.handle_error(errno, socket, arena, storage, stats);
@@ -361,8 +360,7 @@ impl Message {
         }
     }
 
-    /// Whether a datagram of this length can be appended. After a shorter datagram there can be no
-    /// other.
+    /// Whether a datagram of this length can be appended. GSO allows only the last one to be shorter.
     const fn has_room(&self, len: usize) -> bool {
         len <= self.segment_len
             && self.total_len == self.segment_len * self.count
@@ -470,11 +468,11 @@ fn errno_of(error: &std::io::Error) -> Errno {
 const ARENA_LEN: usize = 256 << 10;
 /// The maximum number of messages in one batch.
 const MAX_MESSAGES: usize = 64;
-/// The maximum number of datagrams in one message, in all kernels (`UDP_MAX_SEGMENTS`).
+/// The smallest `UDP_MAX_SEGMENTS` among kernel versions.
 const MAX_SEGMENTS: usize = 64;
-/// The maximum length of a message: 65,535 bytes without an IPv6 and a UDP header.
+/// The maximum message length: 65,535 bytes minus the IPv6 and UDP headers.
 const MAX_MESSAGE_LEN: usize = 65_487;
-/// Up to this length, copying a payload is faster than another slice.
+/// Up to this length, copying a payload is cheaper than an extra iovec.
 const MAX_COPIED_LEN: usize = 512;
 /// How long to wait for room in a socket before datagrams are dropped.
 const QUEUE_FULL_TIMEOUT_MILLIS: u8 = 1;

@@ -1,4 +1,4 @@
-//! The UDP sockets towards the other nodes.
+//! The UDP sockets that carry traffic to and from other nodes.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -60,7 +60,7 @@ impl Underlay {
         })
     }
 
-    /// The socket address of another node; `None`: the sockets cannot send to this IP version.
+    /// The socket address of another node, or `None` if our sockets cannot send to its IP version.
     pub(super) fn remote(&self, vtep: IpAddr) -> Option<RawSocketAddr> {
         let vtep = match (self.reachable, vtep) {
             (Reachable::V4, IpAddr::V4(_)) | (Reachable::V6 | Reachable::Both, IpAddr::V6(_)) => {
@@ -88,7 +88,7 @@ fn open_receiver(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
     }
 
-    // The inner checksums are not verified then, so a datagram must have an outer one.
+    // In this mode inner checksums go unverified, so insist on an outer one.
     if config.verify == VerifiedChecksum::Outer {
         sys::attach_filter(fd.as_fd(), &DROP_WITHOUT_CHECKSUM)?;
     }
@@ -128,8 +128,8 @@ pub(super) fn open(local: SocketAddr) -> io::Result<OwnedFd> {
         let v6_only = i32::from(!local.ip().is_unspecified());
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, v6_only)?;
 
-        // Routers do not fragment IPv6 packets. This host does it, by the path MTU that routers
-        // report.
+        // Routers never fragment IPv6, so let this host fragment according to the path MTU that
+        // they report.
         let discovery = libc::IPV6_PMTUDISC_DONT;
         sys::set_int_option(
             fd.as_fd(),
@@ -139,8 +139,8 @@ pub(super) fn open(local: SocketAddr) -> io::Result<OwnedFd> {
         )?;
     }
 
-    // Routers may fragment IPv4 packets, as RFC 7348 allows. This host ignores reported MTUs, which
-    // can be forged.
+    // Let routers fragment IPv4, as RFC 7348 allows, and ignore ICMP-reported MTUs, which can be
+    // forged.
     sys::set_int_option(
         fd.as_fd(),
         libc::IPPROTO_IP,

@@ -5,12 +5,13 @@ use overlay_core::wire::{
     Checksum, EthernetHeader, Fragmentation, IpVersion, Layout, TcpFlags, VxlanPacket, protocol,
 };
 
-/// The offload header of the inner frame of a message, if that is an unsegmented super-frame.
+/// Detects a message whose inner frame is an unsegmented super-frame, and reconstructs its offload
+/// header.
 ///
 /// Over a virtual link such as a veth pair, the kernel neither segments super-frames nor completes
-/// their checksums. The message is one datagram then, as long as its inner frame. `segment_len`,
-/// which the kernel sets for UDP only, is the length of the inner datagrams. A message of several
-/// datagrams is longer than its first inner frame, and complete packets have complete checksums.
+/// their checksums. We recognize one by two signs: the inner frame fills the whole message, which
+/// rules out a GRO batch, and its checksum is still partial, which rules out an ordinary large
+/// packet. For inner UDP, the kernel reports the datagram size in `segment_len`.
 pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Offload> {
     // Most messages hold one datagram.
     if payload.len() <= segment_len.map_or(MAX_SEGMENTED_LEN, usize::from) {
@@ -25,8 +26,7 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
 
     let headers_len = layout.payload - EthernetHeader::LEN;
     let (kind, checksum_offset, size) = match (layout.protocol, layout.version) {
-        // The segment size of TCP is unknown. Any size is correct, because TCP has no message
-        // boundaries.
+        // The original MSS is unknown, but any size will do because TCP has no message boundaries.
         (protocol::TCP, IpVersion::V4) => {
             (SegmentKind::Tcp4, 16, INNER_MTU.saturating_sub(headers_len))
         }
@@ -83,7 +83,7 @@ fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_be_bytes(*pair))
 }
 
-/// The MTU inside of a network whose underlay has an MTU of 1500.
+/// The inner MTU for an underlay MTU of 1500.
 const INNER_MTU: usize = 1450;
 /// The maximum length of a datagram with one segment: a VXLAN header, an Ethernet header and a
 /// packet.

@@ -1,4 +1,4 @@
-//! A client of the Engine API. Each request has its own connection and a timeout.
+//! A minimal Engine API client. Each request has its own connection and timeout.
 
 use std::{fmt, future::pending, io, path::PathBuf, time::Duration};
 
@@ -13,7 +13,7 @@ use tokio::{net::UnixStream, time::timeout};
 
 use crate::task_runtime::RuntimeError;
 
-/// The address of an engine and the version of the API in which requests are sent.
+/// An engine's socket and the API version to use with it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct Client {
     pub(super) socket: PathBuf,
@@ -21,7 +21,7 @@ pub(super) struct Client {
     pub(super) version: Option<ApiVersion>,
 }
 
-/// The minor number of a version of the API: 41 for `1.41`.
+/// The minor API version, such as 41 for `1.41`.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct ApiVersion(pub(super) u32);
 
@@ -35,17 +35,17 @@ pub(super) struct Request<'a> {
     timeout: Duration,
 }
 
-/// The body of an answer that is read while it arrives. Dropping it closes the connection.
+/// A streaming response body. Dropping it closes the connection.
 pub(super) struct BodyReader {
     body: Incoming,
     connection: Connection,
     buffer: BytesMut,
 }
 
-/// Does the I/O of one request. Whoever waits for the answer drives it, so it needs no task.
+/// The I/O half of one request. It is driven by whoever awaits the response, so no task is spawned.
 struct Connection(Fuse<BoxFuture<'static, ()>>);
 
-/// Why a request has failed.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApiError {
     /// The request was not sent.
@@ -57,7 +57,7 @@ pub(super) enum ApiError {
     /// The engine may have executed the request.
     #[error("invalid or incomplete answer of the container engine: {0}")]
     Protocol(String),
-    /// The engine has refused the request.
+    /// The engine rejected the request.
     #[error("{message}")]
     Refused { status: StatusCode, message: String },
 }
@@ -127,14 +127,14 @@ impl Request<'_> {
         self
     }
 
-    /// Sends the request and reads the whole answer.
+    /// Sends the request and reads the whole response.
     pub(super) async fn send(self) -> Result<Bytes, ApiError> {
         let limit = self.timeout;
         let answer = timeout(limit, async { self.exchange().await?.read_all().await });
         answer.await.unwrap_or(Err(ApiError::Timeout(limit)))
     }
 
-    /// Sends the request and parses the answer.
+    /// Sends the request and parses the response as JSON.
     pub(super) async fn parse<T: DeserializeOwned>(self) -> Result<T, ApiError> {
         serde_json::from_slice(&self.send().await?).map_err(protocol_error)
     }
@@ -147,7 +147,7 @@ impl Request<'_> {
         }
     }
 
-    /// Sends the request. The timeout applies only to the head of the answer.
+    /// Sends the request and streams the body. The timeout covers only the response headers.
     pub(super) async fn stream(self) -> Result<BodyReader, ApiError> {
         let limit = self.timeout;
         let answer = timeout(limit, self.exchange()).await;
@@ -190,7 +190,7 @@ impl Request<'_> {
 impl Connection {
     async fn drive<T>(&mut self, answer: impl Future<Output = T>) -> T {
         let io = async {
-            // When the connection closes, `answer` gets the remaining bytes or an error.
+            // Once the connection closes, `answer` resolves with the remaining bytes or an error.
             (&mut self.0).await;
             pending().await
         };
@@ -203,7 +203,7 @@ impl Connection {
 }
 
 impl BodyReader {
-    /// The next line with its line feed; `None` at the end. Longer lines than `max_len` are split.
+    /// Reads a line including its line feed, or `None` at EOF. Lines longer than `max_len` are split.
     pub(super) async fn line(&mut self, max_len: usize) -> Result<Option<Bytes>, ApiError> {
         loop {
             let mut searched = self.buffer.iter().take(max_len);
@@ -227,7 +227,7 @@ impl BodyReader {
         Ok(None)
     }
 
-    /// The next frame of a container's output: the number of its stream, and its bytes.
+    /// Reads one frame of multiplexed container output, returning the stream number and the data.
     pub(super) async fn frame(&mut self) -> Result<Option<(u8, Bytes)>, ApiError> {
         loop {
             if let Some((&[stream, _, _, _, a, b, c, d], rest)) = self.buffer.split_first_chunk() {
@@ -262,7 +262,7 @@ impl BodyReader {
         self.buffer.split_to(len).freeze()
     }
 
-    /// Reads more of the body. Returns false at its end.
+    /// Reads more of the body into the buffer. Returns `false` at EOF.
     async fn fill(&mut self) -> Result<bool, ApiError> {
         let Some(frame) = self.connection.drive(self.body.frame()).await else {
             return Ok(false);
@@ -279,13 +279,13 @@ impl ApiError {
         matches!(self, Self::Refused { status, .. } if *status == StatusCode::NOT_FOUND)
     }
 
-    /// Whether the request may have an effect, now or later.
+    /// Whether the engine may have executed the request, or still might.
     pub(super) const fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::Timeout(_) | Self::Protocol(_))
     }
 }
 
-/// Converts the error of a request that should do `what`.
+/// Returns a closure that wraps an error with `what` the request was meant to do.
 pub(super) fn engine_error<E: ToString>(what: &'static str) -> impl FnOnce(E) -> RuntimeError {
     move |error| RuntimeError::Engine {
         what,
@@ -322,7 +322,7 @@ fn percent_encode(text: &str) -> String {
 }
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// For requests that create or start a container. They may copy the content of a volume.
+/// The timeout for creating or starting a container, which may involve populating a volume.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 
 const FRAME_HEADER_LEN: usize = 8;

@@ -10,13 +10,13 @@ use super::discovery::EngineChoice;
 pub struct EngineConfig {
     /// The node's data directory. The engine must see it at the same path.
     pub data_dir: PathBuf,
-    /// The engine. By default the first that is found.
+    /// Which engine to use. Defaults to the first one found.
     pub engine: EngineChoice,
-    /// The socket that tasks get if they bind `/var/run/docker.sock`. By default they get what is
-    /// at that path.
+    /// The socket to substitute when a task bind mounts `/var/run/docker.sock`. By default, tasks
+    /// get whatever is at that path.
     pub api_socket: Option<PathBuf>,
-    /// Whether `huyinghuan/helloworld` is the built-in stand-in even if the engine could pull it.
-    /// By default it is not.
+    /// Whether to run the built-in stand-in for `huyinghuan/helloworld` even if the engine could
+    /// pull the real image. Defaults to `false`.
     pub prefers_stand_in: bool,
 }
 

@@ -53,14 +53,14 @@ async fn open(client: &Client, id: &str, options: LogOptions) -> Result<BodyRead
         request = request.query("since", format!("{seconds}.{nanos:09}"));
     }
 
-    // Podman sends the head of its answer only with the first line.
+    // Podman holds back the response headers until there is a first line.
     if options.follow {
         request = request.timeout(std::time::Duration::MAX);
     }
     request.stream().await
 }
 
-/// The output of a terminal has no frames.
+/// Reads one log entry. With a TTY the output is a raw stream rather than multiplexed frames.
 async fn next_entry(body: &mut BodyReader, has_tty: bool) -> Result<Option<LogEntry>, ApiError> {
     if has_tty {
         let line = body.line(MAX_TIMESTAMP_LEN + MAX_LINE_LEN).await?;
@@ -89,5 +89,5 @@ fn split_timestamp(text: &[u8]) -> Option<(u64, &[u8])> {
 }
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-/// With the space that follows it.
+/// Includes the trailing space.
 const MAX_TIMESTAMP_LEN: usize = 36;

@@ -1,5 +1,4 @@
-//! The node's own credentials for registries: those that `docker login` has stored for the daemon's
-//! user.
+//! The node's own registry credentials, as stored by `docker login` for the daemon's user.
 
 use std::{collections::BTreeMap, env, path::PathBuf, process::Stdio, time::Duration};
 
@@ -46,7 +45,7 @@ fn config_path() -> PathBuf {
     dir.join("config.json")
 }
 
-/// The keys are host names or URLs.
+/// Finds a registry's entry, whose key may be a hostname or a URL.
 fn find_server<'a, T>(entries: &'a BTreeMap<String, T>, server: &str) -> Option<&'a T> {
     let mut entries = entries.iter();
     entries.find_map(|(key, entry)| (host(key) == host(server)).then_some(entry))
@@ -60,7 +59,7 @@ fn host(server: &str) -> &str {
     }
 }
 
-/// Runs a program such as `docker-credential-ecr-login`.
+/// Queries a credential helper such as `docker-credential-ecr-login`.
 async fn ask_helper(helper: &str, server: &str) -> Option<Value> {
     let mut command = Command::new(format!("docker-credential-{helper}"));
     command.arg("get").kill_on_drop(true);
@@ -95,7 +94,7 @@ struct Config {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Login {
-    /// Base 64 of `USER:PASSWORD`.
+    /// `USER:PASSWORD` in Base64.
     auth: String,
     identitytoken: String,
 }

@@ -1,4 +1,4 @@
-//! Finds the engine of this computer, and negotiates the version of the API.
+//! Finds the host's container engine and negotiates an API version.
 
 use std::{
     collections::BTreeSet,
@@ -14,11 +14,11 @@ use serde::Deserialize;
 use super::client::{ApiError, ApiVersion, Client};
 use crate::status::EngineStatus;
 
-/// Which container engine to use. Its text form is `auto`, `none`, or the path of a socket with or
-/// without `unix://`.
+/// Which container engine to use. Parses from `auto`, `none`, or a socket path with or without
+/// `unix://`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub enum EngineChoice {
-    /// The first engine that answers at one of the [`DEFAULT_SOCKETS`](Self::DEFAULT_SOCKETS).
+    /// The first engine that responds at one of the [`DEFAULT_SOCKETS`](Self::DEFAULT_SOCKETS).
     #[default]
     Auto,
     /// No engine.
@@ -42,10 +42,11 @@ impl EngineChoice {
         "/run/podman/podman.sock",
     ];
 
-    /// Asks the engine for its version, for at most 3 s per socket.
+    /// Contacts the engine and returns its status, waiting up to 3 s per socket.
     ///
-    /// With `Auto`, the result is the first engine that works, or else the first socket that exists,
-    /// with its [`failure`](EngineStatus::failure). A daemon of this project is not an engine.
+    /// With `Auto`, the result is the first working engine or, failing that, the first socket that
+    /// exists, along with its [`failure`](EngineStatus::failure). Our own daemon serves the same
+    /// API, but is never mistaken for an engine.
     pub async fn find(&self) -> Option<EngineStatus> {
         let engine = self.connect(FIRST_TIMEOUT).await?;
         Some(engine.status)
@@ -88,7 +89,7 @@ impl Engine {
         self.client.version >= Some(version)
     }
 
-    /// The engine at `socket`, which has not answered yet.
+    /// Describes an unusable engine at `socket`.
     pub(super) fn failed(socket: &Path, reason: &str) -> Self {
         let mut engine = Self::default();
         engine.client.socket = socket.to_owned();
@@ -97,7 +98,7 @@ impl Engine {
         engine
     }
 
-    /// `None` if a daemon of this project answers.
+    /// Contacts the engine at `socket`. Returns `None` if it turns out to be our own daemon.
     async fn connect(socket: &Path, timeout: Duration) -> Option<Self> {
         let mut client = Client {
             socket: socket.to_owned(),
@@ -107,6 +108,8 @@ impl Engine {
             Ok(answer) => answer,
             Err(error) => return Some(Self::failed(socket, &explain(&error))),
         };
+
+        // Docker and Podman are both written in Go, which tells them apart from our own daemon.
         if !answer.go_version.starts_with("go") {
             return None;
         }
@@ -147,19 +150,20 @@ async fn connect_to_default(timeout: Duration) -> Option<Engine> {
     first_failed
 }
 
-/// Names each socket once: /var/run is usually a link to /run.
+/// The default sockets that exist, deduplicated because /var/run is usually a symlink to /run.
 fn existing_default_sockets() -> Vec<&'static Path> {
     let mut files = BTreeSet::new();
     let sockets = EngineChoice::DEFAULT_SOCKETS.map(Path::new).into_iter();
 
-    // `exists` needs one system call, and `canonicalize` one for each part of the path.
+    // Check `exists` first: it takes one system call, while `canonicalize` takes one per path
+    // component.
     sockets
         .filter(|socket| socket.exists())
         .filter(|socket| socket.canonicalize().is_ok_and(|file| files.insert(file)))
         .collect()
 }
 
-/// The text of an error that makes an engine unusable, with the remedy.
+/// Describes why the engine is unusable and how to fix it.
 pub(super) fn explain(error: &ApiError) -> String {
     let remedy = match error {
         ApiError::Connect(source) if source.kind() == io::ErrorKind::PermissionDenied => {
@@ -192,7 +196,7 @@ struct Component {
     name: String,
 }
 
-/// An engine that hangs delays the start of the daemon by this time.
+/// Kept short, because a hung engine delays the daemon's startup by this long.
 pub(super) const FIRST_TIMEOUT: Duration = Duration::from_secs(3);
 
 const OLDEST_VERSION: ApiVersion = ApiVersion(40);

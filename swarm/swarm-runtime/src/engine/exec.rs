@@ -19,14 +19,16 @@ use super::{
 };
 use crate::{procfs, task_runtime::ExecOutput};
 
-/// Runs a command. An error means that the engine has failed, or that the container has ended.
+/// Runs a command in the task's container. An error means that the engine failed or the container
+/// has exited.
 pub(super) async fn exec(
     client: &Client,
     task: &Task,
     command: &[String],
     limit: Duration,
 ) -> Result<ExecOutput, ApiError> {
-    // The API cannot kill a command. If the daemon cannot either, there is at most one.
+    // The Engine API cannot kill an exec. If we failed to kill the previous health check ourselves,
+    // don't start another until it exits, or they would pile up.
     let stuck = lock(&task.stuck_exec).clone();
     if let Some(stuck) = stuck {
         let state = client.get(&format!("/exec/{stuck}/json")).find().await?;
@@ -63,7 +65,7 @@ pub(super) async fn exec(
     Ok(ExecOutput { code, output })
 }
 
-/// Reads to the end, so that the command never blocks, and keeps the beginning.
+/// Keeps the start of the output and drains the rest, so that the command never blocks on a write.
 async fn read_output(stream: &mut BodyReader, output: &mut Vec<u8>) -> Result<(), ApiError> {
     while let Some((_, bytes)) = stream.frame().await? {
         let free = ExecOutput::MAX_LEN.saturating_sub(output.len());
@@ -72,7 +74,8 @@ async fn read_output(stream: &mut BodyReader, output: &mut Vec<u8>) -> Result<()
     Ok(())
 }
 
-/// The engine may record the exit code a moment after it has closed the output.
+/// Inspects an exec, retrying briefly because the engine may record the exit code only after
+/// closing the output.
 async fn final_state(client: &Client, id: &str, has_closed: bool) -> Result<ExecState, ApiError> {
     let mut retries = if has_closed { MAX_RETRIES } else { 0 };
     loop {
@@ -85,7 +88,8 @@ async fn final_state(client: &Client, id: &str, has_closed: bool) -> Result<Exec
     }
 }
 
-/// Kills a command and its children. Returns false if the daemon cannot see it in the container.
+/// Kills a command and its descendants. Returns `false` if we cannot confirm that `pid` is inside
+/// the container.
 async fn kill_command(task: &Task, pid: u32) -> bool {
     let Some(init) = task.process().filter(Process::runs) else {
         return false;
@@ -95,7 +99,8 @@ async fn kill_command(task: &Task, pid: u32) -> bool {
         return false;
     }
 
-    // Not every OCI runtime gives it a process group. Stopped, it cannot start further children.
+    // Not every OCI runtime gives the command a process group, so walk the tree. Stop the command
+    // first to keep it from forking in the meantime.
     blocking(move || {
         signal(pid, Signal::SIGSTOP);
         for member in with_descendants(pid) {

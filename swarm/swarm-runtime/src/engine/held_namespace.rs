@@ -27,21 +27,21 @@ use super::{
 };
 use crate::{launch::LaunchSpec, process::system_error, task_runtime::RuntimeError};
 
-/// A pause container that holds a network namespace of this process. Containers with the network
-/// mode `container:ID` run in that namespace.
+/// A pause container that holds a network namespace on our behalf. Other containers join the
+/// namespace with the network mode `container:ID`.
 ///
 /// It can be started and stopped many times, and outlives this process. Its owner stops and removes
 /// it through the engine, by its [`name`](Self::name).
 #[derive(Clone, Debug)]
 pub struct HeldNamespace {
-    /// Of a node without tasks, so that no runtime removes the container.
+    /// The state of a dummy node with no tasks, so that no runtime's sweep removes the container.
     shared: Arc<Shared>,
     key: String,
 }
 
 impl HeldNamespace {
-    /// `key` is the name of an existing directory in `dir`. It must be unique on this host, and
-    /// consist of at most 25 letters and digits.
+    /// Creates a handle. `key` must be the name of an existing directory in `dir`, be unique on
+    /// this host, and consist of at most 25 letters and digits.
     #[must_use]
     pub fn new(dir: &Path, key: &str) -> Self {
         Self {
@@ -56,15 +56,16 @@ impl HeldNamespace {
         pause::name(&self.key)
     }
 
-    /// Creates the pause container in the engine with this socket, and returns its id. Docker gives
-    /// its host name to the containers that join it.
+    /// Creates the pause container through the socket `engine` and returns its id. Under Docker,
+    /// containers that join it inherit its hostname.
     ///
-    /// With `engine_network`, the engine creates the namespace, so the pause container can be
-    /// connected to the engine's networks. The value has the fields of Docker's request that describe
-    /// the network, such as `HostConfig.NetworkMode`. See [`can_use_engine_network`](Self::can_use_engine_network).
+    /// With `engine_network`, the engine creates the namespace, so that the pause container can
+    /// also be connected to the engine's networks. The value holds the network fields of Docker's
+    /// create request, such as `HostConfig.NetworkMode`. See
+    /// [`can_use_engine_network`](Self::can_use_engine_network).
     ///
     /// # Errors
-    /// The engine fails, or the container exists.
+    /// Fails if the engine does, or if the container already exists.
     pub async fn create(
         &self,
         engine: &Path,
@@ -83,8 +84,8 @@ impl HeldNamespace {
             .await
             .map_err(system_error("files for the pause container"))?;
 
-        // Podman starts it together with a container that joins it, also without us. That container
-        // must not get the host's network.
+        // Podman starts the pause container automatically along with any container that joins it,
+        // possibly without our involvement. That container must not end up in the host's network.
         if engine.is_podman()
             && let Some(mode) = body.pointer_mut("/HostConfig/NetworkMode")
         {
@@ -126,7 +127,7 @@ impl HeldNamespace {
     /// Starts the pause container in a new namespace.
     ///
     /// # Errors
-    /// The engine fails, or the container does not exist.
+    /// Fails if the engine does, or if the container does not exist.
     pub async fn start(&self, engine: &Path) -> Result<(), RuntimeError> {
         let engine = connect(engine).await?;
         let netns = blocking(NetNs::create).await;
@@ -148,22 +149,24 @@ impl HeldNamespace {
         Ok(())
     }
 
-    /// Whether the pause container runs and has the namespace; also true if that is unknown.
+    /// Whether the pause container is running and holds the namespace. Returns `true` if that
+    /// cannot be determined.
     pub async fn is_running(&self) -> bool {
         pause::runs(&self.memory().await).await
     }
 
-    /// A path that leads to the namespace, in this process.
+    /// Returns a path through which this process can open the namespace.
     ///
     /// # Errors
-    /// The pause container does not run.
+    /// Fails if the pause container is not running.
     pub async fn path(&self) -> io::Result<PathBuf> {
         let memory = self.memory().await;
         let netns = pause::netns(&memory)
             .await?
             .ok_or(io::ErrorKind::NotFound)?;
 
-        // This path is still valid for the next daemon, and ends with the pause container.
+        // Prefer the /proc path, which survives a daemon restart and disappears with the pause
+        // container.
         let socket = UnixStream::connect(memory.path().join(NETNS_SOCKET)).await?;
         let pid = socket.peer_cred()?.pid().unwrap_or(0);
         let of_process = PathBuf::from(format!("/proc/{pid}/ns/net"));
@@ -171,7 +174,8 @@ impl HeldNamespace {
             return Ok(of_process);
         }
 
-        // The process is in another PID namespace, or belongs to another user.
+        // The process is in another PID namespace or belongs to another user, so fall back to a
+        // bind mount.
         let pin = self.pin();
         blocking(move || {
             if !netns.is_at(&pin)? {
@@ -182,7 +186,7 @@ impl HeldNamespace {
         .await
     }
 
-    /// Removes its files. Call it when the pause container has stopped.
+    /// Removes the pause container's files. Call this after it has stopped.
     pub async fn release(&self) {
         let (pin, memory) = (self.pin(), self.memory().await);
         blocking(move || {
@@ -234,8 +238,9 @@ pub async fn remove_default_route(path: &Path, gateway: IpAddr) -> io::Result<()
     .await
 }
 
-/// A new namespace inherits the host's forwarding, with which the container would route between a
-/// bridge and an overlay network. The engine applies the container's own `--sysctl` later.
+/// Turns off the forwarding that a new namespace inherits from the host, which would make the
+/// container route between a bridge and an overlay network. The container's own `--sysctl` is
+/// applied later and still wins.
 fn disable_forwarding(netns: &NetNs) {
     let _ = netns.run(|| {
         for setting in ["ipv4/ip_forward", "ipv6/conf/all/forwarding"] {

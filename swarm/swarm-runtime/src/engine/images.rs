@@ -23,9 +23,9 @@ use crate::task_runtime::RuntimeError;
 #[derive(Debug)]
 pub(super) struct Images {
     pulls: Pulls,
-    /// Has the names of the images that this node has pulled.
+    /// The file that lists the images pulled by this node.
     record: PathBuf,
-    /// Until when no optional pull of an image is tried, because one has failed.
+    /// Images that recently failed to pull, with the time until which optional pulls are skipped.
     failed: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct ImageRequest<'a> {
     pub(super) client: &'a Client,
     pub(super) image: &'a str,
     pub(super) auth: Option<&'a RegistryAuth>,
-    /// Whether the task can run without it.
+    /// Whether a built-in stand-in can run instead.
     pub(super) has_stand_in: bool,
     pub(super) progress: &'a (dyn Fn(String) + Sync),
 }
@@ -64,7 +64,7 @@ impl Image {
         self.repo_tags.iter().flatten().any(|it| !it.contains('@'))
     }
 
-    /// False if it was built or loaded here, and never pushed.
+    /// Returns `false` for an image that was built or loaded locally and never pushed.
     fn is_from_registry(&self) -> bool {
         self.repo_digests.iter().flatten().next().is_some()
     }
@@ -79,7 +79,7 @@ impl Images {
         }
     }
 
-    /// Returns the image, after a pull if a registry may have a newer one.
+    /// Returns the image, pulling it first if a registry may have a newer version.
     pub(super) async fn get(&self, request: &ImageRequest<'_>) -> Result<Image, RuntimeError> {
         let ImageRequest { client, image, .. } = *request;
         let reference = Reference::parse(image);
@@ -111,7 +111,7 @@ impl Images {
         let pulled_id = pulled.id.clone();
         self.change_record(move |record| match local {
             None => record.extend([image]),
-            // The tag has moved, so the older image has only its id.
+            // The tag has moved, so track the old image by its id.
             Some(old) if old.id != pulled_id && record.contains(&image) => record.extend([old.id]),
             Some(_) => {}
         })
@@ -119,21 +119,21 @@ impl Images {
         Ok(pulled)
     }
 
-    /// The images that the engine did not have before this node pulled them. While the record cannot
-    /// be read there are none, so no image is removed.
+    /// The images that exist only because this node pulled them. Empty if the record is unreadable,
+    /// so that nothing is removed by mistake.
     pub(super) async fn pulled(&self) -> BTreeSet<String> {
         files::with(&self.record, read_record)
             .await
             .unwrap_or_default()
     }
 
-    /// Removes a pulled image. It stays if a container uses it.
+    /// Removes an image that we pulled, unless a container is using it.
     pub(super) async fn remove(&self, client: &Client, image: &str) -> Result<(), ApiError> {
         if !self.pulled().await.contains(image) {
             return Ok(());
         }
 
-        // An image that was pulled without a tag and now has one belongs to the user.
+        // If an image that we pulled by digest has since been tagged, the user has adopted it.
         let reference = Reference::parse(image);
         let was_untagged = reference.digest.is_some() || reference.is_id();
         let local = inspect(client, image).await?;
@@ -148,7 +148,8 @@ impl Images {
         Ok(())
     }
 
-    /// A task that can run without the pull does not wait for a registry that cannot be reached.
+    /// Pulls an image. If the task can run without the pull, this gives up quickly on an
+    /// unreachable registry.
     async fn pull(&self, request: &ImageRequest<'_>, is_optional: bool) -> Result<(), String> {
         let image = request.image;
         lock(&self.failed).retain(|_, until| *until > Instant::now());
@@ -186,14 +187,14 @@ impl Images {
             files::sync::replace(path, lines.as_bytes(), 0o600)
         });
 
-        // A lost change only means that an image stays.
+        // At worst, an unrecorded image is never cleaned up.
         if let Err(error) = changed.await {
             tracing::warn!(%error, "cannot record the pulled images");
         }
     }
 }
 
-/// Ignores a line that is not complete, which may be the name of another image.
+/// Reads the record, ignoring a truncated last line, which could spell the name of a different image.
 fn read_record(path: &Path) -> Result<BTreeSet<String>, LoadError> {
     let bytes = files::sync::read(path)?.unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
@@ -209,7 +210,7 @@ async fn inspect(client: &Client, image: &str) -> Result<Option<Image>, ApiError
 
 const INSPECT: &str = "inspect the image";
 
-/// Time for the first answer of a registry to an optional pull.
+/// How long an optional pull waits for the registry's first response.
 const PATIENCE: Duration = Duration::from_secs(4);
 const LOCAL_COPY_PAUSE: Duration = Duration::from_secs(60);
 const STAND_IN_PAUSE: Duration = Duration::from_secs(600);

@@ -1,7 +1,7 @@
-//! The directory in memory with the secrets of a task and the sockets of its pause container.
+//! The in-memory directory that holds a task's secrets and its pause container's sockets.
 //!
-//! It is in `/dev/shm`. The engine also sees that file system if the daemon has its own mount
-//! namespace, and does not see what the daemon mounts there.
+//! It lives in `/dev/shm` rather than in a tmpfs of our own, because the engine would not see our
+//! mounts if the daemon runs in a separate mount namespace.
 
 use std::{
     fs, io,
@@ -16,7 +16,7 @@ use nix::{
 
 use crate::{launch::TaskFile, process::container_id};
 
-/// The methods block, but only briefly, because they never touch a disk.
+/// A task's directory. The methods block, but only briefly, because they never touch a disk.
 #[derive(Clone, Debug)]
 pub(super) struct MemoryDir(PathBuf);
 
@@ -34,8 +34,8 @@ impl MemoryDir {
         format!("file-{index}")
     }
 
-    /// Creates the directory and the files. The pause container sets their owners, which a daemon in
-    /// a user namespace cannot.
+    /// Creates the directory and its files. Ownership is left to the pause container, because a
+    /// daemon in a user namespace cannot set it.
     pub(super) fn create(&self, files: &[TaskFile]) -> io::Result<()> {
         if !files.is_empty() && statfs(PARENT)?.filesystem_type() != TMPFS_MAGIC {
             return Err(io::Error::other(format!(
@@ -43,7 +43,7 @@ impl MemoryDir {
             )));
         }
 
-        // Fails if another user has created it.
+        // Insist on a new directory, since another user could have planted one.
         fs::DirBuilder::new().mode(0o700).create(&self.0)?;
 
         for (index, file) in files.iter().enumerate() {
@@ -54,7 +54,7 @@ impl MemoryDir {
         Ok(())
     }
 
-    /// Whether it exists and is ours. After a reboot, every user can create it.
+    /// Whether the directory exists and belongs to us. After a reboot, any user could have created it.
     pub(super) fn is_trusted(&self) -> bool {
         let metadata = fs::symlink_metadata(&self.0);
         metadata.is_ok_and(|it| it.is_dir() && it.uid() == geteuid().as_raw())

@@ -1,4 +1,4 @@
-//! Runs tasks as containers of Docker or Podman, through the Engine API.
+//! Runs tasks as Docker or Podman containers through the Engine API.
 //!
 //! ```text
 //!   daemon ── Engine API ──▶ engine ──▶ pause container ◀── joins its network ── task's container
@@ -8,7 +8,7 @@
 //! | in the background | does |
 //! |---|---|
 //! | one [`monitor`] | finds the engine, pings it, and reads its events |
-//! | a [`supervisor`] per task | records the end of its container |
+//! | a [`supervisor`] per task | records its container's exit |
 //! | one [`sweep`] | removes the containers that no task needs |
 //!
 //! The files in `<data dir>/containers/<task>` decide which containers should exist. They are

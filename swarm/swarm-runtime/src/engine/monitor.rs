@@ -1,4 +1,4 @@
-//! Watches the engine: whether it answers, and the events of its containers.
+//! Monitors the engine's health and follows its container events.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 never = follow_events(&shared, &engine.client, &events_ended) => match never {},
             };
 
-            // Its settings may have changed meanwhile.
+            // Fetch the engine again, because its settings may have been reloaded while we waited.
             let mut engine = shared.engine().unwrap_or(engine);
             let socket = engine.status.socket.display();
             engine.status.failure = Some(format!("{socket}: {}", explain(&error)));
@@ -62,12 +62,13 @@ pub(super) async fn connect(shared: &Arc<Shared>, timeout: Duration) {
 
     let engine = match (found, shared.engine()) {
         (Some(found), _) if found.works() => found,
-        // The name and version of an engine stay known while it is down.
+        // Keep the engine's name and version while it is down.
         (Some(found), Some(mut known)) if found.status.socket == known.status.socket => {
             known.status.failure = found.status.failure;
             known
         }
-        // A socket that nobody has asked for, and that has never worked, is not the node's engine.
+        // Report a broken engine only if it was chosen or has been used before. A stray default
+        // socket is ignored.
         (Some(mut found), _) if choice != EngineChoice::Auto => {
             let data_dir = shared.config.data_dir.clone();
             found.status.labels =
@@ -120,7 +121,7 @@ async fn follow_events(shared: &Shared, client: &Client, ended: &Notify) -> Infa
 }
 
 async fn read_events(shared: &Shared, client: &Client) -> Result<(), ApiError> {
-    // Not by label, which Podman 4 omits in some events.
+    // We cannot filter by label, because Podman 4 omits labels from some events.
     let filters = if shared.engine().is_some_and(|engine| engine.is_podman()) {
         json!({"type": ["container"]})
     } else {
@@ -132,7 +133,7 @@ async fn read_events(shared: &Shared, client: &Client) -> Result<(), ApiError> {
         .stream()
         .await;
 
-    // Anything may have happened while nobody listened.
+    // Catch up on whatever happened while we were not subscribed.
     shared.request_sweep();
     for task in shared.tasks() {
         task.inspect_soon();
@@ -149,7 +150,8 @@ async fn read_events(shared: &Shared, client: &Client) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The engine has reloaded its configuration, or may have restarted between two pings.
+/// Rereads the engine's settings after it has reloaded its configuration or may have restarted
+/// between two pings.
 async fn reload_settings(shared: &Shared) -> Result<(), ApiError> {
     shared.settings_generation.fetch_add(1, Ordering::Relaxed);
     if let Some(mut engine) = shared.engine() {
@@ -162,7 +164,7 @@ async fn reload_settings(shared: &Shared) -> Result<(), ApiError> {
 fn handle_event(shared: &Shared, event: &Event) {
     let attributes = &event.actor.attributes;
 
-    // The names of a container and of its pause container end with the task.
+    // The names of both a task's container and its pause container end with the task id.
     let name = attributes.get("name").map_or("", String::as_str);
     let task = name
         .rsplit('.')
@@ -172,7 +174,8 @@ fn handle_event(shared: &Shared, event: &Event) {
 
     match (event.action.as_str(), task) {
         ("die" | "died" | "destroy" | "remove", Some(task)) => task.inspect_soon(),
-        // A request that was given up, or a user who starts the container of an ended task.
+        // One of our containers has appeared without a live task: either a request that we gave up
+        // on went through, or a user restarted a finished task's container.
         ("create" | "start", None) if attributes.get(NODE_LABEL) == Some(&shared.node()) => {
             shared.request_sweep();
         }
@@ -194,8 +197,8 @@ struct Actor {
 }
 
 const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// A busy engine answers a ping much faster.
+/// Generous enough that an engine that is merely busy does not time out.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// For a host on which no engine has been seen.
+/// How often to look for an engine on a host where none has been seen.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{name_defaults::NameDefaults, process::system_error, task_runtime::RuntimeError};
 
-/// The engine's settings, completed by the host's current search domains and options.
+/// The engine's settings, falling back to the host's current search domains and options.
 pub(super) async fn name_defaults(
     shared: &Arc<Shared>,
     engine: &Engine,
@@ -79,8 +79,8 @@ async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, Ru
     let body = pause::probe_request(shared, engine, &key).await;
     let body = body.map_err(system_error(PROBE))?;
 
-    // Podman adds this name unasked. A dockerd without a default bridge rejects `host-gateway`, so
-    // the second attempt does without it.
+    // Podman adds this name automatically, but Docker has to be asked. A dockerd without a default
+    // bridge rejects `host-gateway`, so we retry without it.
     let mut with_gateway = body.clone();
     if let Some(Value::Object(config)) = with_gateway.get_mut("HostConfig")
         && !engine.is_podman()
@@ -154,7 +154,8 @@ fn gateway_addresses(hosts: &str) -> Vec<IpAddr> {
     for line in hosts.lines() {
         let mut words = line.split_ascii_whitespace();
         let address = words.next().and_then(|it| it.parse::<IpAddr>().ok());
-        // The probe is in the host's network, where newer versions of Podman name the loopback address.
+        // The probe runs in the host's network, where newer versions of Podman map the name to
+        // loopback.
         if words.any(|name| name == GATEWAY_NAME) {
             addresses.extend(address.filter(|it| !it.is_loopback()));
         }

@@ -1,4 +1,4 @@
-//! The files that the daemon mounts into containers, beside the mounts that users ask for.
+//! The files that the daemon mounts into containers in addition to the user's mounts.
 
 use std::{
     fs, io,
@@ -10,9 +10,9 @@ use super::{memory_dir::MemoryDir, pause_process::API_SOCKET, shared::ROOT_DIR};
 
 /// The directory with a container's `hostname`, `hosts` and `resolv.conf`. Its methods block.
 ///
-/// Programs such as docker-gen take the ID of their container from the sources of these files in
-/// `/proc/self/mountinfo`, where they expect `containers/ID/`. The ID is unknown when the mounts are
-/// requested, so the requested path later becomes a symbolic link to such a directory.
+/// Tools such as docker-gen find their container id by looking for `containers/ID/` in the sources
+/// of these mounts in `/proc/self/mountinfo`. The id is not known yet when we request the mounts,
+/// so the requested path is later replaced with a symlink to such a directory.
 #[derive(Clone, Debug)]
 pub struct EtcDir {
     parent: PathBuf,
@@ -22,7 +22,7 @@ impl EtcDir {
     /// The names of the files.
     pub const FILES: [&str; 3] = ["resolv.conf", "hosts", "hostname"];
 
-    /// The one in the directory of a task or container.
+    /// Refers to the `etc` directory inside a task's or container's directory.
     #[must_use]
     pub fn new(parent: &Path) -> Self {
         Self {
@@ -48,9 +48,9 @@ impl EtcDir {
     }
 }
 
-/// The source that the service has specified for a mount of a task's container, given the `source`
-/// that the engine reports. `None` for secrets, configs and the files in `/etc`, which Docker does
-/// not list as mounts.
+/// Maps a mount `source` reported by the engine back to the source that the service specified.
+/// Returns `None` for secrets, configs and the files in `/etc`, which Docker does not list as
+/// mounts.
 ///
 /// `node` is the value of the container's label `com.docker.swarm.overlay.node`.
 #[must_use]

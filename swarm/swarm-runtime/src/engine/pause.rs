@@ -1,10 +1,9 @@
-//! The pause container of a task, as the daemon sees it. Its program is in
+//! The daemon's side of a task's pause container. The code that runs inside it is in
 //! [`pause_process`](super::pause_process).
 //!
-//! Docker cannot start a container in a given network namespace, only in the one in which the
-//! process of another container is. So a pause container enters the task's namespace first. It gets
-//! a descriptor through a socket, because the daemon's process ids and mounts may mean nothing to
-//! the engine.
+//! Docker cannot start a container in an arbitrary network namespace, only in that of another
+//! container, so a pause container enters the task's namespace first. We pass the namespace as a
+//! descriptor over a socket, because the daemon's PIDs and mounts may not be visible to the engine.
 
 use std::{
     env, fs, io,
@@ -35,7 +34,7 @@ pub(super) struct Pause {
     pub(super) is_visible: bool,
 }
 
-/// The answer to a request that creates a container or an exec instance.
+/// The response to creating a container or an exec instance.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Created {
@@ -43,8 +42,8 @@ pub(super) struct Created {
     pub(super) warnings: Option<Vec<String>>,
 }
 
-/// Starts the pause container of a task. With `api_socket`, it relays a socket in the task's
-/// [`MemoryDir`] to that one.
+/// Creates and starts a task's pause container. If `api_socket` is given, the container proxies to
+/// it from a socket in the task's [`MemoryDir`].
 pub(super) async fn start(
     shared: &Arc<Shared>,
     engine: &Engine,
@@ -63,7 +62,7 @@ pub(super) async fn start(
     Ok(Pause { is_visible })
 }
 
-/// Starts a pause container that exists. Returns whether its process is visible.
+/// Starts an existing pause container. Returns whether its process is visible in our PID namespace.
 pub(super) async fn run(
     client: &Client,
     memory: &MemoryDir,
@@ -89,13 +88,14 @@ pub(super) fn name(task: &str) -> String {
     format!("swarm-pause.{task}")
 }
 
-/// Whether the pause container of a task runs; also true if that is unknown.
+/// Whether a task's pause container is running. Returns `true` if that cannot be determined.
 pub(super) async fn runs(memory: &MemoryDir) -> bool {
     let memory = memory.clone();
     !matches!(blocking(move || connect(&memory)).await, Ok(None))
 }
 
-/// Gets the task's network namespace back from its pause container; `None` if that has stopped.
+/// Retrieves the task's network namespace from its pause container, or `None` if the container has
+/// stopped.
 pub(super) async fn netns(memory: &MemoryDir) -> io::Result<Option<NetNs>> {
     let memory = memory.clone();
     blocking(move || {
@@ -108,7 +108,7 @@ pub(super) async fn netns(memory: &MemoryDir) -> io::Result<Option<NetNs>> {
     .await
 }
 
-/// `None` if nothing listens on the socket. Other errors say nothing about the container.
+/// Connects to the pause container. `None` means that it has stopped, whereas an error is inconclusive.
 fn connect(memory: &MemoryDir) -> io::Result<Option<BlockingStream>> {
     if !memory.is_trusted() {
         return Ok(None);
@@ -121,7 +121,8 @@ fn connect(memory: &MemoryDir) -> io::Result<Option<BlockingStream>> {
     }
 }
 
-/// Returns whether the pause process is visible.
+/// Sends the namespace and waits for the pause process to report. Returns whether that process is
+/// visible in our PID namespace; if not, its peer PID reads as 0.
 async fn hand_over(listener: &UnixListener, netns: &NetNs) -> io::Result<bool> {
     let (mut stream, _) = listener.accept().await?;
     let pid = stream.peer_cred()?.pid();
@@ -135,9 +136,9 @@ async fn hand_over(listener: &UnixListener, netns: &NetNs) -> io::Result<bool> {
     Ok(pid.is_some_and(|pid| pid != 0))
 }
 
-/// Returns if the pause container ends or takes too long.
+/// Resolves with the reason if the pause container exits or takes too long.
 async fn failure(client: &Client, id: &str) -> String {
-    // Usually it is ready before this request is needed.
+    // The handover usually finishes during this delay, which saves the request.
     tokio::time::sleep(ANSWER_TIMEOUT).await;
 
     match client.post(&format!("/containers/{id}/wait")).send().await {
@@ -146,7 +147,8 @@ async fn failure(client: &Client, id: &str) -> String {
     }
 }
 
-/// Creates the image too, if it is missing. `docker image prune` can remove it at any time.
+/// Creates the pause container, and its image if necessary, since `docker image prune` can remove
+/// that at any time.
 pub(super) async fn create(
     shared: &Shared,
     client: &Client,
@@ -221,7 +223,8 @@ pub(super) async fn probe_request(
         *entrypoint = json!([PROGRAM, process::COMMAND, instructions]);
     }
 
-    // Under `userns-remap`, `docker network connect` still needs the result.
+    // Opt out of `userns-remap`. Tasks cannot run under it, but `docker network connect` still
+    // needs the probe.
     if let Some(Value::Object(config)) = body.get_mut("HostConfig")
         && !engine.is_podman()
     {
@@ -230,7 +233,7 @@ pub(super) async fn probe_request(
     Ok(body)
 }
 
-/// It blocks, because it looks at the host's files.
+/// Builds the pause container's create request. Blocks, because it inspects the host's files.
 fn request_body(
     shared: &Shared,
     engine: &Engine,
@@ -242,6 +245,8 @@ fn request_body(
         bind(&own_executable()?, PROGRAM),
         json!({"Type": "bind", "Source": memory.path().to_string_lossy(), "Target": process::DIR}),
     ];
+
+    // The image is empty, so our executable needs the host's shared libraries.
     for dir in LIBRARY_DIRS {
         if Path::new(dir).exists() {
             mounts.push(bind(Path::new(dir), dir));
@@ -257,7 +262,7 @@ fn request_body(
         });
     }
 
-    // The directory is mounted, not the socket, which the next daemon creates again.
+    // Mount the directory rather than the socket, which is recreated whenever the daemon restarts.
     if let Some(socket) = api_socket {
         let socket = std::path::absolute(socket)?;
         mounts.push(json!({
@@ -277,8 +282,8 @@ fn request_body(
     let mut labels = shared.labels(&launch.task);
     labels.insert(ROLE_LABEL.to_owned(), "pause".to_owned());
 
-    // Docker gives the task the host name of this container. `host` is the cheapest network with
-    // which `docker stats` works for the task.
+    // Under Docker, the task inherits this container's hostname. `host` is the cheapest network
+    // mode in which `docker stats` still works for the task.
     Ok(json!({
         "Image": format!("{IMAGE}:latest"),
         "Hostname": launch.hostname,
@@ -301,20 +306,20 @@ fn bind(source: &Path, target: &str) -> Value {
     json!({"Type": "bind", "Source": source.to_string_lossy(), "Target": target, "ReadOnly": true})
 }
 
-/// After an upgrade of the program, this is its new file.
+/// The path of our executable. If an upgrade has replaced it, this refers to the new file.
 fn own_executable() -> io::Result<PathBuf> {
     let path = env::current_exe()?;
     let replaced = path.to_str().and_then(|it| it.strip_suffix(" (deleted)"));
     Ok(replaced.map_or(path.clone(), PathBuf::from))
 }
 
-/// An image without files. With a registry in its name, both engines call it the same.
+/// An empty image. Naming a registry keeps Docker and Podman from qualifying the name differently.
 const IMAGE: &str = "localhost/swarm-pause";
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
 
 const PROGRAM: &str = "/swarm-pause";
 const API_DIR: &str = "/.api";
-/// Where the dynamic linker and the C library of the daemon's executable can be.
+/// Where the dynamic linker and C library may be.
 const LIBRARY_DIRS: [&str; 5] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/nix/store"];
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! The program of a pause container. It runs as the engine's root, and outlives the daemon.
+//! The process inside a pause container. It runs as the engine's root user and outlives the daemon.
 //!
 //! | socket in the task's directory | who listens | purpose |
 //! |---|---|---|
@@ -30,23 +30,23 @@ use serde::{Deserialize, Serialize};
 /// First argument of the process.
 pub(crate) const COMMAND: &str = "task-pause";
 
-/// Where the container has the task's [`MemoryDir`](super::memory_dir::MemoryDir).
+/// Where the task's [`MemoryDir`](super::memory_dir::MemoryDir) is mounted in the container.
 pub(super) const DIR: &str = "/.swarm";
 pub(super) const HANDOVER_SOCKET: &str = "handover.sock";
 pub(super) const NETNS_SOCKET: &str = "netns.sock";
 pub(super) const API_SOCKET: &str = "docker.sock";
-/// The report of success. Any other text is an error.
+/// Reported on success. Anything else is an error message.
 pub(super) const READY: &str = "ready";
 
-/// What the program does before it reports.
+/// What to set up before reporting to the daemon.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct Instructions {
     pub(super) owners: Vec<FileOwner>,
     pub(super) api: Option<ApiRelay>,
-    /// Makes it only copy the engine's `resolv.conf` and `hosts` to [`DIR`], and exit.
+    /// Just copy the engine's `resolv.conf` and `hosts` to [`DIR`] and exit.
     #[serde(default)]
     pub(super) is_probe: bool,
-    /// Whether it stays in the namespace that the engine has created, instead of entering the daemon's.
+    /// Stay in the namespace that the engine created instead of entering the one from the daemon.
     #[serde(default)]
     pub(super) keeps_netns: bool,
 }
@@ -62,7 +62,7 @@ pub(super) struct FileOwner {
 pub(super) struct ApiRelay {
     /// The daemon's socket.
     pub(super) target: PathBuf,
-    /// The group of the engine's socket, which stack files give to their tasks.
+    /// The group that owns the engine's socket, which is the one that stack files add their tasks to.
     pub(super) gid: u32,
 }
 
@@ -108,7 +108,7 @@ fn copy_name_files() -> io::Result<()> {
 }
 
 fn set_up(daemon: &UnixStream, instructions: Instructions) -> io::Result<(NetNs, UnixListener)> {
-    // On the main thread, whose namespace the engine joins.
+    // This must run on the main thread, because the engine joins that thread's namespace.
     let mut netns = receive_netns(daemon)?;
     if instructions.keeps_netns {
         netns = NetNs::current()?;
@@ -127,7 +127,8 @@ fn set_up(daemon: &UnixStream, instructions: Instructions) -> io::Result<(NetNs,
         thread::Builder::new().spawn(move || relay_all(&listener, &target))?;
     }
 
-    // The directory admits only the daemon's user, which may not be root.
+    // The daemon may not be root, so make the socket world-writable. The directory keeps other
+    // users out.
     let listener = listen(&dir.join(NETNS_SOCKET), 0o666)?;
     Ok((netns, listener))
 }
@@ -138,7 +139,7 @@ fn listen(path: &Path, mode: u32) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Waits out errors, such as too many open files.
+/// Accepts a connection, retrying after errors such as `EMFILE`.
 fn accept(listener: &UnixListener) -> UnixStream {
     loop {
         match listener.accept() {
@@ -148,7 +149,7 @@ fn accept(listener: &UnixListener) -> UnixStream {
     }
 }
 
-/// While the daemon is down, its clients are disconnected.
+/// Proxies every connection to the daemon's socket. While the daemon is down, clients are disconnected.
 fn relay_all(listener: &UnixListener, target: &Path) {
     loop {
         let client = accept(listener);

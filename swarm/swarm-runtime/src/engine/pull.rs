@@ -22,7 +22,7 @@ use super::{
 #[derive(Debug, Default)]
 pub(super) struct Pulls(Mutex<Vec<Weak<Pull>>>);
 
-/// A pull. It is cancelled when nobody has it any more.
+/// A pull in progress, cancelled when the last reference to it is dropped.
 #[derive(Debug)]
 pub(super) struct Pull {
     image: String,
@@ -34,7 +34,7 @@ pub(super) struct Pull {
 
 #[derive(Clone, Debug, Default)]
 struct PullState {
-    /// `None` until the registry has answered.
+    /// `None` until the registry responds.
     progress: Option<String>,
     result: Option<Result<(), String>>,
 }
@@ -74,8 +74,8 @@ impl Pulls {
 }
 
 impl Pull {
-    /// Waits for the end. The registry has `patience` for its first answer, if that is given. An
-    /// error is a text for users.
+    /// Waits for the pull to finish, giving up if the registry has not responded within `patience`.
+    /// Errors are user-facing messages.
     pub(super) async fn finish(
         &self,
         patience: Option<Duration>,
@@ -128,7 +128,8 @@ impl Puller {
         self.state.send_modify(|state| state.result = Some(result));
     }
 
-    /// The token of a service can have expired. The engines have no status code for that.
+    /// Tries the service's credentials, then the node's. The service's token may have expired, and
+    /// since the engines have no status code for that, any failure triggers the fallback.
     async fn try_credentials(&self, of_service: Option<RegistryAuth>) -> Result<(), String> {
         let mut first_error = None;
         if of_service.is_some() {
@@ -188,7 +189,7 @@ impl Layers {
         }
     }
 
-    /// Such as `: 12 of 70 MB`. The total grows when further downloads begin.
+    /// Formats the progress, such as `: 12 of 70 MB`. The total grows as more layers start downloading.
     fn describe(&self) -> String {
         let current: f64 = self.0.values().map(|layer| layer.current).sum();
         let total: f64 = self.0.values().map(|layer| layer.total).sum();
@@ -221,6 +222,6 @@ struct ErrorDetail {
     message: String,
 }
 
-/// Podman says nothing while it unpacks a layer.
+/// The idle timeout, which is long because Podman reports no progress while it unpacks a layer.
 const MAX_SILENCE: Duration = Duration::from_secs(600);
 const MAX_LAYERS: usize = 1024;

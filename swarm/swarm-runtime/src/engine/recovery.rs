@@ -1,8 +1,8 @@
-//! Takes over the containers of an earlier daemon.
+//! Takes over the previous daemon's containers.
 //!
-//! A file that cannot be loaded never costs a container its life. Without `launch.json` the task is
-//! adopted all the same, and what `container.json` contains can also be asked from the engine. If
-//! that fails too, the whole recovery fails without having changed anything, and is repeated later.
+//! An unreadable file must never get a container killed. A task is adopted even without
+//! `launch.json`, and `container.json` can be reconstructed from the engine. If that fails too,
+//! recovery gives up without touching any container and is retried later.
 
 use std::{io, sync::Arc};
 
@@ -26,7 +26,7 @@ use crate::{
     task_runtime::{AdoptedTask, RuntimeError},
 };
 
-/// Loads the tasks of an earlier daemon, supervises those that have not ended, and starts the sweeper.
+/// Loads the previous daemon's tasks, supervises those still running, and starts the sweeper.
 pub(super) async fn recover(shared: &Arc<Shared>, spawner: &Spawner) -> Result<(), RuntimeError> {
     let on_thread = Arc::clone(shared);
     let stored = blocking(move || load_tasks(&on_thread)).await;
@@ -52,7 +52,7 @@ pub(super) async fn recover(shared: &Arc<Shared>, spawner: &Spawner) -> Result<(
             continue;
         }
 
-        // The earlier daemon was interrupted while it started the container.
+        // The previous daemon was interrupted while starting this container.
         if task.container().is_none() {
             task.abandon();
         }
@@ -65,8 +65,8 @@ pub(super) async fn recover(shared: &Arc<Shared>, spawner: &Spawner) -> Result<(
     Ok(())
 }
 
-/// Returns a task that has started and is not known to have ended. Kills it if its network namespace
-/// is gone, because the node will report it as failed.
+/// Adopts a task that has started and is not known to have exited. If its network namespace is
+/// gone, the task is killed instead, because the node will report it as failed.
 pub(super) async fn adopt(task: &Task) -> Result<Option<AdoptedTask>, RuntimeError> {
     if task.exit().is_some() {
         return Ok(None);
@@ -85,7 +85,7 @@ pub(super) async fn adopt(task: &Task) -> Result<Option<AdoptedTask>, RuntimeErr
     adopted.await.map(Some).map_err(system_error(FIND))
 }
 
-/// Returns each task with the reason why its container is unknown, if it is.
+/// Loads all tasks, each with the error from loading its container record, if any.
 fn load_tasks(shared: &Shared) -> io::Result<Vec<(Task, Option<LoadError>)>> {
     let mut tasks = Vec::new();
     for dir in TaskDir::list(&shared.root())? {
@@ -94,7 +94,8 @@ fn load_tasks(shared: &Shared) -> io::Result<Vec<(Task, Option<LoadError>)>> {
             Err(error) => (None, Some(error)),
         };
 
-        // No container is created before `launch.json` has been written.
+        // `launch.json` is written before any container is created, so a directory without it is
+        // just a leftover.
         let launch = dir.launch();
         let lacks_launch = launch
             .as_ref()
@@ -126,8 +127,8 @@ async fn ask_engine(
 ) -> Result<Option<Container>, RuntimeError> {
     tracing::warn!(task = task.id, %error, "cannot load the record of a container; asking the engine");
 
-    // A power cut leaves empty files, and often an engine that starts later than the node. The
-    // directory in memory is then gone as well, which proves that the task no longer runs.
+    // After a power cut, files may be empty and the engine often starts later than we do. But the
+    // in-memory directory is gone too, which proves that the task is no longer running.
     let Some(engine) = shared.engine().filter(Engine::works) else {
         if task.exit().is_some() || !task.memory.is_trusted() {
             return Ok(None);
@@ -160,7 +161,7 @@ async fn ask_engine(
     }))
 }
 
-/// The network namespace of a task; `None` only if it is certain that nothing holds it any more.
+/// Finds a task's network namespace. Returns `None` only if it has definitely been released.
 async fn find_netns(task: &Task) -> io::Result<Option<NetNs>> {
     let of_pause = pause::netns(&task.memory).await;
     if matches!(of_pause, Ok(Some(_))) {

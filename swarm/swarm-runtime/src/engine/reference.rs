@@ -1,4 +1,4 @@
-//! The parts of an image's name.
+//! Parses image references.
 
 /// `[REGISTRY/]PATH[:TAG][@DIGEST]`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -16,7 +16,7 @@ impl<'a> Reference<'a> {
             None => (image, None),
         };
 
-        // A colon before a slash belongs to the port of a registry.
+        // A colon before a slash introduces the registry's port, not a tag.
         let (repository, tag) = match name.rsplit_once(':') {
             Some((repository, tag)) if !tag.contains('/') => (repository, Some(tag)),
             Some(_) | None => (name, None),

@@ -1,4 +1,4 @@
-//! The runtime that gives each task to the engine or to a [`ProcessRuntime`].
+//! The runtime that dispatches each task to either the engine or a [`ProcessRuntime`].
 
 use std::{
     collections::BTreeMap,
@@ -42,8 +42,8 @@ use crate::{
     },
 };
 
-/// Runs images with Docker or Podman, and built-in images as a [`ProcessRuntime`] does. Without an
-/// engine, it is the same as that runtime.
+/// Runs images with Docker or Podman, and built-in images through a [`ProcessRuntime`]. Without an
+/// engine, it behaves exactly like that runtime.
 ///
 /// ```no_run
 /// use swarm_runtime::{EngineConfig, EngineRuntime, TaskRuntime};
@@ -57,9 +57,9 @@ use crate::{
 /// # }
 /// ```
 ///
-/// The program must call [`run_helper_process`](crate::run_helper_process). The engine must run as
-/// root, and see the program's executable and `/dev/shm`. Dropping the runtime ends its background
-/// tasks, while the containers keep running.
+/// Your application must call [`run_helper_process`](crate::run_helper_process). The engine must
+/// run as root and be able to see your executable and `/dev/shm`. Dropping the runtime stops its
+/// background tasks but leaves the containers running.
 ///
 #[doc = include_str!("fields.md")]
 #[derive(Debug)]
@@ -67,9 +67,9 @@ pub struct EngineRuntime {
     shared: Arc<Shared>,
     processes: ProcessRuntime,
     images: Images,
-    /// The images of the tasks that are prepared for the engine and not started.
+    /// The images needed by tasks that have been prepared but not yet started.
     prepared: Mutex<BTreeMap<String, Vec<String>>>,
-    /// Set once the containers of an earlier daemon are known. Until then, nothing is swept.
+    /// Set once the previous daemon's containers have been recovered. Until then, nothing is swept.
     recovery: OnceCell<()>,
     background: TaskGroup,
     alarm: Alarm,
@@ -80,13 +80,13 @@ pub struct EngineRuntime {
 enum Place {
     Process,
     Engine,
-    /// In the engine if that can get the image.
+    /// In the engine if it can pull the image, otherwise as the built-in stand-in.
     EngineOrStandIn,
 }
 
 impl EngineRuntime {
-    /// Looks for the engine, for a few seconds at most, and keeps watching it in the background. An
-    /// engine that starts later is found too. It changes nothing yet.
+    /// Looks for the engine for up to a few seconds, then keeps monitoring it in the background, so
+    /// an engine that starts later is picked up too. No containers are touched yet.
     pub async fn connect(config: EngineConfig) -> Self {
         let processes = ProcessRuntime::new(config.data_dir.join("tasks"));
         let images = Images::new(config.data_dir.join("pulled-images"));
@@ -109,13 +109,14 @@ impl EngineRuntime {
         }
     }
 
-    /// Takes over the containers of an earlier daemon, and begins to remove those without a task.
+    /// Takes over the previous daemon's containers and starts removing those that have no task.
     ///
-    /// The first use of a task does that too. Call it when the node has locked its data directory,
-    /// so that a node outside of a swarm also cleans up.
+    /// This happens automatically on first use. Call it explicitly once the data directory is
+    /// locked, so that a node that is not in a swarm cleans up too.
     ///
     /// # Errors
-    /// It is unknown which containers belong to tasks, so none is removed. The next call tries again.
+    /// Fails without removing anything if it cannot tell which containers belong to tasks. The next
+    /// call tries again.
     pub async fn recover(&self) -> Result<(), RuntimeError> {
         let recovered = self.recovery.get_or_try_init(|| async {
             let config = self.shared.config.clone();
@@ -134,8 +135,8 @@ impl EngineRuntime {
         recovered.await.copied()
     }
 
-    /// Gives the engine 5 s to remove the containers of removed tasks. Call it before the program
-    /// ends; otherwise they stay until the next daemon starts.
+    /// Waits up to 5 s for the engine to delete the containers of removed tasks. Call this before
+    /// exiting, or they will remain until the next daemon starts.
     pub async fn flush(&self) {
         if let Some(engine) = self.shared.engine()
             && engine.works()
@@ -145,8 +146,8 @@ impl EngineRuntime {
         }
     }
 
-    /// If the recovery fails, it appears to have no containers, and [`TaskRuntime::adopt`] reports
-    /// the error.
+    /// The container state after recovery. If recovery fails, the state is empty and
+    /// [`TaskRuntime::adopt`] reports the error.
     async fn containers(&self) -> &Shared {
         let _ = self.recover().await;
         &self.shared
@@ -386,7 +387,7 @@ impl TaskRuntime for EngineRuntime {
 
     fn name_defaults(&self) -> BoxFuture<'_, Result<NameDefaults, RuntimeError>> {
         async move {
-            // The recovery would remove the probe's directory.
+            // Recover first, because a concurrent recovery would delete the probe's directory.
             self.recover().await?;
             let engine = self.shared.require_engine().await?;
             name_probe::name_defaults(&self.shared, &engine).await
@@ -440,7 +441,7 @@ impl TaskRuntime for EngineRuntime {
     }
 }
 
-/// Whether the user has chosen another engine than the one with the node's containers. It blocks.
+/// Whether the configured engine differs from the one that holds the node's containers. Blocks.
 fn has_changed_engine(config: &EngineConfig) -> bool {
     let Some(saved) = saved_socket(&config.data_dir) else {
         return false;

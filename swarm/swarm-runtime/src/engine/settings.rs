@@ -17,10 +17,10 @@ pub(super) async fn update(engine: &mut Engine) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The labels with which the node has last started a container. It blocks.
+/// The engine's labels as of the last time that the node started a container. Blocks.
 ///
-/// If the engine does not answer when the daemon starts, the node reports these. Otherwise the
-/// managers would shut down the running tasks whose constraints name a label.
+/// The node reports these if the engine is down at startup. Otherwise the managers would shut down
+/// running tasks whose constraints depend on a label.
 pub(super) fn saved_labels(data_dir: &Path) -> BTreeMap<String, String> {
     let saved = files::sync::load(&data_dir.join(LABELS_FILE));
     saved.ok().flatten().unwrap_or_default()

@@ -26,10 +26,9 @@ use crate::{
     task_runtime::RuntimeError,
 };
 
-/// The label of a container that has the data directory of its node. Several nodes can share an
-/// engine.
+/// The container label that holds the node's data directory, since several nodes can share an engine.
 pub(super) const NODE_LABEL: &str = "com.docker.swarm.overlay.node";
-/// The label of a container that has the id of its task.
+/// The container label that holds the task id.
 pub(super) const TASK_LABEL: &str = "com.docker.swarm.overlay.task";
 /// The label that pause containers have, with the value `pause`.
 pub(super) const ROLE_LABEL: &str = "com.docker.swarm.overlay.role";
@@ -39,15 +38,15 @@ pub(super) struct Shared {
     pub(super) config: EngineConfig,
     pub(super) engine: watch::Sender<Option<Engine>>,
     pub(super) sweep_requests: Notify,
-    /// One for each start that is in progress.
+    /// Limits the number of concurrent starts.
     pub(super) start_permits: Semaphore,
-    /// Locked while the image of the pause containers is created.
+    /// Held while the pause image is being created.
     pub(super) pause_image: tokio::sync::Mutex<()>,
     /// Locked while a container [probes](super::name_probe) the engine's DNS settings.
     pub(super) names: tokio::sync::Mutex<Option<CachedNames>>,
     /// Incremented whenever the engine's settings may have changed.
     pub(super) settings_generation: AtomicU64,
-    /// The tasks from their start until they are removed.
+    /// Every task that has been started and not yet removed.
     tasks: Mutex<BTreeMap<String, Arc<Task>>>,
     /// The value of [`NODE_LABEL`], once the data directory exists.
     node: OnceLock<String>,
@@ -75,7 +74,8 @@ impl Shared {
         }
     }
 
-    /// The engine to look for. A node does not change its engine while it has containers. It blocks.
+    /// The engine to look for. With `Auto`, a node sticks to its previous engine as long as it has
+    /// containers there. Blocks.
     pub(super) fn choice(&self) -> EngineChoice {
         let has_containers = match fs::read_dir(self.root()) {
             Ok(mut dir) => dir.next().is_some(),
@@ -105,7 +105,8 @@ impl Shared {
         }
     }
 
-    /// Like [`working_engine`](Self::working_engine), but waits only as long as a restart takes.
+    /// Like [`working_engine`](Self::working_engine), but waits only long enough to ride out an
+    /// engine restart.
     pub(super) async fn require_engine(&self) -> Result<Engine, RuntimeError> {
         if let Ok(engine) = timeout(RESTART_TIME, self.working_engine()).await {
             return Ok(engine);
@@ -148,12 +149,13 @@ impl Shared {
         MemoryDir::new(&self.node(), task)
     }
 
-    /// Takes the place of a task ID for the probe. It differs between nodes that share an engine.
+    /// Stands in for a task id in the probe container's name. It is unique among nodes that share
+    /// an engine.
     pub(super) fn probe_key(&self) -> String {
         format!("probe{:.12}", container_id(&self.node()))
     }
 
-    /// The labels by which a container is recognised as one of this node.
+    /// The labels that identify a container as belonging to this node.
     pub(super) fn labels(&self, task: &str) -> BTreeMap<String, String> {
         BTreeMap::from([
             (NODE_LABEL.to_owned(), self.node()),
@@ -192,7 +194,7 @@ impl Shared {
     }
 }
 
-/// The socket of the engine in which the node has last created a container.
+/// The socket of the engine in which the node last created a container.
 pub(super) fn saved_socket(data_dir: &Path) -> Option<PathBuf> {
     fs::read_link(data_dir.join(SOCKET_LINK)).ok()
 }
@@ -212,6 +214,6 @@ pub(super) fn save_socket(data_dir: &Path, socket: &Path) {
 pub(super) const ROOT_DIR: &str = "containers";
 const SOCKET_LINK: &str = "engine";
 
-/// More would only wait in the engine, and use up their timeouts there.
+/// Any more would just queue inside the engine and use up their timeouts there.
 const MAX_CONCURRENT_STARTS: usize = 16;
 const RESTART_TIME: Duration = Duration::from_secs(30);

@@ -24,14 +24,15 @@ use crate::{
     task_runtime::{RunningTask, RuntimeError},
 };
 
-/// Returns when the container runs. After an error it does not run, and never will.
+/// Starts a task's container. An error guarantees that it is not running and never will be.
 pub(super) async fn start(
     shared: &Arc<Shared>,
     spawner: &Spawner,
     launch: &LaunchSpec,
     netns: &NetNs,
 ) -> Result<RunningTask, RuntimeError> {
-    // The container of an interrupted start has the namespace of an earlier worker.
+    // A container from an interrupted start cannot be reused, because it is in a namespace that
+    // belonged to the previous worker.
     if let Some(earlier) = shared.task(&launch.task) {
         earlier.abandon();
         earlier.wait().await;
@@ -49,7 +50,8 @@ pub(super) async fn start(
     let task = Arc::new(Task::new(dir, memory, launch, State::default()));
     shared.insert(&task);
 
-    // In the background, so that no request is cancelled with an unknown outcome.
+    // Run in a separate task, so that cancelling the caller never leaves a request with an unknown
+    // outcome.
     let (sender, result) = oneshot::channel();
     let starter = Starter {
         shared: Arc::clone(shared),
@@ -81,7 +83,7 @@ fn move_etc_files(dir: &Path) -> io::Result<()> {
     let etc = EtcDir::new(dir).path();
     fs::create_dir(&etc)?;
 
-    // Every user of the container reads them, whatever the daemon's umask is.
+    // These must be readable by any user in the container, regardless of the daemon's umask.
     for name in EtcDir::FILES {
         fs::rename(dir.join(name), etc.join(name))?;
         fs::set_permissions(etc.join(name), fs::Permissions::from_mode(0o644))?;
@@ -128,7 +130,7 @@ struct Starter {
 }
 
 impl Starter {
-    /// Starts the task and supervises it until it has ended.
+    /// Starts the task and supervises it until it exits.
     async fn run(mut self, caller: oneshot::Sender<Result<RunningTask, RuntimeError>>) {
         let result = self.start().await;
         let Self {
@@ -148,6 +150,7 @@ impl Starter {
             Err(error) => error,
         };
 
+        // If the container may have started, make sure that it is dead before reporting the failure.
         if may_run {
             task.abandon();
             supervisor::run(Arc::clone(&shared), Arc::clone(&task)).await;
@@ -243,9 +246,10 @@ impl Starter {
             blocking(move || set_default_sysctls(&netns)).await;
         }
 
-        // Docker gives a container the host name of the pause container, so that one can only be
-        // created when the ID is known; until then it is referred to by name. Podman needs the pause
-        // container first, and derives the default host name from the ID itself.
+        // Under Docker, a container inherits the pause container's hostname, which defaults to the
+        // task container's id. We therefore create the task's container first and refer to the
+        // pause container by name. Podman needs the opposite order, but derives the default
+        // hostname itself.
         let mut launch = launch.clone();
         let mut pause = None;
         if engine.is_podman() {
@@ -272,7 +276,8 @@ impl Starter {
     }
 }
 
-/// Docker lets every user bind low ports and ping, but only in namespaces that it has created.
+/// Lets unprivileged users bind low ports and ping, as Docker does in the namespaces that it
+/// creates itself.
 pub(super) fn set_default_sysctls(netns: &NetNs) {
     let _ = netns.run(|| {
         let dir = Path::new("/proc/sys/net/ipv4");

@@ -1,7 +1,7 @@
-//! Finds out when a container has ended, and stops it.
+//! Detects when a container exits, and stops it on request.
 //!
-//! A task has ended only if the engine says so, or if its process is gone. An engine that does not
-//! answer is no proof: containers can outlive it.
+//! A task is considered finished only when the engine reports it or its process is gone. An
+//! unresponsive engine proves nothing, because containers can outlive it.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ pub(super) struct ContainerConfig {
     pub(super) tty: bool,
 }
 
-/// Waits until the container of a task has ended, and records that.
+/// Waits for a task's container to exit and records the result.
 pub(super) async fn run(shared: Arc<Shared>, task: Arc<Task>) {
     let exit = tokio::select! {
         exit = ask_engine(&shared, &task) => exit,
@@ -56,7 +56,7 @@ pub(super) async fn run(shared: Arc<Shared>, task: Arc<Task>) {
 pub(super) async fn finish(shared: &Shared, task: &Task, exit: TaskExit) {
     let memory = task.memory.clone();
     let cleaned_up = task.dir.access(move |dir| {
-        // The directory of a removed task does not exist.
+        // This fails harmlessly if the task has already been removed.
         let _ = dir.save_exit(exit);
         memory.remove();
     });
@@ -66,7 +66,7 @@ pub(super) async fn finish(shared: &Shared, task: &Task, exit: TaskExit) {
     shared.request_sweep();
 }
 
-/// Sends `signal`, or the container's stop signal if it is empty. Kills after `grace`.
+/// Sends `signal` (or the container's stop signal, if empty), then kills the container after `grace`.
 pub(super) async fn stop(shared: &Shared, task: &Task, signal: &str, grace: Duration) -> TaskExit {
     let graceful = async {
         let Some(container) = task.container() else {
@@ -91,7 +91,7 @@ pub(super) async fn stop(shared: &Shared, task: &Task, signal: &str, grace: Dura
     task.wait().await
 }
 
-/// Uses the engine if it works, so that its events show the signal.
+/// Signals through the engine if possible, so that the signal shows up in its events.
 async fn send_signal(shared: &Shared, task: &Task, signal: &str) {
     if let Some(engine) = shared.engine().filter(Engine::works) {
         let result = request_signal(&engine.client, task, signal).await;
@@ -126,7 +126,8 @@ async fn ask_engine(shared: &Shared, task: &Task) -> TaskExit {
             return exit;
         }
 
-        // After `docker restart`, as in Docker's swarm mode.
+        // A new PID means that someone ran `docker restart`. As in Docker's swarm mode, that ends
+        // the task.
         let first_pid = task.container().map(|container| container.pid);
         if inspection.pid != 0 && first_pid != Some(inspection.pid) {
             task.state
@@ -138,7 +139,7 @@ async fn ask_engine(shared: &Shared, task: &Task) -> TaskExit {
             let _ = request_signal(&client, task, "SIGKILL").await;
         }
 
-        // Events can be lost. `watch_process` notices that, if the process is visible.
+        // Events can be lost. `watch_process` covers that if the process is visible; otherwise we poll.
         let request = task.inspect_requests.notified();
         if must_die {
             let _ = timeout(RETRY_INTERVAL, request).await;
@@ -150,11 +151,11 @@ async fn ask_engine(shared: &Shared, task: &Task) -> TaskExit {
     }
 }
 
-/// `None` while the container runs.
+/// Interprets a container's state, returning `None` while it is running.
 async fn exit_of(task: &Task, state: &ContainerState) -> Option<TaskExit> {
     match state.status.as_str() {
         "exited" | "stopped" | "dead" | "removing" => {}
-        // It has never started, or Podman has reset it after a reboot.
+        // The container never started, or Podman reset it after a reboot.
         "created" | "configured" | "initialized" => return Some(LOST),
         _ => return None,
     }
@@ -172,13 +173,13 @@ async fn exit_of(task: &Task, state: &ContainerState) -> Option<TaskExit> {
     } else if pause::runs(&task.memory).await {
         ExitCause::Program
     } else {
-        // Both containers have ended together.
+        // The pause container is gone too, so blame the engine rather than the application.
         ExitCause::Engine
     };
     Some(TaskExit { code, cause })
 }
 
-/// Returns when the process has ended and the engine does not tell how.
+/// A fallback that resolves when the process is gone but the engine has not reported how it exited.
 async fn watch_process(shared: &Shared, task: &Task) -> TaskExit {
     let Some(process) = task.process() else {
         return pending().await;
@@ -190,6 +191,7 @@ async fn watch_process(shared: &Shared, task: &Task) -> TaskExit {
         sleep(POLL_INTERVAL).await;
     }
 
+    // Give the engine time to report the real exit code, for as long as it is responding.
     for _ in 0..MAX_POLLS_AFTER_END {
         task.inspect_soon();
         sleep(POLL_INTERVAL).await;

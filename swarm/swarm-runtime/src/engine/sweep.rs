@@ -1,5 +1,7 @@
-//! Removes the containers that no task needs. No other place removes those of tasks, so it makes no
-//! difference whether a task was removed just now, before a crash, or while the engine was down.
+//! Garbage-collects containers that no task needs.
+//!
+//! This is the only place where task containers are removed, so it makes no difference whether the
+//! task went away just now, before a crash, or while the engine was down.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, thread, time::Duration};
 
@@ -26,7 +28,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 delay = FIRST_RETRY_DELAY;
                 shared.sweep_requests.notified().await;
 
-                // Tasks often end together, and listing containers is expensive.
+                // Tasks often exit together, and listing containers is expensive, so batch the
+                // requests.
                 sleep(BATCH_DELAY).await;
             }
             Err(error) => {
@@ -47,7 +50,7 @@ pub(crate) fn remove_containers(data_dir: &Path) {
     };
     let shared = Shared::new(EngineConfig::new(data_dir));
 
-    // On a thread, because the caller may be inside of another asynchronous runtime.
+    // Use a separate thread, because `block_on` would panic if the caller is inside an async runtime.
     let sweeper = thread::Builder::new().spawn(move || {
         MemoryDir::remove_others(&shared.node(), &[]);
 
@@ -64,7 +67,7 @@ pub(crate) fn remove_containers(data_dir: &Path) {
     }
 }
 
-/// Removes the containers of unknown tasks, and kills those of ended tasks.
+/// Removes the containers of unknown tasks, and kills any still running for finished tasks.
 pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), ApiError> {
     let containers = list(shared, client).await?;
 
@@ -85,7 +88,7 @@ pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), ApiErr
     result
 }
 
-/// The id of the container that runs the program of a task, whatever the task's files say.
+/// Asks the engine for the id of a task's main container, without relying on the task's files.
 pub(super) async fn find_container(
     shared: &Shared,
     client: &Client,
@@ -119,7 +122,7 @@ async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result
 
     let path = format!("/containers/{}", container.id);
     let request = match shared.task(task) {
-        // Without `v`, so its volumes stay, also anonymous ones.
+        // Omit `v` so that volumes are kept, including anonymous ones.
         None => client.delete(&path).query("force", 1),
         Some(task) if task.exit().is_some() && container.state == "running" => {
             client.post(&format!("{path}/kill"))
@@ -143,7 +146,8 @@ struct Listed {
 }
 
 impl Listed {
-    /// The labels alone prove nothing: after `docker commit`, a user's container inherits them.
+    /// The task that this container belongs to. The name has to match too, because a user's
+    /// container can inherit our labels through `docker commit`.
     fn task(&self) -> Option<&str> {
         let task = self.labels.get(TASK_LABEL)?;
         let suffix = format!(".{task}");

@@ -1,4 +1,4 @@
-//! What the runtime knows about the container of one task.
+//! Per-task container state.
 
 use std::sync::Mutex;
 
@@ -19,7 +19,7 @@ use crate::{
     task_runtime::{RunningTask, TaskExit},
 };
 
-/// The exit of a container whose exit code is unknown. Docker uses the same code.
+/// The result recorded when a container's exit code is unknown. Docker uses the same code.
 pub(super) const LOST: TaskExit = TaskExit {
     code: 255,
     cause: ExitCause::Engine,
@@ -37,7 +37,7 @@ pub(super) struct Task {
     pub(super) memory: MemoryDir,
     pub(super) state: watch::Sender<State>,
     pub(super) inspect_requests: Notify,
-    /// The id of a health check that has not ended in time and could not be killed.
+    /// The exec id of a health check that timed out and could not be killed.
     pub(super) stuck_exec: Mutex<Option<String>>,
 }
 
@@ -59,14 +59,14 @@ pub(super) struct Container {
     /// The same process, if the daemon shares that namespace.
     #[serde(default)]
     pub(super) process: Option<Process>,
-    /// That of the service or the image; may be empty.
+    /// The service's or the image's stop signal, or empty if neither has one.
     #[serde(default)]
     pub(super) stop_signal: String,
     #[serde(default)]
     pub(super) has_tty: bool,
 }
 
-/// A process that cannot be confused with a later one that has its id.
+/// Identifies a process in a way that is safe against PID reuse and reboots.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Process {
     pub(super) pid: u32,
@@ -119,7 +119,7 @@ impl Task {
         self.inspect_requests.notify_one();
     }
 
-    /// Makes the supervisor kill the container, and try until it has ended.
+    /// Tells the supervisor to kill the container, retrying until it has exited.
     pub(super) fn kill(&self, cause: ExitCause) {
         self.state
             .send_modify(|state| state.kill = state.kill.or(Some(cause)));
@@ -150,25 +150,26 @@ impl Process {
         })
     }
 
-    /// The process with this id, if it is in `netns`. Otherwise the engine has a different PID
-    /// namespace, and the id means another process here.
+    /// Finds the process with this PID, provided that it is in `netns`. If it is not, the engine
+    /// uses a different PID namespace and the PID refers to an unrelated process here.
     pub(super) fn find_in(netns: &NetNs, pid: u32) -> Option<Self> {
         let process = Self::find(pid)?;
         let is_in_task = netns.is_at(format!("/proc/{pid}/ns/net")).ok()?;
         is_in_task.then_some(process)
     }
 
-    /// False if the answer is unknown.
+    /// Whether the process has definitely exited.
     pub(super) fn has_ended(&self) -> bool {
         !is_running(self.pid, self.started) || boot_id().is_some_and(|id| id != self.boot_id)
     }
 
-    /// May return early: ask [`has_ended`](Self::has_ended) afterwards.
+    /// Waits for the process to exit. May return early, so check [`has_ended`](Self::has_ended)
+    /// afterwards.
     pub(super) async fn wait_for_end(&self) {
         crate::procfs::wait_for_end(self.pid, self.started).await;
     }
 
-    /// False if the answer is unknown.
+    /// Whether the process is definitely running.
     pub(super) fn runs(&self) -> bool {
         Self::find(self.pid)
             .is_some_and(|now| now.started == self.started && now.boot_id == self.boot_id)

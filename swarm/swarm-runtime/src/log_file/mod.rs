@@ -1,4 +1,5 @@
-//! The log file of a task. Frames preserve arbitrary bytes and the stream; the size is limited.
+//! A task's size-limited log file. Each line is framed, which preserves arbitrary bytes and the
+//! stream that they came from.
 //!
 //! ```text
 //!   0        8        9          13
@@ -31,8 +32,8 @@ pub(crate) struct LogWriter {
     path: PathBuf,
     file: File,
     len: u64,
-    /// The rest of a frame that was written in part when the disk was full. Without it, the reader
-    /// could not find the next frame.
+    /// The remainder of a frame that was cut short by a full disk. It must be written eventually,
+    /// or the reader would lose track of the frame boundaries.
     rest: Vec<u8>,
 }
 
@@ -79,7 +80,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes a frame, or nothing of it; or the rest of an earlier frame.
+    /// Writes a frame or the remainder of one, saving whatever is left after a partial write.
     fn write(&mut self, bytes: &[u8], is_rest: bool) -> io::Result<()> {
         let mut left = bytes;
         while !left.is_empty() {

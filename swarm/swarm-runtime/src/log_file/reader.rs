@@ -44,9 +44,9 @@ struct Block {
 struct Cursor {
     path: PathBuf,
     options: LogOptions,
-    /// The files that have not been read completely, the oldest first.
+    /// The files still to be read, oldest first.
     parts: VecDeque<Part>,
-    /// The number of selected lines between the start of the first block and the tail.
+    /// How many matching lines to skip in the first block to reach the start of the tail.
     skip: usize,
 }
 
@@ -101,7 +101,7 @@ impl LogIndex {
                 .map(|it| std::mem::take(&mut it.blocks))
                 .unwrap_or_default();
 
-            // The last block is read again, so that many small appends do not make many blocks.
+            // Rescan the last block, so that many small appends do not produce many small blocks.
             let mut start = blocks.pop().map_or(0, |block| block.start);
             loop {
                 let (lines, end) = read_block(file, start, None)?;
@@ -126,8 +126,8 @@ impl Cursor {
         let files = open_files(&path)?;
         index.update(&files)?;
 
-        // Go back from the end until the tail is complete. Without a tail, this finds the first
-        // block that `since` does not exclude, and reads nothing.
+        // Walk backwards until there are enough lines for `tail`. Without a tail, this just finds
+        // the first block that `since` does not exclude, without reading anything.
         let mut parts = VecDeque::new();
         let mut selected = 0;
         for (file, indexed) in files.into_iter().zip(&index.0).rev() {
@@ -217,7 +217,7 @@ fn open_files(path: &Path) -> io::Result<Vec<File>> {
     Ok(vec![old, current])
 }
 
-/// The files that rotations have started since `present` was the current one.
+/// The files created by rotations since `present` was current.
 fn newer_files(path: &Path, present: &File) -> io::Result<Vec<File>> {
     let inode = present.metadata()?.ino();
     let mut newer = Vec::new();
@@ -246,7 +246,7 @@ fn read_block(file: &File, start: u64, end: Option<u64>) -> io::Result<(Vec<LogE
     Ok((lines, start + (bytes.len() - rest.len()) as u64))
 }
 
-/// `None` if the frame is incomplete, or corrupt: the rest of such a file cannot be read.
+/// Returns `None` if the frame is incomplete or corrupt. There is no way to resynchronize after that.
 fn parse_frame(bytes: &[u8]) -> Option<(LogEntry, &[u8])> {
     let (at_ns, rest) = bytes.split_first_chunk()?;
     let (&stream, rest) = rest.split_first()?;
@@ -272,7 +272,7 @@ fn parse_frame(bytes: &[u8]) -> Option<(LogEntry, &[u8])> {
 
 /// The most that is read at once. It must exceed the longest frame.
 const BLOCK_LEN: usize = 64 * 1024;
-/// Interval in which a reader that follows the log looks for new lines.
+/// How often to poll for new lines when following a log.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 
 #[cfg(test)]

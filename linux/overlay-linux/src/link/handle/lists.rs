@@ -1,4 +1,4 @@
-//! The kernel's lists of links, addresses, routes, rules and neighbours.
+//! Dumps the kernel's links, addresses, routes, rules and neighbours.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,7 +72,7 @@ impl LinkTable {
 
 #[derive(Default)]
 pub(in crate::link) struct PolicyRules {
-    /// Those with the protocol number [`Ownership::PROTOCOL`].
+    /// The rules tagged with [`Ownership::PROTOCOL`].
     pub(in crate::link) ours: Vec<Rule>,
     pub(in crate::link) others: Vec<Rule>,
 }
@@ -175,7 +175,7 @@ impl Netlink {
         Ok(entries.collect())
     }
 
-    /// A list; empty if the kernel was built without this protocol family.
+    /// Runs a dump, treating a protocol family that the kernel lacks as empty.
     pub(in crate::link) fn list_of(
         &self,
         objects: &str,

@@ -27,10 +27,10 @@ use super::route::Route;
 use crate::netlink::{self, RequestError, Socket};
 use crate::netns::NetNs;
 
-/// The links, addresses and routes of one network namespace. It belongs to the namespace in which
-/// it was opened, wherever it is used.
+/// A handle to the links, addresses and routes of the network namespace in which it was opened,
+/// usable from any thread.
 ///
-/// Calls block for microseconds. Calls from several threads wait for each other.
+/// Requests block for microseconds, and concurrent requests are serialized.
 ///
 /// ```no_run
 /// use ipnet::IpNet;
@@ -48,8 +48,8 @@ use crate::netns::NetNs;
 pub struct Netlink {
     netns: NetNs,
     socket: Mutex<Socket>,
-    /// Sockets in the other namespaces that were used last, the latest at the end. Opening one
-    /// requires a new thread, but keeping all would cost two descriptors per namespace.
+    /// An LRU cache of sockets in other namespaces, most recent last. Opening one takes a new
+    /// thread, but keeping them all would cost two descriptors per namespace.
     others: Mutex<Vec<Arc<Self>>>,
     watch: Option<Mutex<Watch>>,
 }
@@ -59,7 +59,7 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// Those of opening a socket and `/proc/thread-self/ns/net`.
+    /// Fails if the netlink socket or `/proc/thread-self/ns/net` cannot be opened.
     pub fn open() -> io::Result<Self> {
         let socket = Mutex::new(Socket::open(NETLINK_ROUTE)?);
         Ok(Self {
@@ -74,7 +74,7 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// Those of [`open`](Self::open) and [`NetNs::run`].
+    /// See [`open`](Self::open) and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> io::Result<Self> {
         netns.run(Self::open)?
     }
@@ -85,11 +85,12 @@ impl Netlink {
         &self.netns
     }
 
-    /// Sets a link up.
+    /// Brings a link up.
     ///
     /// # Errors
     ///
-    /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
+    /// [`LinkError::NoLink`] if the link does not exist, or [`LinkError::Rejected`] if the kernel
+    /// rejects the request.
     pub fn set_up(&self, name: &LinkName) -> Result<(), LinkError> {
         let request = RouteNetlinkMessage::SetLink(encode::link_up(name, true));
         self.request(&request, 0)
@@ -97,20 +98,20 @@ impl Netlink {
         Ok(())
     }
 
-    /// Whether a link is set up.
+    /// Whether a link is administratively up.
     ///
     /// # Errors
     ///
-    /// Those of [`set_up`](Self::set_up).
+    /// See [`set_up`](Self::set_up).
     pub fn is_up(&self, name: &LinkName) -> Result<bool, LinkError> {
         Ok(self.existing_link(name)?.up)
     }
 
-    /// Sets a link down.
+    /// Takes a link down.
     ///
     /// # Errors
     ///
-    /// Those of [`set_up`](Self::set_up).
+    /// See [`set_up`](Self::set_up).
     pub fn set_down(&self, name: &LinkName) -> Result<(), LinkError> {
         let request = RouteNetlinkMessage::SetLink(encode::link_up(name, false));
         self.request(&request, 0).map_err(|error| {
@@ -119,11 +120,12 @@ impl Netlink {
         Ok(())
     }
 
-    /// Lets a link receive the frames of all multicast groups, also those that no socket has joined.
+    /// Makes a link receive all multicast frames, even for groups that no socket has joined
+    /// (`allmulticast`).
     ///
     /// # Errors
     ///
-    /// Those of [`set_up`](Self::set_up).
+    /// See [`set_up`](Self::set_up).
     pub fn receive_all_multicast(&self, name: &LinkName) -> Result<(), LinkError> {
         let mut message = encode::named_link(name);
         message.header.change_mask = LinkFlags::Allmulti;
@@ -135,7 +137,8 @@ impl Netlink {
         Ok(())
     }
 
-    /// Deletes a link of any owner, like `ip link delete`. `false`: there is no link of that name.
+    /// Deletes a link regardless of its owner, like `ip link delete`. Returns `false` if it does
+    /// not exist.
     ///
     /// # Errors
     ///
@@ -160,11 +163,11 @@ impl Netlink {
     ///
     /// # Errors
     ///
-    /// [`LinkError`] if its device does not exist, or the kernel refuses it.
+    /// Fails if the route's device does not exist or the kernel rejects the route.
     pub fn set_unowned_route(&self, route: &Route) -> Result<(), LinkError> {
         let error = |cause| LinkError::new(format!("{route}: set"), route.dev.as_ref(), cause);
 
-        // No link has the largest index, so the kernel reports a missing one.
+        // For a missing device, pass an index that cannot exist so that the kernel reports the error.
         let mut index = None;
         if let Some(dev) = &route.dev {
             let link = self.link_by_name(dev).map_err(error)?;
@@ -192,7 +195,7 @@ impl Netlink {
         }
     }
 
-    /// The link of this name; `None`: there is none.
+    /// Looks up a link by name.
     pub(super) fn link_by_name(&self, name: &LinkName) -> Result<Option<RawLink>, RequestError> {
         let request = RouteNetlinkMessage::GetLink(encode::named_link(name));
         let reply = match self.request(&request, 0) {
@@ -211,8 +214,8 @@ impl Netlink {
             .ok_or(RequestError::Malformed)
     }
 
-    /// Lets the link with this index send the longest packets of a [`Coalescer`] without segmenting
-    /// them. Returns whether it does.
+    /// Raises a link's GSO limits so that a [`Coalescer`]'s largest packets pass unsegmented (BIG
+    /// TCP). Returns whether the kernel supports that.
     pub(crate) fn enable_big_tcp(&self, index: u32) -> bool {
         let max_frame_len = u32::try_from(Coalescer::BIG_TCP_MAX_LEN + 64).unwrap_or_default();
         let ipv4_limit = LinkAttribute::GsoIpv4MaxSize(max_frame_len);
@@ -221,7 +224,7 @@ impl Netlink {
         change.attributes = vec![LinkAttribute::GsoMaxSize(max_frame_len), ipv4_limit.clone()];
         let _ = self.request(&RouteNetlinkMessage::SetLink(change), 0);
 
-        // Older kernels ignore the limit of IPv4 without an error, so read it back.
+        // Older kernels silently ignore the IPv4 limit, so read it back.
         let query = RouteNetlinkMessage::GetLink(encode::indexed_link(index));
         let reply = self.request(&query, 0).unwrap_or_default();
         let Some(RouteNetlinkMessage::NewLink(link)) = reply.first() else {
@@ -230,8 +233,8 @@ impl Netlink {
         link.attributes.contains(&ipv4_limit)
     }
 
-    /// Another namespace. Its socket stays open for a while, at most until
-    /// [`close_others`](Self::close_others).
+    /// Returns a handle to another namespace, cached until it is evicted or
+    /// [`close_others`](Self::close_others) drops it.
     pub(super) fn other(&self, netns: &NetNs) -> io::Result<Arc<Self>> {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let other = match others.iter().position(|it| it.netns == *netns) {
@@ -246,8 +249,8 @@ impl Netlink {
         Ok(other)
     }
 
-    /// Closes the sockets in other namespaces that are not in use any more. A namespace exists as
-    /// long as a socket in it.
+    /// Closes the sockets in namespaces that are no longer in use, since an open socket keeps its
+    /// namespace alive.
     pub(super) fn close_others(&self, desired: &Desired) {
         let in_use: BTreeSet<u64> = desired
             .links
@@ -277,8 +280,8 @@ impl Netlink {
         Ok(replies)
     }
 
-    /// Requests a list; again if the objects changed meanwhile. Each message is decoded at once,
-    /// because that of a link needs several kilobytes.
+    /// Runs a dump, retrying if it is interrupted by a change. Messages are decoded as they arrive,
+    /// because a parsed link message takes several kilobytes.
     pub(super) fn list<T>(
         &self,
         message: &RouteNetlinkMessage,
@@ -315,13 +318,15 @@ fn body(message: &RouteNetlinkMessage) -> Vec<u8> {
     body
 }
 
-/// `None`: the library cannot parse it. That must not hide the other messages of a list.
+/// Returns `None` if the library cannot parse the message, so that one unknown message does not
+/// fail a dump.
 fn parse(message: netlink::Message<'_>) -> Option<RouteNetlinkMessage> {
     let mut header = NetlinkHeader::default();
     header.message_type = message.kind;
     RouteNetlinkMessage::deserialize(&header, message.body).ok()
 }
 
-/// After this many interrupted lists the last one is used. The next observation corrects it.
+/// After this many interrupted dumps, we settle for the last one and let the next observation
+/// correct it.
 const MAX_LIST_ATTEMPTS: u32 = 5;
 const MAX_OPEN_OTHERS: usize = 4;

@@ -21,7 +21,8 @@ use crate::link::ownership::Ownership;
 use crate::link::route::Route;
 use crate::netns::NetNs;
 
-/// The links of the namespaces that the desired state names. Each namespace is read once.
+/// The links in the other namespaces that the desired state refers to. Each namespace is read at
+/// most once.
 pub(in crate::link) struct OtherNamespaces<'n> {
     netlink: &'n Netlink,
     /// By inode.
@@ -31,9 +32,9 @@ pub(in crate::link) struct OtherNamespaces<'n> {
 pub(in crate::link) struct OtherNamespace {
     table: LinkTable,
     routes: BTreeSet<Route>,
-    /// The number that it has for our namespace.
+    /// The nsid by which that namespace refers to ours.
     our_nsid: Option<i32>,
-    /// The number that our namespace has for it. `None` may be out of date.
+    /// The nsid by which we refer to that namespace. If `None`, one may have been assigned since.
     nsid: Option<i32>,
 }
 
@@ -186,7 +187,7 @@ impl OtherNamespace {
         })
     }
 
-    /// The macvlans of a namespace of which only the number is known.
+    /// Reads the macvlans of a namespace that we know only by its nsid.
     fn read_macvlans(nsid: i32, ours: &Netlink) -> Result<Self, LinkError> {
         let request = Message::GetLink(encode::macvlans_in(nsid));
 
@@ -199,7 +200,8 @@ impl OtherNamespace {
             }
         }
 
-        // Listing macvlans can give our namespace a number for itself.
+        // Look this up afterwards, because the dump may be what assigns our namespace an nsid for
+        // itself.
         let our_nsid = if table.links.is_empty() {
             None
         } else {
@@ -224,7 +226,8 @@ impl OtherNamespace {
             ..
         } = self.table.observed(raw);
 
-        // The programs of that namespace may have added addresses, which must stay.
+        // Hide addresses that were added from inside the namespace, so that the plan does not
+        // delete them.
         addresses.retain(|address| {
             desired.addresses.contains(address)
                 || self.table.own_addresses.contains(&(raw.index, *address))
@@ -249,7 +252,7 @@ impl OtherNamespace {
 }
 
 impl Netlink {
-    /// The number that this namespace has for another one, or for itself.
+    /// The nsid by which this namespace refers to `netns`, which may be itself.
     pub(super) fn nsid(&self, netns: &NetNs) -> Result<Option<i32>, LinkError> {
         let reply = self
             .request(&Message::GetNsId(encode::nsid_request(netns)), 0)
@@ -257,7 +260,7 @@ impl Netlink {
         Ok(reply.iter().find_map(nsid))
     }
 
-    /// The numbers of all namespaces that have one here.
+    /// All nsids assigned in this namespace.
     fn nsids(&self) -> Result<Vec<i32>, LinkError> {
         let list = self.list_of("namespaces", &Message::GetNsId(NsidMessage::default()))?;
         Ok(list.iter().filter_map(nsid).collect())
@@ -282,8 +285,8 @@ fn is_macvlan_of(owner: LinkGroup, link: &RawLink) -> bool {
     link.kind_name == "macvlan" && link.group == owner.in_other_namespaces()
 }
 
-/// The lower device of a macvlan, if it is one of `links`. `our_nsid` is the number of their
-/// namespace in the message that described the macvlan.
+/// The lower device of a macvlan, if it is one of `links`. `our_nsid` is how the message that
+/// described the macvlan refers to their namespace.
 fn lower_device<'a>(
     macvlan: &RawLink,
     links: &'a LinkTable,

@@ -1,4 +1,4 @@
-//! Keeps what was read from another namespace until the kernel announces a change in it.
+//! Caches what was read from other namespaces until the kernel reports a change.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use crate::link::error::LinkError;
 use crate::netns::NetNs;
 use crate::notifications::OtherNamespaceChanges;
 
-/// Stands for the links, addresses, routes and policy rules that a namespace had at some time. See
+/// An opaque token for the state of a namespace's links, addresses, routes and policy rules. See
 /// [`Netlink::version_of`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct NamespaceVersion(u64);
@@ -34,12 +34,11 @@ struct Watched {
 }
 
 impl Netlink {
-    /// Makes [`observe`](Self::observe) read another namespace again only after the kernel has
-    /// announced a change in it. That takes one more socket in total, and has no effect without
-    /// `CAP_NET_BROADCAST`.
+    /// Makes [`observe`](Self::observe) cache other namespaces until the kernel reports a change in
+    /// them. This costs one extra socket in total, and has no effect without `CAP_NET_BROADCAST`.
     ///
-    /// The kernel does not announce a new `gso_max_size`. To repair that, too, call
-    /// [`forget_namespace`](Self::forget_namespace) now and then.
+    /// Changes to `gso_max_size` produce no notification. To repair those too, call
+    /// [`forget_namespace`](Self::forget_namespace) periodically.
     #[must_use]
     pub fn watching_other_namespaces(mut self) -> Self {
         if let Ok(Ok(changes)) = self.netns.run(OtherNamespaceChanges::open) {
@@ -52,9 +51,9 @@ impl Netlink {
         self
     }
 
-    /// A value that differs from all earlier ones if the links, addresses, routes or policy rules
-    /// of another namespace may have changed. It costs one system call. `None` if the namespace is
-    /// not [watched](Self::watching_other_namespaces), or has no desired link.
+    /// Returns a token that changes whenever the links, addresses, routes or policy rules of
+    /// `netns` may have, at the cost of one system call. Returns `None` if the namespace is not
+    /// [watched](Self::watching_other_namespaces) or contains no desired link.
     #[must_use]
     pub fn version_of(&self, netns: &NetNs) -> Option<NamespaceVersion> {
         Some(
@@ -83,7 +82,8 @@ impl Netlink {
             return;
         }
 
-        // Only namespaces with an nsid send us notifications. This fails if it already has one.
+        // We are only notified about namespaces that have an nsid. The request fails harmlessly if
+        // one exists.
         let _ = self.request(&Message::NewNsId(encode::new_nsid(netns)), 0);
         if let Ok(Some(nsid)) = self.nsid(netns) {
             let watched = Watched {
@@ -103,7 +103,7 @@ impl Netlink {
         }
     }
 
-    /// The content of another namespace: the known one, or else the one from `read`.
+    /// Returns a namespace's cached contents, calling `read` on a miss.
     pub(super) fn content_of(
         &self,
         netns: &Arc<NetNs>,
@@ -118,7 +118,8 @@ impl Netlink {
             return read().map(Arc::new);
         };
 
-        // A change during the reading leaves a notification for the next call.
+        // A change that races with the read queues a notification, which invalidates the cache on
+        // the next call.
         let content = match watched.content.take() {
             Some(content) => content,
             None => Arc::new(read()?),
@@ -127,7 +128,7 @@ impl Netlink {
         Ok(content)
     }
 
-    /// The watch, with all notifications up to now.
+    /// Locks the watch and processes all pending notifications.
     fn current_watch(&self) -> Option<MutexGuard<'_, Watch>> {
         let mut watch = self
             .watch
@@ -157,7 +158,7 @@ impl Watched {
 }
 
 impl NamespaceVersion {
-    /// It is unique in the process, so a new subscription repeats no version of an earlier one.
+    /// Versions are unique across the process, so a new subscription never repeats an old one.
     fn next() -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         Self(COUNT.fetch_add(1, Ordering::Relaxed))

@@ -18,9 +18,9 @@ pub(super) struct ProgramBuilder<'a> {
     pub(super) instructions: Vec<Instruction>,
     pub(super) anonymous_sets: Vec<AnonymousSet>,
     pub(super) named_sets: BTreeSet<String>,
-    /// Protocols that the packet has if this point of the rule is reached.
+    /// The protocols that earlier instructions have already checked for.
     pub(super) checked: BTreeSet<Protocol>,
-    /// The first free register of 4 bytes.
+    /// The first free 32-bit register.
     pub(super) next_register: u32,
 }
 
@@ -54,7 +54,8 @@ impl<'a> ProgramBuilder<'a> {
         Ok(first)
     }
 
-    /// Ends the rule for packets without this protocol, unless that was checked before.
+    /// Emits a check that stops the rule for packets without this protocol, unless there already is
+    /// one.
     pub(super) fn require(&mut self, protocol: Option<Protocol>) -> Result<(), CompileError> {
         let Some(protocol) = protocol else {
             return Ok(());
@@ -120,7 +121,7 @@ impl<'a> ProgramBuilder<'a> {
     }
 }
 
-/// The number of registers of 4 bytes that a value of this type takes.
+/// The number of 32-bit registers that a value of this type occupies.
 pub(super) fn register_count(ty: Type) -> u32 {
     u32::try_from(ty.byte_len().div_ceil(4)).unwrap_or(u32::MAX)
 }

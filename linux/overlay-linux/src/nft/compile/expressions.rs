@@ -73,7 +73,7 @@ impl ProgramBuilder<'_> {
                 let range = number_range(*modulus, *offset)?;
                 let key = self.types(input, None)?;
                 let source = self.evaluate(input, &key)?;
-                // In registers every component is padded to 4 bytes, also a single one.
+                // In registers, every component is padded to 4 bytes, even if it is the only one.
                 let len = key.iter().map(|ty| register_count(*ty) * 4).sum();
                 self.push(instruction::hash(source, len, dest, range, *seed));
             }
@@ -127,8 +127,8 @@ impl ProgramBuilder<'_> {
             MapRef::Named(name) => {
                 let key_types = &self.named_set(name)?.key;
 
-                // The result replaces the key if nothing follows it: both would not fit with a
-                // range of IPv6 addresses.
+                // If the result is the last allocation, let the key share its registers. With a
+                // range of IPv6 addresses there is not enough room for both.
                 let result_len: u32 = types.iter().copied().map(register_count).sum();
                 if dest + result_len == self.next_register {
                     self.next_register = dest;
@@ -162,7 +162,7 @@ impl ProgramBuilder<'_> {
         Ok(())
     }
 
-    /// The types of an expression. Constants and anonymous maps have the `expected` ones.
+    /// Infers an expression's types. Constants and anonymous maps take on the `expected` ones.
     pub(super) fn types(
         &self,
         expression: &Expression,

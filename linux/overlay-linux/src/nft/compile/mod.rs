@@ -1,5 +1,4 @@
-//! Compiles rules into programs of the kernel: checks types, chooses registers, adds protocol
-//! checks.
+//! Compiles rules to nf_tables bytecode: checks types, allocates registers and inserts protocol checks.
 //!
 //! ```text
 //!   protocol      where a field is, and which protocol a packet must have for it
@@ -172,7 +171,7 @@ impl ProgramBuilder<'_> {
         let mut value = right.encode(&types)?;
         let is_equality = matches!(op, CompareOp::Eq | CompareOp::Ne);
 
-        // The key of a set may be longer than the constant of a comparison.
+        // The constant is too long for a comparison, but fits as the key of a one-element set.
         if value.len() > MAX_COMPARE_LEN && is_equality {
             let set = SetRef::Anonymous(BTreeSet::from([right.clone()]));
             return self.set_match(left, &set, op == CompareOp::Ne);
@@ -217,8 +216,8 @@ impl ProgramBuilder<'_> {
         Ok(())
     }
 
-    /// Converts a number in host byte order, because the kernel compares bytes from left to right.
-    /// Returns whether the constants have to be reversed, too.
+    /// Converts a host-order number to big-endian for an ordered comparison, because the kernel
+    /// compares bytewise. Returns whether the constants need to be reversed too.
     fn convert_to_network_order(
         &mut self,
         register: u32,
@@ -351,8 +350,8 @@ impl ProgramBuilder<'_> {
         Ok(())
     }
 
-    /// Loads an address, and ends the rule for packets of the other IP version. Returns the number
-    /// of the family and the register.
+    /// Loads an address and restricts the rule to its IP version. Returns the family number and the
+    /// register.
     fn address(&mut self, address: &Expression) -> Result<(u8, u32), CompileError> {
         let is_ipv6 = if let Expression::Value(value) = address {
             matches!(value, Value::Ip(IpAddr::V6(_)))

@@ -5,7 +5,7 @@ use crate::nft::instruction::{self, Instruction};
 use crate::nft::ruleset::Family;
 use crate::nft::uapi::*;
 
-/// A protocol that a packet must have, so that a field can be read.
+/// A protocol that a packet must contain for a field to be readable.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Protocol {
     Ethernet,
@@ -19,11 +19,11 @@ pub(super) enum Protocol {
 
 /// How a table of some family checks a packet for a [`Protocol`].
 pub(super) enum ProtocolCheck {
-    /// All packets of the table have it.
+    /// Every packet that the table sees has the protocol.
     Always,
-    /// No packet of the table has it.
+    /// No packet that the table sees has the protocol.
     Never,
-    /// The packets in which the field has this value have it.
+    /// A packet has the protocol if this field has this value.
     FieldValue(Field, u32),
 }
 
@@ -197,7 +197,7 @@ pub(super) fn write(field: WritableField, source: u32) -> Instruction {
         WritableField::Priority => instruction::meta_set(NFT_META_PRIORITY, source),
         WritableField::CtMark => instruction::ct_set(NFT_CT_MARK, source),
         WritableField::PacketType => instruction::meta_set(NFT_META_PKTTYPE, source),
-        // Option 2 (RFC 9293): the size is at offset 2 and has 2 bytes.
+        // The MSS is TCP option 2 (RFC 9293), with a two-byte value at offset 2.
         WritableField::TcpSegmentSize => instruction::tcp_option_write(2, 2, 2, source),
     }
 }

@@ -52,7 +52,7 @@ impl EventLoop {
         count
     }
 
-    /// `range` has the offload header and the frame.
+    /// Forwards the frame at `range` in the batch, which includes its offload header.
     fn forward_frame(&mut self, now: Instant, id: PortId, range: Range<usize>) {
         let base = self.frames.storage().as_ptr().addr();
         let bytes = self.frames.storage_mut().get_mut(range).unwrap_or_default();
@@ -90,7 +90,8 @@ impl EventLoop {
             Verdict::Drop(_) => return,
         };
 
-        // The verdict borrows the storage mutably. From here on the frame is named by its position.
+        // The verdict holds a mutable borrow of the storage, so refer to the frame by offset from
+        // here on.
         let start = frame.as_ptr().addr() - base;
         let len = frame.len();
         let OuterHeaders {
@@ -180,7 +181,8 @@ impl EventLoop {
         count
     }
 
-    /// `offload` describes an unsegmented super-frame.
+    /// Decapsulates and delivers one datagram. `offload` is set if it contains an unsegmented
+    /// super-frame.
     fn deliver_datagram(
         &mut self,
         now: Instant,
@@ -202,7 +204,7 @@ impl EventLoop {
                 return;
             };
 
-            // The authentication tag has proved that the frame is intact.
+            // The authentication tag proves that the frame is intact, so skip the inner checksums.
             let verdict = self.vtep.handle_opened(now, from, ecn, opened);
             (verdict, VerifiedChecksum::Outer)
         } else {
@@ -224,7 +226,7 @@ impl EventLoop {
                 continue;
             };
 
-            // A super-frame is written as it is. Earlier frames go first, to keep the order.
+            // A super-frame bypasses the coalescer, so flush that first to preserve ordering.
             if let Some(offload) = offload {
                 port.flush(self.messages.storage());
                 let frame = self.messages.storage().get(offset..offset + len);

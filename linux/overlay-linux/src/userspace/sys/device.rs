@@ -11,7 +11,7 @@ use crate::link::LinkName;
 /// An open TAP device.
 pub(in super::super) struct OpenTap {
     pub(in super::super) fd: OwnedFd,
-    /// Whether the kernel passes super-frames of UDP (Linux 6.2 and later).
+    /// Whether the kernel supports UDP segmentation offload on this device (Linux 6.2 and later).
     pub(in super::super) udp_segmentation: bool,
 }
 

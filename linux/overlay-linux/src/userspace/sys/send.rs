@@ -10,8 +10,7 @@ use super::message::{Control, RawSocketAddr};
 /// A message to send.
 pub(in super::super) struct OutgoingMessage<Slices> {
     pub(in super::super) to: RawSocketAddr,
-    /// The length of the datagrams into which the kernel segments the message; the last one may be
-    /// shorter. `None`: the message is one datagram.
+    /// The GSO segment size, or `None` to send a single datagram. The last segment may be shorter.
     pub(in super::super) segment_len: Option<u16>,
     /// The ECN field of the IP header.
     pub(in super::super) ecn: Ecn,
@@ -66,7 +65,7 @@ impl SendBatch {
             });
         }
 
-        // Pointers are taken only now: the vectors above may have moved while they grew.
+        // Take pointers only now, because the vectors may have been reallocated while growing.
         let mut iovecs = self.iovecs.as_mut_slice();
         for message in &mut self.messages {
             let Some((own, rest)) =

@@ -1,4 +1,4 @@
-//! The request that creates the container of a task.
+//! Builds the request that creates a task's container.
 
 pub(super) mod mounts;
 
@@ -31,7 +31,7 @@ pub(super) struct CreateBody {
 }
 
 impl CreateRequest<'_> {
-    /// Also creates the volumes that the container needs.
+    /// Builds the request, creating any volumes that the container needs along the way.
     pub(super) async fn build(&self) -> Result<CreateBody, RuntimeError> {
         let mut host_config = self.host_config(HostMounts::create(self).await?).await?;
         host_config.append(&mut limits(&self.options.resources, self.cores().await?));
@@ -50,7 +50,7 @@ impl CreateRequest<'_> {
         labels.remove(super::shared::ROLE_LABEL);
         labels.append(&mut self.shared.labels(&launch.task));
 
-        // For an engine that stops its containers, when it shuts down.
+        // Pass the grace period on for when the engine stops the container itself, during its shutdown.
         let spec = launch.spec.container_spec.as_ref();
         let grace = spec.map(|spec| spec.stop_grace_period().duration().as_secs());
 
@@ -61,14 +61,14 @@ impl CreateRequest<'_> {
             "Env": launch.env,
             "WorkingDir": launch.dir,
             "User": launch.user,
-            // Docker takes that of the pause container, and refuses another.
+            // Docker uses the pause container's hostname and rejects one given here.
             "Hostname": fixed_hostname(launch).filter(|_| self.engine.is_podman()),
             "Labels": labels,
             "Tty": container.tty,
             "OpenStdin": container.open_stdin,
             "StopSignal": Some(&container.stop_signal).filter(|name| !name.is_empty()),
             "StopTimeout": grace,
-            // The node runs the check. Podman would not, without systemd.
+            // The node runs health checks itself, because Podman cannot without systemd.
             "Healthcheck": {"Test": ["NONE"]},
         }))
     }
@@ -100,7 +100,7 @@ impl CreateRequest<'_> {
             return Ok(options);
         };
 
-        // Docker takes the profile itself, and Podman its path.
+        // Docker expects the profile inline, while Podman expects a path.
         if self.engine.is_podman() {
             let path = self.task.dir.path().join("seccomp.json");
             let written = swarm_io::files::save(&path, &profile).await;
@@ -123,7 +123,8 @@ impl CreateRequest<'_> {
         json!({"Type": name, "Config": driver.options})
     }
 
-    /// The engine's number of cores. It is not asked if the limit is at most one.
+    /// The engine's CPU count, for capping the limit. The request is skipped if the limit is at
+    /// most one CPU.
     async fn cores(&self) -> Result<i64, RuntimeError> {
         #[derive(Deserialize)]
         struct Host {
@@ -156,7 +157,7 @@ impl From<CreateBody> for Value {
     }
 }
 
-/// The task's host name, unless that is the beginning of its container's ID.
+/// The task's hostname, or `None` to let it default to the short container id.
 pub(super) fn fixed_hostname(launch: &LaunchSpec) -> Option<&str> {
     let spec = launch.spec.container_spec.as_ref();
     let is_specified = spec.is_some_and(|spec| !spec.hostname.is_empty());
@@ -176,7 +177,7 @@ fn limits(resources: &Resources, cores: i64) -> Map<String, Value> {
         "Memory": limits.memory_bytes,
         "MemorySwap": memory_and_swap,
         "MemorySwappiness": resources.memory_swappiness.filter(|value| *value >= 0),
-        // Docker refuses a limit above the number of cores.
+        // Docker rejects a limit above the CPU count.
         "NanoCpus": limits.nano_cpus.min(cores.saturating_mul(ONE_CORE)),
         "PidsLimit": Some(limits.pids).filter(|pids| *pids > 0),
     }))
@@ -187,7 +188,7 @@ fn fields(mut object: Value) -> Map<String, Value> {
     object.as_object().cloned().unwrap_or_default()
 }
 
-/// An empty list would replace the default of the image or the engine.
+/// Omits an empty list, which would override the image's or engine's default.
 fn non_empty<T>(items: &[T]) -> Option<&[T]> {
     (!items.is_empty()).then_some(items)
 }

@@ -25,8 +25,8 @@ use crate::{
     task_runtime::RuntimeError,
 };
 
-/// The three fields of `HostConfig` for mounts. Each has options that the others lack, or that
-/// Podman ignores there.
+/// The three `HostConfig` fields that describe mounts. We need all of them, because each supports
+/// options that the others lack or that Podman ignores.
 #[derive(Debug, Default)]
 pub(in crate::engine) struct HostMounts {
     pub(in crate::engine) mounts: Vec<Value>,
@@ -34,7 +34,7 @@ pub(in crate::engine) struct HostMounts {
     pub(in crate::engine) tmpfs: BTreeMap<String, String>,
 }
 
-/// Refuses the options that this engine is too old for. It would ignore them.
+/// Rejects options that this engine does not support, since it would silently ignore them.
 pub(in crate::engine) fn check_support(engine: &Engine, mount: &Mount) -> Result<(), RuntimeError> {
     let volume = mount.volume_options.as_ref();
     let bind = mount.bind_options.as_ref();
@@ -79,7 +79,7 @@ impl HostMounts {
             result.add_own_file(engine, &source, &file.path, true);
         }
 
-        // The service's own mounts and configs have priority.
+        // Provide the generated /etc files, unless the service mounts its own.
         for name in EtcDir::FILES {
             let target = Path::new("/etc").join(name);
             let is_replaced = files.iter().any(|file| file.path == target)
@@ -123,10 +123,10 @@ impl HostMounts {
     }
 
     async fn add_bind(&mut self, mount: &Mount) -> Result<(), RuntimeError> {
-        // Engines before API 1.42 ignore this option.
+        // Create the source ourselves, because engines before API 1.42 ignore this option.
         let options = mount.bind_options.as_ref();
         if options.is_some_and(|it| it.create_mountpoint) {
-            // The user chooses the path, which may be on a network file system.
+            // The path is user-supplied and may be on a slow network file system.
             let source = PathBuf::from(&mount.source);
             let created = blocking(move || {
                 if source.exists() {
@@ -210,6 +210,8 @@ impl HostMounts {
         if options.mode != 0 {
             words.push(format!("mode={:o}", unix_mode(options.mode)));
         }
+
+        // Unlike Docker, Podman would copy the image's files into the tmpfs.
         if engine.is_podman() {
             words.push("notmpcopyup".to_owned());
         }
@@ -221,15 +223,15 @@ impl HostMounts {
         let source = source.to_string_lossy();
         let target = target.to_string_lossy();
 
-        // A colon would end the path in `Binds`.
+        // `Binds` is colon-separated, so such a path has to go in `Mounts`.
         if source.contains(':') || target.contains(':') {
             let mount =
                 json!({"Type": "bind", "Source": source, "Target": target, "ReadOnly": read_only});
             return self.mounts.push(mount);
         }
 
-        // `z` gives the file a label that SELinux lets containers read. A config can be a script,
-        // and Podman would keep the `noexec` of /dev/shm.
+        // `z` relabels the file so that SELinux lets containers read it. `exec` is needed because a
+        // config may be a script, and Podman would inherit `noexec` from /dev/shm.
         let access = if read_only { "ro" } else { "rw" };
         let exec = if engine.is_podman() { ",exec" } else { "" };
         self.binds
@@ -237,7 +239,8 @@ impl HostMounts {
     }
 }
 
-/// Creates a volume, unless it exists. Docker would use one with other options without a warning.
+/// Creates a volume, or checks that an existing one matches. Docker would silently reuse a volume
+/// with different options.
 async fn create_volume(
     engine: &Engine,
     name: &str,
@@ -262,7 +265,7 @@ async fn create_volume(
         return Ok(());
     };
 
-    // Podman refuses if another task has created it meanwhile.
+    // Podman fails if another task created the volume in the meantime.
     match client.get(&path).parse::<Volume>().await {
         Ok(existing) => existing.check(name, wanted),
         Err(_) => Err(engine_error("create a volume")(error)),
@@ -277,9 +280,10 @@ struct Volume {
 }
 
 impl Volume {
-    /// A service that names no driver or no options accepts any.
+    /// Checks the volume against the service's driver and options. Leaving either unspecified
+    /// accepts anything.
     fn check(self, name: &str, wanted: &Driver) -> Result<(), RuntimeError> {
-        // Podman repeats parts of the option `o` under keys of its own.
+        // Podman duplicates parts of the `o` option under its own keys.
         let mut options = self.options.unwrap_or_default();
         options.retain(|key, _| {
             wanted.options.contains_key(key) || !PODMAN_KEYS.contains(&key.as_str())
@@ -291,12 +295,13 @@ impl Volume {
             other => other,
         };
 
-        // The volume of a plugin may be shared by all nodes, and only the engine that has created it
-        // knows its options. A task must not depend on which node that was.
+        // A plugin's volume may be shared by all nodes, but only the engine that created it has its
+        // options. Just warn, so that whether a task starts does not depend on the node that it
+        // lands on.
         let has_other_options = !wanted.options.is_empty() && wanted.options != options;
         if driver == wanted_driver && driver != "local" {
             if has_other_options && !options.is_empty() {
-                // The values can be credentials under any key.
+                // Log only the keys, since any value could be a credential.
                 tracing::warn!(
                     volume = name,
                     existing = ?options.keys(),
@@ -330,7 +335,7 @@ fn short_name(driver: &str) -> &str {
         .trim_end_matches(":latest")
 }
 
-/// Omits passwords, which volumes of CIFS have in their option `o`.
+/// Formats a driver and its options, redacting the passwords that CIFS volumes have in `o`.
 fn describe(driver: &str, options: &BTreeMap<String, String>) -> String {
     let mut text = format!("driver {driver}");
     for (key, value) in options {
@@ -344,7 +349,8 @@ fn describe(driver: &str, options: &BTreeMap<String, String>) -> String {
     text
 }
 
-/// Go's `FileMode` has its own bits for setuid, setgid and sticky. Most clients use those of Unix.
+/// Converts Go's `FileMode` bits for setuid, setgid and sticky, while also accepting the Unix bits
+/// that most clients send.
 fn unix_mode(mode: u32) -> u32 {
     let mut unix = mode & 0o7777;
     for (go_bit, unix_bit) in [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)] {

@@ -1,4 +1,4 @@
-//! The options of a task that only an engine supports, and the check whether any node can run them.
+//! Parses and validates the task options that require a container engine.
 
 pub(super) mod mounts;
 
@@ -16,7 +16,7 @@ use crate::{launch::LaunchSpec, task_runtime::RuntimeError};
 /// [`EngineRuntime`](crate::EngineRuntime).
 ///
 /// # Errors
-/// [`RuntimeError::Unsupported`] names the first option that is invalid, or that no node supports.
+/// Returns [`RuntimeError::Unsupported`] for the first option that is invalid or that no node supports.
 pub fn check_spec(spec: &TaskSpec) -> Result<(), RuntimeError> {
     Options::parse(spec).map(drop)
 }
@@ -58,9 +58,9 @@ pub(super) struct ContainerOptions {
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Resources {
     pub(super) limits: Limits,
-    /// -1: without limit.
+    /// -1 means unlimited.
     pub(super) swap_bytes: Option<i64>,
-    /// -1: that of the host.
+    /// -1 means the host's setting.
     pub(super) memory_swappiness: Option<i64>,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Limits {
     pub(super) pids: i64,
 }
 
-/// A driver of logs or volumes.
+/// A log or volume driver.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Driver {
@@ -114,7 +114,7 @@ struct SelinuxContext {
 #[serde(default, rename_all = "PascalCase")]
 struct Profile {
     mode: String,
-    /// Base 64 of JSON.
+    /// Base64-encoded JSON.
     profile: String,
 }
 
@@ -248,7 +248,7 @@ impl Privileges {
     }
 }
 
-/// The image of a task, and those that it mounts.
+/// A task's image, plus any images that it mounts.
 pub(super) fn images(launch: &LaunchSpec) -> Vec<String> {
     let mut images = vec![launch.image.clone()];
     let Ok(options) = Options::parse(&launch.spec) else {

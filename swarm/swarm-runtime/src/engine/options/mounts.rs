@@ -127,7 +127,8 @@ impl Mount {
     }
 }
 
-/// A path that begins with a placeholder is checked on the node, when it has its value.
+/// Gives a path that starts with a template the benefit of the doubt. It is checked again on the
+/// node, after expansion.
 fn is_absolute(path: &str) -> bool {
     path.starts_with('/') || path.starts_with("{{")
 }
