@@ -21,10 +21,10 @@ pub enum LabError {
     #[error(transparent)]
     Link(#[from] LinkError),
     /// Part of the link configuration could not be applied.
-    #[error("the links of the lab: {report}")]
+    #[error("cannot configure the lab's links: {report}")]
     Links { report: String },
     /// A host with this name already exists.
-    #[error("the lab has a host {name} already")]
+    #[error("host {name} already exists in the lab")]
     Exists { name: String },
     /// There is no host with this name.
     #[error("the lab has no host {name}")]

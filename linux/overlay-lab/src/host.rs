@@ -148,7 +148,7 @@ impl Host {
     /// # let host = overlay_lab::Lab::new()?.add_host("server", &[])?;
     /// let mut shell = std::process::Command::new("sh");
     /// shell.args(["-c", "sleep 60 & hostname"]);
-    /// host.spawn_isolated(shell)?.wait()?; // prints "server", and `sleep` has ended, too
+    /// host.spawn_isolated(shell)?.wait()?; // prints "server", and `sleep` is killed too
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///

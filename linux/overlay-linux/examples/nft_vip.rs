@@ -21,7 +21,7 @@ const BACKEND_B: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 3));
 const PORT: u16 = 8080;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // An ordinary user may create network namespaces only inside of a user namespace.
+    // An ordinary user may create network namespaces only inside a user namespace.
     if NetNs::create().is_err() {
         userns::enter_as_root().map_err(|error| error.to_string())?;
     }

@@ -16,7 +16,7 @@ use overlay_core::{MacAddr, Vni};
 use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership, RemoteEndpoint, Vxlan};
 use overlay_linux::{netns::NetNs, userns};
 
-/// The underlay's 1500 bytes, without 50 for the headers of VXLAN over IPv4.
+/// The underlay's 1500 bytes, minus 50 for the VXLAN-over-IPv4 headers.
 const OVERLAY_MTU: u32 = 1450;
 
 struct Host {
@@ -27,7 +27,7 @@ struct Host {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // An ordinary user may create network namespaces only inside of a user namespace.
+    // An ordinary user may create network namespaces only inside a user namespace.
     if NetNs::create().is_err() {
         userns::enter_as_root().map_err(|error| error.to_string())?;
     }

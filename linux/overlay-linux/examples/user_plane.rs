@@ -27,7 +27,7 @@ struct Host {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // An ordinary user may create network namespaces only inside of a user namespace.
+    // An ordinary user may create network namespaces only inside a user namespace.
     if NetNs::create().is_err() {
         userns::enter_as_root().map_err(|error| error.to_string())?;
     }

@@ -34,7 +34,7 @@ use crate::mount;
 /// assert!(id.is_alive());
 /// id.kill(Signal::SIGKILL)?;
 /// child.wait()?;
-/// assert!(!id.kill(Signal::SIGKILL)?); // also if another process has got the number
+/// assert!(!id.kill(Signal::SIGKILL)?); // even if the PID has been reused
 /// # Ok::<(), std::io::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]

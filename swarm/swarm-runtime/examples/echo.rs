@@ -1,4 +1,4 @@
-//! An own runtime with logs. Its tasks write their arguments and end.
+//! A custom runtime whose tasks log their arguments and exit.
 #![expect(clippy::print_stdout, reason = "an example")]
 
 use std::{collections::BTreeMap, io, sync::Mutex, time::Duration};

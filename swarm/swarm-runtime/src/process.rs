@@ -265,7 +265,7 @@ async fn stored_exit(dir: &TaskDir) -> Option<TaskExit> {
             Ok(exit) => return exit,
             Err(LoadError::Unreadable { .. }) if reads < MAX_EXIT_READS => reads += 1,
             Err(error) => {
-                tracing::warn!(%error, "the exit code of a task is lost");
+                tracing::warn!(%error, "cannot read a task's exit code");
                 return None;
             }
         }
@@ -285,7 +285,7 @@ async fn read_report(shim: &mut Child) -> io::Result<Report> {
     }
 
     serde_json::from_str(&line).map_err(|_| {
-        io::Error::other("ended without a report; see shim.log in the task's directory")
+        io::Error::other("exited without a report; see shim.log in the task's directory")
     })
 }
 

@@ -48,7 +48,7 @@ pub(crate) fn take_over(config: &Config, failure: &KeeperFailure) -> SocketKeepe
 /// Closes the sockets left behind by a stopped data plane.
 pub(crate) fn close(state_dir: &Path) -> Result<(), DataPlaneFailure> {
     SocketKeeper::remove(&file(state_dir))
-        .map_err(|error| DataPlaneFailure::of_host(error).in_part("keeper of sockets"))
+        .map_err(|error| DataPlaneFailure::of_host(error).in_part("socket keeper"))
 }
 
 fn file(state_dir: &Path) -> PathBuf {

@@ -88,7 +88,7 @@ pub(crate) fn report_overlaps(topology: &Topology, report: &mut Report) {
         for subnet in interfaces.flat_map(|it| destinations(topology, router, it)) {
             if let Some(hidden) = hidden_network(topology, subnet) {
                 let reason = format!(
-                    "the host cannot have a route to {subnet}, because it already has one to \
+                    "cannot add a host route to {subnet}, because it overlaps the existing route to \
                      {hidden}; delete that route, or use a network with another subnet"
                 );
                 report.add_failure(FailedObject::Workload(router.id.clone()), reason);

@@ -146,7 +146,7 @@ impl PortConflicts {
         report.ports_in_use.clone_from(&self.everywhere);
         for PortKey { protocol, port, .. } in &self.everywhere {
             let reason = format!(
-                "published port {port}/{protocol}: another program of this node uses it and keeps it"
+                "published port {port}/{protocol}: another program on this node is already using it"
             );
             report.add_failure(FailedObject::OtherProgram, reason);
         }
@@ -156,7 +156,7 @@ impl PortConflicts {
         for (PortKey { protocol, port, .. }, addr) in &self.at_addresses {
             if !addr.is_loopback() {
                 let reason = format!(
-                    "published port {port}/{protocol}: another program of this node keeps it at {addr}"
+                    "published port {port}/{protocol}: another program on this node is already using it at {addr}"
                 );
                 report.add_failure(FailedObject::OtherProgram, reason);
             }

@@ -26,7 +26,7 @@ pub enum UpdateError {
     #[error("service {service} is not described; call set_service first")]
     UnknownService { service: ServiceId },
     /// An address does not belong to the interface's network.
-    #[error("{addr} is in no subnet of network {network}")]
+    #[error("{addr} is outside the subnets of network {network}")]
     OutsideOfSubnets { addr: IpAddr, network: NetworkId },
     /// The first address of a subnet, and the last one of an IPv4 subnet, cannot be assigned.
     #[error("{addr} is the network or broadcast address of a subnet of network {network}")]
@@ -39,7 +39,7 @@ pub enum UpdateError {
     #[error("{resource} also belongs to {other}")]
     InUse { resource: Resource, other: ObjectId },
     /// A workload contradicts its own endpoint. It is rejected or reported like [`InUse`](Self::InUse).
-    #[error("its endpoint in network {network} has another host, address or MAC address")]
+    #[error("its endpoint in network {network} has a different host, IP address or MAC address")]
     EndpointMismatch { network: NetworkId },
     /// Each network needs its own VNI.
     #[error("VNI {vni} already belongs to network {network}")]
@@ -48,7 +48,7 @@ pub enum UpdateError {
     #[error("network {network} is already the ingress network")]
     SecondIngress { network: NetworkId },
     /// The routing mesh can only encode the low 24 bits of an ingress address.
-    #[error("the ingress network needs exactly one IPv4 subnet, which is at most a /8")]
+    #[error("the ingress network needs exactly one IPv4 subnet, no larger than a /8")]
     IngressSubnet,
     /// A workload has at most one interface in each network.
     #[error("the workload has two interfaces in network {network}")]
@@ -78,7 +78,7 @@ pub enum UpdateError {
     #[error("the address {addr} of the DNS server is not in 127.0.0.0/8")]
     DnsAddress { addr: Ipv4Addr },
     /// The host itself cannot be a workload.
-    #[error("the network namespace is that of the host")]
+    #[error("a workload cannot use the host's network namespace")]
     HostNamespace,
     /// The namespace could not be inspected or configured, typically for lack of privileges.
     #[error("cannot configure the network namespace: {source}")]

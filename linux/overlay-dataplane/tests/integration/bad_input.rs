@@ -44,11 +44,11 @@ fn bad_objects_are_refused_with_their_cause_and_change_nothing() {
         "network ingress is already the ingress network",
         "host 7 is not described; call set_host first",
         "service db is not described; call set_service first",
-        "10.9.9.9 is in no subnet of network 1",
+        "10.9.9.9 is outside the subnets of network 1",
         "network 2 is not described; call set_network first",
         "the workload has two interfaces in network 1",
         "the network namespace is already in network 1, as workload w11",
-        "the network namespace is that of the host",
+        "a workload cannot use the host's network namespace",
     ];
     assert_eq!(
         errors.map(|result| result.unwrap_err().to_string()),

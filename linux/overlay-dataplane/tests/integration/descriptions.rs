@@ -265,11 +265,11 @@ fn contradictions() -> Vec<Contradiction> {
             |state| add_vip(state, "ingress", "10.0.0.2"),
         ),
         (
-            "service x: 10.9.9.9 is in no subnet of network 1",
+            "service x: 10.9.9.9 is outside the subnets of network 1",
             |state| add_vip(state, "1", "10.9.9.9"),
         ),
         (
-            "service x: 10.0.3.1 is in no subnet of network 2",
+            "service x: 10.0.3.1 is outside the subnets of network 2",
             |state| {
                 add_vip(state, "2", "10.0.3.1");
                 set_subnet(state, 2, "10.0.2.0/24");
@@ -280,15 +280,15 @@ fn contradictions() -> Vec<Contradiction> {
             |state| set_subnet(state, 1, "10.0.1.0/25"),
         ),
         (
-            "endpoint w12: fd00:1::12 is in no subnet of network 1",
+            "endpoint w12: fd00:1::12 is outside the subnets of network 1",
             |state| set_subnet(state, 1, "10.0.1.0/24"),
         ),
         (
-            "workload w11: its endpoint in network 1 has another host, address or MAC address",
+            "workload w11: its endpoint in network 1 has a different host, IP address or MAC address",
             |state| change_own_endpoint(state, |it| it.host = "1".into()),
         ),
         (
-            "workload w11: its endpoint in network 1 has another host, address or MAC address",
+            "workload w11: its endpoint in network 1 has a different host, IP address or MAC address",
             |state| change_own_endpoint(state, |it| it.interface.addresses[0] = ip("10.0.1.99")),
         ),
         ("host x: VTEP 192.0.2.11 also belongs to host 1", |state| {

@@ -13,7 +13,7 @@ use crate::netlink::{RequestError, explanation};
 pub enum ConntrackError {
     /// The kernel lacks ctnetlink, so stale entries cannot be deleted and have to time out.
     #[error(
-        "the kernel has no access to connection tracking (module nf_conntrack_netlink): {errno:?}"
+        "the kernel lacks the conntrack netlink interface (module nf_conntrack_netlink): {errno:?}"
     )]
     Unsupported { errno: Errno },
     /// The netlink socket failed.
@@ -31,7 +31,7 @@ pub enum ConntrackError {
         reason: String,
     },
     /// The dump is incomplete because the table changed while it was being read.
-    #[error("{operation}: the entries changed meanwhile")]
+    #[error("{operation}: the conntrack table changed while it was being read")]
     Interrupted { operation: &'static str },
     /// The kernel's reply is malformed.
     #[error("{operation}: malformed reply from the kernel")]

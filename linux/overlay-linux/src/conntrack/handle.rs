@@ -22,7 +22,7 @@ use crate::netns::NetNs;
 ///
 /// use overlay_linux::conntrack::Conntrack;
 ///
-/// // The backend 10.0.1.7 was removed, and no DNAT rule has it any more.
+/// // The backend 10.0.1.7 was removed, and no DNAT rule refers to it now.
 /// let removed = IpAddr::from([10, 0, 1, 7]);
 /// let deleted = Conntrack::open()?.delete_matching(|entry| {
 ///     entry.translated_destination().is_some_and(|to| to.ip() == removed)

@@ -21,7 +21,7 @@ pub enum LinkError {
         reason: String,
     },
     /// Another VXLAN device of the namespace has the same VNI and port, and is not ours to delete.
-    #[error("{operation}: link {holder:?} has VNI {vni} on port {port} already")]
+    #[error("{operation}: link {holder:?} already uses VNI {vni} on port {port}")]
     VniTaken {
         operation: String,
         vni: Vni,

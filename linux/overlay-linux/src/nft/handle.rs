@@ -57,7 +57,7 @@ impl Report {
 ///
 /// let mut nft = Nft::open()?.with_owner("my-firewall");
 /// println!("{:?}", nft.reconcile(&desired)?.ops);
-/// assert!(nft.reconcile(&desired)?.ops.is_empty()); // nothing to change any more
+/// assert!(nft.reconcile(&desired)?.ops.is_empty()); // nothing left to change
 /// # Ok::<(), overlay_linux::nft::NftError>(())
 /// ```
 #[derive(Debug)]

@@ -19,7 +19,7 @@ use super::ruleset::{
 #[non_exhaustive]
 pub enum PlanError {
     /// A table with this name already exists and belongs to someone else.
-    #[error("table {table} exists and has another owner")]
+    #[error("table {table} already exists and has a different owner")]
     Foreign { table: TableKey },
     /// A rule is invalid.
     #[error("rule {index} of chain {table} {chain}: {source}")]

@@ -344,7 +344,7 @@ impl NatTarget {
         }
     }
 
-    /// The address in this network whose host part is that of the packet's address, and a port.
+    /// Maps the packet's address into `network`, keeping its host part, and sets the port.
     pub fn prefix(network: IpNet, port: u16) -> Self {
         let ty = address_type(network.addr());
         let to = Value::concat([

@@ -81,7 +81,7 @@ fn the_error_about_a_vni_in_use_names_the_device() {
     assert!(matches!(error, LinkError::VniTaken { .. }));
     assert_eq!(
         error.to_string(),
-        "link \"ov5\": create: link \"flannel.1\" has VNI 5 on port 4789 already"
+        "link \"ov5\": create: link \"flannel.1\" already uses VNI 5 on port 4789"
     );
     assert_eq!(
         report.skipped.len(),

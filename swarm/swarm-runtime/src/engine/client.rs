@@ -55,7 +55,7 @@ pub(super) enum ApiError {
     #[error("the container engine has not answered within {} s", .0.as_secs())]
     Timeout(Duration),
     /// The engine may have executed the request.
-    #[error("invalid or incomplete answer of the container engine: {0}")]
+    #[error("invalid or incomplete response from the container engine: {0}")]
     Protocol(String),
     /// The engine rejected the request.
     #[error("{message}")]
@@ -250,7 +250,7 @@ impl BodyReader {
         while self.fill().await? {
             if self.buffer.len() > MAX_ANSWER_LEN {
                 return Err(protocol_error(format!(
-                    "an answer of more than {MAX_ANSWER_LEN} bytes"
+                    "the body exceeds {MAX_ANSWER_LEN} bytes"
                 )));
             }
         }

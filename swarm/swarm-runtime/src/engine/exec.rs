@@ -35,7 +35,7 @@ pub(super) async fn exec(
         if state.is_some_and(|state: ExecState| state.running) {
             return Ok(ExecOutput {
                 code: None,
-                output: "the previous check still runs".to_owned(),
+                output: "the previous check is still running".to_owned(),
             });
         }
         *lock(&task.stuck_exec) = None;

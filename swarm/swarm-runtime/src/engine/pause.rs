@@ -142,7 +142,7 @@ async fn failure(client: &Client, id: &str) -> String {
     tokio::time::sleep(ANSWER_TIMEOUT).await;
 
     match client.post(&format!("/containers/{id}/wait")).send().await {
-        Ok(answer) => format!("it has ended: {}", String::from_utf8_lossy(&answer).trim()),
+        Ok(answer) => format!("it exited: {}", String::from_utf8_lossy(&answer).trim()),
         Err(error) => error.to_string(),
     }
 }
@@ -187,7 +187,11 @@ pub(super) async fn create_container(
     let created: Created = request.json(body).timeout(LONG_TIMEOUT).parse().await?;
 
     for warning in created.warnings.unwrap_or_default() {
-        tracing::warn!(container = name, warning, "the container engine warns");
+        tracing::warn!(
+            container = name,
+            warning,
+            "warning from the container engine"
+        );
     }
     Ok(created.id)
 }

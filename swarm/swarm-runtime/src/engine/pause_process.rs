@@ -189,7 +189,7 @@ pub(super) fn receive_netns(socket: &UnixStream) -> io::Result<NetNs> {
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut control), flags)?;
 
-    let mut netns = Err(io::Error::other("got no network namespace"));
+    let mut netns = Err(io::Error::other("no network namespace received"));
     if let Some(ControlMessageOwned::ScmRights(descriptors)) = message.cmsgs()?.next() {
         for descriptor in descriptors {
             netns = NetNs::open(format!("/proc/thread-self/fd/{descriptor}"));

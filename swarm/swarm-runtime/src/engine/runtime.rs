@@ -417,7 +417,7 @@ impl TaskRuntime for EngineRuntime {
             if let Some(engine) = self.shared.engine().filter(Engine::works)
                 && let Err(error) = self.images.remove(&engine.client, image).await
             {
-                tracing::debug!(image, %error, "an unused image stays");
+                tracing::debug!(image, %error, "cannot remove an unused image");
             }
         }
         .boxed()

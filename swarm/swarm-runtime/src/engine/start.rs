@@ -64,7 +64,7 @@ pub(super) async fn start(
     };
     spawner.spawn("container starter", starter.run(sender));
 
-    let stopped = engine_error(START)("the daemon stops");
+    let stopped = engine_error(START)("the daemon is shutting down");
     result.await.unwrap_or(Err(stopped))
 }
 

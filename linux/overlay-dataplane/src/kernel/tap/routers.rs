@@ -75,7 +75,7 @@ impl Routers {
             .is_some_and(|it| it.is_subset(&devices))
         {
             for error in self.pins.release_except(&devices) {
-                tracing::warn!(%error, "cannot remove a virtual machine completely");
+                tracing::warn!(%error, "cannot clean up after a virtual machine");
             }
         }
         self.pinned = Some(devices);
@@ -149,7 +149,7 @@ impl Routers {
             // yet.
             let may_expose_host = tap.jail.is_none() && report.host_failure().is_some();
             if may_expose_host && !Netlink::open()?.is_up(&tap.device)? {
-                return Err("it stays down until the rules that protect the host exist".into());
+                return Err("left down until the rules that protect the host are in place".into());
             }
             self.pins.set_up(tap)?;
         }

@@ -50,7 +50,7 @@ impl ReceiveBatch {
         let mut memory = vec![0_u8; len.max(HUGE_PAGE_LEN) + HUGE_PAGE_LEN];
         let offset = memory.as_ptr().addr().wrapping_neg() % HUGE_PAGE_LEN;
 
-        // SAFETY: the range is inside of `memory`, and this advice does not change its content. A
+        // SAFETY: the range is inside `memory`, and this advice does not change its content. A
         // kernel without huge pages refuses it.
         unsafe {
             libc::madvise(

@@ -105,7 +105,7 @@ fn tables_of_other_owners_are_not_changed() {
         let error = nft.reconcile(&vips(&[(1, "a")])).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "table ip vips exists and has another owner"
+            "table ip vips already exists and has a different owner"
         );
         run_nft("delete table ip vips");
         nft.reconcile(&vips(&[(1, "a")])).unwrap();

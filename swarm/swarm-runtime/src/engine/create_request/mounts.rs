@@ -306,7 +306,7 @@ impl Volume {
                     volume = name,
                     existing = ?options.keys(),
                     specified = ?wanted.options.keys(),
-                    "the volume keeps the options with which it was created"
+                    "the volume already exists with different options, which stay in effect"
                 );
             }
             return Ok(());

@@ -238,12 +238,12 @@ impl Privileges {
         )?;
         require(
             matches!(self.app_armor.mode.as_str(), "" | "default" | "disabled"),
-            "the mode of AppArmor must be default or disabled",
+            "the AppArmor mode must be default or disabled",
         )?;
         require(
             matches!(self.seccomp.mode.as_str(), "" | "default" | "unconfined")
                 || self.seccomp_profile().is_some(),
-            "the mode of Seccomp must be default, unconfined, or custom with a profile in JSON",
+            "the Seccomp mode must be default, unconfined, or custom with a JSON profile",
         )
     }
 }

@@ -113,7 +113,7 @@ impl Mount {
         ] {
             require(
                 !is_present || owner == kind,
-                format!("the mount at {target} has {name}Options, but another type"),
+                format!("the mount at {target} has {name}Options, which do not apply to its type"),
             )?;
         }
 
