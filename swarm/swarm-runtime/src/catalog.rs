@@ -11,7 +11,7 @@ use crate::{hello, launch::LaunchSpec, task_runtime::RuntimeError};
 pub struct Program {
     /// Path of the executable; `/proc/self/exe` for the built-in program.
     pub path: String,
-    /// Its arguments.
+    /// The arguments, excluding the program name.
     pub args: Vec<String>,
 }
 

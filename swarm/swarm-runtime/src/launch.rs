@@ -70,11 +70,11 @@ pub struct TaskFile {
     pub path: PathBuf,
     /// At most 1000 KiB, unless it comes from a template.
     pub content: Vec<u8>,
-    /// Its owner.
+    /// The owner's user id.
     pub uid: u32,
-    /// Its group.
+    /// The group id.
     pub gid: u32,
-    /// Its permission bits.
+    /// The permission bits.
     pub mode: u32,
 }
 

@@ -18,6 +18,6 @@ pub struct EngineStatus {
     pub failure: Option<String>,
     /// Why a responsive engine still cannot run tasks, such as the `userns-remap` setting.
     pub incompatibility: Option<String>,
-    /// Its labels, which placement constraints call `engine.labels`.
+    /// The engine's labels, available to placement constraints as `engine.labels`.
     pub labels: BTreeMap<String, String>,
 }

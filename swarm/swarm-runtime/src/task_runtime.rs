@@ -52,9 +52,9 @@ pub struct RunningTask {
 pub struct AdoptedTask {
     /// How it was started.
     pub launch: LaunchSpec,
-    /// Its process.
+    /// The task's process.
     pub running: RunningTask,
-    /// Its network namespace.
+    /// The task's network namespace.
     pub netns: Arc<NetNs>,
     /// Why the stored [`LaunchSpec`] could not be loaded, if it could not. `launch` then contains
     /// only `task` and `host_network`, which is enough to keep the task running and connected.

@@ -30,8 +30,8 @@ pub struct Endpoint {
     /// and access policies still treat it as a member.
     #[cfg_attr(feature = "serde", serde(default))]
     pub is_unlisted: bool,
-    /// Its own DNS name; `None` means the workload's id. A name of the form `SERVICE.N.TEXT` is
-    /// also found as `N.SERVICE`.
+    /// The endpoint's DNS name, which defaults to the workload's id. A name of the form
+    /// `SERVICE.N.TEXT` also resolves as `N.SERVICE`.
     pub name: Option<String>,
     /// Additional DNS names, which may be shared with other endpoints.
     #[cfg_attr(feature = "serde", serde(default))]

@@ -68,7 +68,7 @@ pub(crate) struct ServerId {
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct DnsClient {
     pub(crate) netns: Arc<NetNs>,
-    /// Its upstream servers; `None` means those of the host.
+    /// The upstream servers, or `None` to use the host's.
     pub(crate) upstream_servers: Option<Vec<Upstream>>,
     /// The servers of its namespace's other networks.
     pub(crate) namespace_servers: Vec<IpAddr>,

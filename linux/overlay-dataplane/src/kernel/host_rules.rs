@@ -63,7 +63,7 @@ impl HostRules {
         self.nft.as_mut()
     }
 
-    /// Whether no other program has changed rules since the last change.
+    /// Whether the ruleset is untouched since our last transaction.
     pub(crate) fn are_unchanged(&mut self) -> bool {
         let Some(nft) = &mut self.nft else {
             return false;

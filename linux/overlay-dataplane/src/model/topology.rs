@@ -65,7 +65,7 @@ pub(crate) struct PortAccess {
     pub(crate) outside: Option<AllowList<IpNet>>,
     /// The local workloads, by their addresses on the gateway bridge.
     pub(crate) workloads: BTreeSet<Ipv4Addr>,
-    /// Whether the other hosts are excepted from `outside`.
+    /// Whether to reject connections from other cluster hosts, even if `outside` would allow them.
     pub(crate) refuses_hosts: bool,
     pub(crate) is_audit: bool,
 }
@@ -93,7 +93,7 @@ pub(crate) struct OverlayNetwork {
     pub(crate) data_plane: DataPlaneKind,
     /// The MTU of the path between the hosts, if the user has set it.
     pub(crate) max_mtu: Option<u16>,
-    /// Whether it has an IPv6 subnet, and the kernel supports IPv6.
+    /// Whether the network has an IPv6 subnet and the kernel supports IPv6.
     pub(crate) has_ipv6: bool,
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct LocalWorkload {
     pub(crate) netns: Arc<NetNs>,
     /// The device, if this is a virtual machine, in which case `netns` is its router.
     pub(crate) tap: Option<LocalTap>,
-    /// Its address on the gateway bridge, to which this host sends its published ports.
+    /// The workload's address on the gateway bridge, where this host delivers its published ports.
     pub(crate) bridge_addr: Ipv4Addr,
     pub(crate) dns_addr: Ipv4Addr,
     /// The servers of its namespace's other networks, to which our DNS server forwards.
@@ -137,9 +137,9 @@ pub(crate) struct LocalWorkload {
     pub(crate) interfaces: Vec<LocalInterface>,
     pub(crate) host_ports: Vec<PublishedPort>,
     pub(crate) runtime_holds_ports: bool,
-    /// Whether it has networks, and all of them are internal.
+    /// Whether the workload has at least one network and all of them are internal.
     pub(crate) is_internal: bool,
-    /// Whether it may send only from its own addresses.
+    /// Whether the workload may send only from its own addresses.
     pub(crate) is_guarded: bool,
     pub(crate) host_access: HostAccess,
     pub(crate) access: AccessPolicy,

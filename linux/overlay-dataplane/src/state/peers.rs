@@ -120,8 +120,8 @@ impl State {
         }
     }
 
-    /// Remembers the owner of an address that is given up. A short job can be gone before its
-    /// connections are read.
+    /// Remembers who owned a released address, because a short-lived job may be gone before its
+    /// connection counters are read.
     pub(super) fn remember_peer(&mut self, addr: IpAddr, peer: Peer) {
         if self.former_peers.len() >= MAX_FORMER_PEERS {
             self.former_peers.pop_first();

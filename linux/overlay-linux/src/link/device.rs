@@ -105,9 +105,9 @@ pub struct Macvlan {
 /// changed first. Programs list them in that order.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NetnsLink {
-    /// Its namespace.
+    /// The namespace that the link lives in.
     pub netns: Arc<NetNs>,
-    /// Its name there, such as `eth0`.
+    /// The link's name in that namespace, such as `eth0`.
     pub name: LinkName,
     /// The MAC address, or `None` to leave it as it is.
     pub mac: Option<MacAddr>,

@@ -110,9 +110,9 @@ pub struct OrphanMacvlan {
 /// An observed link in another namespace: the other end of a veth pair, or a macvlan.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ObservedNetnsLink {
-    /// Its namespace.
+    /// The namespace that the link lives in.
     pub netns: Arc<NetNs>,
-    /// Its name there.
+    /// The link's name in that namespace.
     pub name: LinkName,
     /// The MAC address.
     pub mac: Option<MacAddr>,

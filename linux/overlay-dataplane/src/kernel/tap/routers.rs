@@ -174,7 +174,7 @@ impl Routers {
     }
 }
 
-/// Compares the calling thread's namespace with that of a router. Returns the number of changes.
+/// Configures the calling thread's namespace as a router, and returns the number of changes.
 fn configure(
     guest: Guest<'_>,
     senders: Option<&LinkSenders>,

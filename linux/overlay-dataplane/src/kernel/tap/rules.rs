@@ -137,11 +137,11 @@ fn forward_only_for_guest() -> Chain {
         .rule(Rule::new().then(Statement::Reject(Reject::PortUnreachable)))
 }
 
-/// Passes what the kernel does not route from a device to the one with the index `to`: multicast,
-/// broadcast, and packets for link-local IPv6 addresses.
+/// Relays traffic that the kernel does not route (multicast, broadcast and link-local IPv6) to the
+/// interface with index `to`.
 fn pass_link_traffic(mut chain: Chain, to: u32) -> Chain {
-    // The router handles neighbour discovery itself. And with router advertisements, another
-    // workload could redirect the guest's traffic.
+    // Exclude ICMPv6: the router handles neighbour discovery itself, and router advertisements
+    // would let another workload hijack the guest's traffic.
     let ipv6 = Rule::new()
         .when(Field::EtherType, ETHER_TYPE_IPV6)
         .unless(Field::L4Protocol, ICMPV6);
