@@ -1,4 +1,4 @@
-//! The wall clock, and conversion of times from and to text.
+//! The wall clock, and parsing and formatting of timestamps.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! A swarm of three nodes whose tasks are functions of this program. It works as any user:
+//! Runs a three-node swarm whose tasks are functions in this program. It does not need root:
 //! `cargo run -p swarm-node --example functions`.
 #![allow(clippy::print_stdout, reason = "the output of an example")]
 
@@ -14,7 +14,7 @@ use tokio::{runtime::Runtime, time::sleep};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// In the format of the Docker Engine API.
+/// The service spec, in Docker Engine API format.
 const SERVICE: &str = r#"{
     "Name": "greeter",
     "Mode": {"Replicated": {"Replicas": 6}},
@@ -79,7 +79,7 @@ impl Machine {
 }
 
 async fn start_service(manager: &RawNode) -> Outcome<()> {
-    // The caller chooses the id. A real program takes random bytes.
+    // The caller chooses the id. A real application would use random bytes.
     let id = ServiceId::from_random([7; 16]);
     let spec = serde_json::from_str(SERVICE)?;
     manager
@@ -114,7 +114,7 @@ async fn ask_each_node_twice() -> io::Result<()> {
     Ok(())
 }
 
-/// One task. It has a network namespace of its own.
+/// The body of a task. Each task runs in its own network namespace.
 async fn greet(task: LaunchSpec) -> io::Result<()> {
     let listener = TcpListener::bind("0.0.0.0:80").await?;
     loop {

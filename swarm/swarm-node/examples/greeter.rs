@@ -1,4 +1,4 @@
-//! A swarm whose tasks are closures. It makes this machine a node, and needs root and the feature `unstable`.
+//! Turns this machine into a node whose tasks are closures. Requires root and the `unstable` feature.
 #![allow(clippy::print_stdout, reason = "the output of an example")]
 
 use std::{env, error::Error, io, sync::Arc};
@@ -8,7 +8,7 @@ use swarm_node::unstable::{InitRequest, JoinRequest, NodeConfig, RawNode};
 use swarm_state::{Operation, ServiceId};
 use tokio::{io::AsyncWriteExt, net::TcpListener};
 
-/// In the format of the Docker Engine API. "Global" means one task on each node.
+/// The service spec, in Docker Engine API format. "Global" means one task per node.
 const SERVICE: &str = r#"{
     "Name": "greeter",
     "Mode": {"Global": {}},
@@ -43,7 +43,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 async fn create_swarm(node: &RawNode) -> Result<(), Box<dyn Error>> {
     node.init_with(InitRequest::default()).await?;
 
-    // The caller chooses the id. A real program takes random bytes.
+    // The caller chooses the id. A real application would use random bytes.
     let id = ServiceId::from_random([7; 16]);
     let spec = serde_json::from_str(SERVICE)?;
     node.propose(Operation::CreateService { id, spec }).await?;
@@ -54,7 +54,7 @@ async fn create_swarm(node: &RawNode) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// One task. It has a network namespace of its own.
+/// The body of a task. Each task runs in its own network namespace.
 async fn greet(task: LaunchSpec) -> io::Result<()> {
     let listener = TcpListener::bind("0.0.0.0:80").await?;
     loop {

@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Each job runs on the living host with the highest hash, so only the jobs of a lost host move.
+/// Places jobs by rendezvous hashing, so that when a host fails only its own jobs move.
 async fn run_jobs(node: &Node, hosts: &[IpAddr]) -> Result<(), Box<dyn Error>> {
     let hasher = BuildHasherDefault::<DefaultHasher>::new();
     let mut unwanted = node.attachments();
@@ -44,7 +44,7 @@ async fn run_jobs(node: &Node, hosts: &[IpAddr]) -> Result<(), Box<dyn Error>> {
         }
         unwanted.retain(|it| it.owner != name || it.network != network);
 
-        // All steps may be repeated, so this also continues after a crash.
+        // Every step is idempotent, so the same code also recovers from a crash.
         let mut options = match runtime(&["create", name])?.trim() {
             path if path.starts_with('/') => AttachOptions::namespace(name, path, network),
             tap => AttachOptions::tap(name, tap, network),

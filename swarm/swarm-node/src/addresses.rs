@@ -1,4 +1,4 @@
-//! The three kinds of addresses of a node.
+//! A node's control, data path and listen addresses.
 //!
 //! ```text
 //!                 other nodes use            1:1 NAT, if any      this host has
@@ -6,8 +6,8 @@
 //!   4789          data_path.advertised  ◀──────────────────────▶  data_path.local
 //! ```
 //!
-//! Packets arrive at the local addresses and leave from them, whatever the host's routes would
-//! select. So other nodes see this one only at the addresses that it advertises.
+//! Traffic is always sent from and received on the local addresses, regardless of which source the host's
+//! routing table would pick, so peers only ever see the addresses that this node advertises.
 
 use std::{
     io,
@@ -20,23 +20,23 @@ use tokio::net::{TcpSocket, TcpStream};
 /// The addresses of this node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct NodeAddresses {
-    /// For the managers' port and the gossip.
+    /// Used for the manager port and for gossip.
     pub(crate) control: MappedAddr,
-    /// For the tunnels.
+    /// Used for VXLAN tunnels.
     pub(crate) data_path: MappedAddr,
-    /// Where the manager listens: at `control.local`, or at all addresses.
+    /// The manager's bind address: either `control.local` or the wildcard address.
     pub(crate) listen: SocketAddr,
     /// The advertised port of the manager.
     pub(crate) port: u16,
 }
 
-/// An address as other nodes know it, and as this host has it. They differ behind 1:1 NAT.
+/// An advertised address and the local address behind it. The two differ only behind 1:1 NAT.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct MappedAddr {
     pub(crate) advertised: IpAddr,
     pub(crate) local: IpAddr,
-    /// False if NAT is only assumed, because the host does not have the advertised address. The
-    /// user may have mistyped it.
+    /// False if we merely inferred NAT because the advertised address is not on this host. It could equally
+    /// be a typo.
     pub(crate) is_confirmed: bool,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct MappedAddr {
 pub struct DialTarget {
     /// The address of the server.
     pub addr: SocketAddr,
-    /// The address of this host from which to connect; `None`: the host's routes select it.
+    /// The local address to bind to, or `None` to let the routing table choose.
     pub source: Option<IpAddr>,
 }
 
@@ -55,9 +55,9 @@ impl NodeAddresses {
         SocketAddr::new(self.control.advertised, self.port)
     }
 
-    /// How this node connects to the manager that advertises `addr`.
+    /// Returns the source and destination for a connection to the manager that advertises `addr`.
     pub(crate) fn target(&self, mut addr: SocketAddr) -> DialTarget {
-        // Many NAT gateways do not forward a host's connections to its own public address.
+        // Many NAT gateways don't support hairpinning, so dial our own manager at its local address.
         if addr == self.manager_addr() {
             addr = SocketAddr::new(self.control.local, self.listen.port());
         }
@@ -68,7 +68,7 @@ impl NodeAddresses {
         }
     }
 
-    /// The advertised and the local addresses, each once.
+    /// Returns all advertised and local addresses, without duplicates.
     pub(crate) fn all(&self) -> Vec<IpAddr> {
         let mut all = Vec::new();
         for addr in [self.control, self.data_path] {
@@ -82,7 +82,7 @@ impl NodeAddresses {
 }
 
 impl MappedAddr {
-    /// An address that the host has and advertises.
+    /// Creates a mapping for an address that is not behind NAT.
     pub(crate) const fn own(addr: IpAddr) -> Self {
         Self {
             advertised: addr,
@@ -113,12 +113,12 @@ impl DialTarget {
             socket.bind(SocketAddr::new(source, 0))?;
         }
 
-        // The SYN announces this to the other side, too.
+        // The MSS is announced in the SYN, so this also limits the segments that the peer sends.
         socket2::SockRef::from(&socket).set_tcp_mss(MAX_SEGMENT)?;
         socket.connect(self.addr).await
     }
 }
 
-/// Fits into the 1280 bytes that IPv6 guarantees. So a path that drops larger packets without ICMP
-/// does not stall the session in which a node reports this.
+/// A TCP MSS that fits the IPv6 minimum MTU of 1280 bytes. Without this clamp, a path MTU black hole would
+/// stall the very session that the node needs in order to report it.
 const MAX_SEGMENT: u32 = 1220;

@@ -1,4 +1,4 @@
-//! Settings of a node, and the requests to create or join a swarm.
+//! Node configuration, and the requests that create or join a swarm.
 
 use std::{fs, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,26 +10,26 @@ use swarm_state::spec::SwarmSpec;
 pub struct NodeConfig {
     /// Directory for the node's identity, Raft log and tasks. Each node needs its own.
     pub data_dir: PathBuf,
-    /// The node's name in `docker node ls`. By default the host's name.
+    /// The name shown by `docker node ls`. Defaults to the system's hostname.
     pub hostname: String,
     /// Runs the tasks that the managers assign, with the privileges of this process. With `None`, the
     /// default, the node runs no tasks, and no manager can change that.
     #[cfg(feature = "tasks")]
     pub runtime: Option<Arc<dyn swarm_runtime::TaskRuntime>>,
-    /// TCP port of the managers. 2377, as in Docker.
+    /// The TCP port that managers listen on. Defaults to 2377, as in Docker.
     pub manager_port: u16,
-    /// UDP and TCP port of the gossip. 7946, as in Docker.
+    /// The UDP and TCP port for gossip. Defaults to 7946, as in Docker.
     pub gossip_port: u16,
-    /// Raft's unit of time: an election takes 10 to 20 ticks. 100 ms.
+    /// The length of a Raft tick; the election timeout is 10 to 20 ticks. Defaults to 100 ms.
     pub raft_tick: Duration,
-    /// Interval in which the kernel's networking state is compared with the desired state, in
-    /// addition to each change. 5 s.
+    /// How often the kernel's network state is checked against the desired state, even if nothing has
+    /// changed. Defaults to 5 s.
     pub resync_interval: Duration,
-    /// Interval in which the node looks for images that it has pulled and that no present or previous
-    /// specification names. It removes those that it finds twice in a row. 1 h.
+    /// How often to look for images that the node pulled but that no current or previous service spec refers
+    /// to. An image is removed once it has been found unused twice in a row. Defaults to 1 h.
     pub image_cleanup_interval: Duration,
-    /// DNS servers for names outside of the swarm; `None`: those of the container engine, or else
-    /// those in `/etc/resolv.conf`.
+    /// Upstream DNS servers for names outside the swarm. If `None`, the node uses the container engine's
+    /// servers and falls back to `/etc/resolv.conf`.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// Version of the embedding program, which `docker version` shows.
     pub version: String,
@@ -56,7 +56,7 @@ impl NodeConfig {
         }
     }
 
-    /// The file with the operator's choice for the gateway bridge, such as `10.11.0.1/16`.
+    /// The file that stores the gateway bridge address chosen by the operator, such as `10.11.0.1/16`.
     pub(crate) fn gateway_file(&self) -> PathBuf {
         self.data_dir.join("gateway-network")
     }
@@ -70,31 +70,32 @@ impl NodeConfig {
 /// The options of `docker swarm init`.
 #[derive(Clone, Debug, Default)]
 pub struct InitRequest {
-    /// Address or interface at which the node listens, with the manager's port; empty:
-    /// `0.0.0.0:2377`, which includes IPv6 if the node advertises that. The gossip listens only at
-    /// the address at which other nodes arrive.
+    /// The address or interface, and the port, that the manager listens on. If empty, it is `0.0.0.0:2377`,
+    /// which also covers IPv6 when the node advertises an IPv6 address. Gossip ignores the wildcard and
+    /// listens only on the address through which peers reach this node.
     pub listen_addr: String,
-    /// The address at which other nodes reach this one, or an interface, with an optional port;
-    /// empty: the host's only address.
+    /// The address or interface at which peers reach this node, with an optional port. It can be left empty
+    /// if the host has only one address.
     ///
-    /// An address that the host does not have is the public one of 1:1 NAT. Its private one is
-    /// `listen_addr`, or the source of the host's route; `PUBLIC=PRIVATE` names it.
+    /// An address that is not configured on the host is taken to be the public side of a 1:1 NAT. The private
+    /// side is then `listen_addr` or the source address of the host's route, unless you specify it as
+    /// `PUBLIC=PRIVATE`.
     pub advertise_addr: String,
-    /// The same for VXLAN, without a port; empty: `advertise_addr`.
+    /// Like `advertise_addr`, but for VXLAN traffic and without a port. If empty, `advertise_addr` is used.
     pub data_path_addr: String,
-    /// UDP port of VXLAN; 0: 4789.
+    /// The UDP port for VXLAN, or 0 for the default of 4789.
     pub data_path_port: u16,
-    /// Pools for the subnets of networks; empty: 10.0.0.0/8, then 172.16.0.0/16.
+    /// The pools that subnets are allocated from. If empty, 10.0.0.0/8 is used, followed by 172.16.0.0/16.
     pub default_pools: Vec<IpNet>,
-    /// Prefix length of the subnets from these pools; 0: 24.
+    /// The prefix length of subnets allocated from the pools, or 0 for the default of 24.
     pub subnet_size: u8,
-    /// `active`, `pause` or `drain`; empty: `active`.
+    /// `active` (the default if empty), `pause` or `drain`.
     pub availability: String,
     /// The cluster's settings.
     pub spec: SwarmSpec,
-    /// If this node is a manager, it continues its swarm as the only manager, with all objects. For
-    /// swarms that have lost their quorum. The addresses, `availability` and the values that are set
-    /// in `spec` replace the present ones; other pools and another `data_path_port` are refused.
+    /// Recovers from a loss of quorum by making this manager the only one, keeping all of the swarm's
+    /// objects. The addresses, `availability` and any values set in `spec` replace the current ones. Changing
+    /// the pools or `data_path_port` is an error.
     pub force_new_cluster: bool,
 }
 
@@ -103,7 +104,7 @@ pub struct InitRequest {
 pub struct JoinRequest {
     /// As in [`InitRequest`].
     pub listen_addr: String,
-    /// As in [`InitRequest`]; empty: the address with which the host arrives at the manager.
+    /// As in [`InitRequest`]. If empty, the node advertises the address that the manager sees it connect from.
     pub advertise_addr: String,
     /// As in [`InitRequest`].
     pub data_path_addr: String,

@@ -1,4 +1,4 @@
-//! The node's present certificate with the TLS configurations that use it.
+//! The node's current certificate and the TLS configurations built from it.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,8 +16,7 @@ use crate::{
     security::{NodeIdentity, TlsError, tls},
 };
 
-/// Certificate and key of this node, with its TLS configurations, and the addresses with which it
-/// appears to other nodes.
+/// Everything this node presents to its peers: its certificate and key, its addresses and its epoch.
 #[derive(Clone, Debug)]
 pub(crate) struct Credentials {
     pub(crate) identity: Arc<NodeIdentity>,
@@ -27,7 +26,7 @@ pub(crate) struct Credentials {
     pub(crate) server: Arc<ServerConfig>,
 }
 
-/// Time for a connection to a manager, including the handshake.
+/// Timeout for connecting to a manager, including the TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Credentials {
@@ -47,19 +46,19 @@ impl Credentials {
         })
     }
 
-    /// The same node with another certificate.
+    /// Returns a copy that uses a new certificate.
     pub(crate) fn with_identity(&self, identity: NodeIdentity) -> Result<Self, TlsError> {
         Self::new(identity, self.addresses, Arc::clone(&self.epoch))
     }
 
-    /// The manager of the present epoch that answers at this address.
+    /// Returns the id of the manager at `addr`, if it responds and belongs to the current epoch.
     pub(crate) async fn identify(&self, addr: SocketAddr) -> Option<NodeId> {
         let connection = self.dial(addr, &Hello::Greet).await.ok()?;
         Some(connection.peer()?.node_id)
     }
 
-    /// Connects to a manager and sends the purpose of the connection. Fails if the manager belongs
-    /// to an earlier epoch than this node knows, so no caller can obey a former manager.
+    /// Connects to a manager and states the purpose of the connection. The epoch is checked here, so that no
+    /// caller can end up following a manager from an older one.
     pub(crate) async fn dial(
         &self,
         addr: SocketAddr,
@@ -79,7 +78,7 @@ impl Credentials {
             greeting: Some(greeting),
         };
 
-        // After an error `recv` fails too, and has the reason of the manager.
+        // If the send fails, so does the `recv` below, and that error carries the manager's reason.
         let _ = connection.send(&opening).await;
         let welcome: Welcome = connection
             .recv(DIAL_TIMEOUT)

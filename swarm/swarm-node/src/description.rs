@@ -34,7 +34,7 @@ impl NodeConfig {
             engine: EngineDescription {
                 engine_version: self.version.clone(),
                 labels: self.engine_labels(),
-                // Portainer's page of a node needs the list.
+                // Portainer's node page requires this list.
                 plugins: vec![plugin("Log", "local"), plugin("Network", "overlay")],
                 ..EngineDescription::default()
             },
@@ -66,7 +66,7 @@ impl NodeConfig {
         engine.map(|engine| engine.labels).unwrap_or_default()
     }
 
-    /// The engine's defaults. The DNS servers that the node was configured with have priority.
+    /// Returns the engine's name resolution defaults. DNS servers configured on the node take precedence.
     pub(crate) async fn name_defaults(&self) -> Result<NameDefaults, RuntimeError> {
         let Some(runtime) = &self.runtime else {
             return Ok(NameDefaults::default());
@@ -79,7 +79,7 @@ impl NodeConfig {
         Ok(defaults)
     }
 
-    /// Waits until the container engine differs from the one at the time of this call.
+    /// Waits for the container engine's status to change. The baseline is taken at the call, not at the first poll.
     pub(crate) fn engine_changed(&self) -> impl Future<Output = ()> {
         let known = self.runtime.as_ref().map(|it| (it, it.engine()));
         async move {
@@ -118,7 +118,7 @@ fn plugin(kind: &str, name: &str) -> EnginePlugin {
     }
 }
 
-/// In bytes.
+/// Returns the host's total memory in bytes.
 fn total_memory() -> Option<i64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let total = text

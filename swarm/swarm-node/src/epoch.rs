@@ -1,5 +1,5 @@
-//! The newest [`Epoch`] that this node knows. It is on disk before the node acts on it, so that no
-//! restart makes the node obey a former manager again.
+//! Tracks the newest [`Epoch`] this node has seen. The epoch is persisted before the node acts on it, so that
+//! a restart cannot make the node follow a replaced manager again.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,12 +12,12 @@ use swarm_io::files::{self, LoadError};
 use swarm_state::object::{Epoch, RootCa};
 use tokio::sync::watch;
 
-/// An epoch with the proof that a manager has begun it. Workers pass epochs on to former managers;
-/// without the proof, any worker could stop the present ones.
+/// An epoch with proof that a manager started it. Workers relay new epochs to replaced managers to make them
+/// stop, so without the proof any worker could forge an epoch and stop the current managers.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct ProvenEpoch {
     pub(crate) epoch: Epoch,
-    /// An HMAC with the key of the certificate authority, which former managers have, too.
+    /// An HMAC keyed with the CA's private key, which the replaced managers also hold.
     proof: Option<[u8; 32]>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct KnownEpoch {
 }
 
 impl ProvenEpoch {
-    /// Has no proof if the manager does not have the state of the swarm yet.
+    /// `ca` is `None` on a manager that has not received the cluster state yet, and there is no proof then.
     pub(crate) fn new(epoch: Epoch, ca: Option<&RootCa>) -> Self {
         let tag = ca.map(|ca| hmac::sign(&key_of(ca), &message(epoch)));
         Self {
@@ -50,7 +50,7 @@ impl ProvenEpoch {
             .any(|ca| hmac::verify(&key_of(ca), &message, proof).is_ok())
     }
 
-    /// Whether a node that knows `known` has to store this instead.
+    /// Whether this should overwrite `known`, because it is newer or carries a new proof of the same epoch.
     fn replaces(&self, known: &Self) -> bool {
         let has_new_proof = self.proof.is_some() && self.proof != known.proof;
         let needs_proof = self.epoch != Epoch::default();
@@ -59,15 +59,15 @@ impl ProvenEpoch {
 }
 
 impl KnownEpoch {
-    /// `at_least` is an epoch that the node knows from another file.
+    /// Loads the stored epoch. `at_least` is a lower bound that the caller has read from another file.
     ///
     /// # Errors
-    /// The file cannot be read. The node must not start, because it might obey a former manager.
+    /// Fails if the file is unreadable. The node must not start then, as it might follow a replaced manager.
     pub(crate) async fn load(data_dir: &Path, at_least: Epoch) -> Result<Arc<Self>, LoadError> {
         let file = path(data_dir);
         let stored = match files::load::<ProvenEpoch>(&file).await {
             Ok(stored) => stored.filter(|stored| stored.epoch >= at_least),
-            // Waiting would not repair the file, whereas the next greeting of a manager does.
+            // Retrying won't fix a corrupt file, but the next handshake with a manager will.
             Err(error @ LoadError::Unparsable { .. }) => {
                 tracing::error!(%error, "this node has to learn the swarm's epoch again");
                 None
@@ -96,13 +96,13 @@ impl KnownEpoch {
         self.proven().epoch
     }
 
-    /// Waits until this node knows a greater epoch than this one.
+    /// Waits until the node learns of an epoch newer than `epoch`.
     pub(crate) async fn passed(&self, epoch: Epoch) {
         let mut known = self.known.subscribe();
         let _ = known.wait_for(|known| known.epoch > epoch).await; // cannot fail: `self` has the sender
     }
 
-    /// Stores an epoch unless a greater one is known. The caller has checked where it comes from.
+    /// Stores `epoch` unless a newer one is known. The caller must have authenticated it.
     pub(crate) async fn learn(self: &Arc<Self>, epoch: ProvenEpoch) {
         if epoch.replaces(&self.proven()) {
             let known = Arc::clone(self);
@@ -116,7 +116,7 @@ impl KnownEpoch {
             return;
         }
 
-        // With a full disk the node still follows the new managers, until it restarts.
+        // A full disk must not keep the node from following the new managers, so carry on from memory.
         if let Err(error) = files::sync::save(&self.file, &epoch) {
             tracing::warn!(file = %self.file.display(), %error, "cannot save the swarm's epoch");
         }

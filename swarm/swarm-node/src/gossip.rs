@@ -3,7 +3,7 @@
 use overlay_gossip::{Key, MemberState, tokio::Agent};
 use swarm_state::{Assignment, worker::Member};
 
-/// The members of the gossip that are nodes of the swarm.
+/// Returns the gossip members that are swarm nodes, skipping any whose name is not a node id.
 pub(crate) fn members(agent: &Agent) -> Vec<Member> {
     let mut nodes = Vec::new();
     for member in agent.members().iter() {

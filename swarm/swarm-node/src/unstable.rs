@@ -1,6 +1,6 @@
-//! What our own daemon needs: the cluster state, Docker's requests and error texts, logs and traces.
+//! The lower-level API behind `swarm-bin`: cluster state, Docker-style requests and errors, logs and traces.
 //!
-//! **This module is outside of semver.** It may change in any release.
+//! **This module is exempt from semver** and may change in any release.
 
 pub use overlay_dataplane::{
     DataPlaneFailure, DataPlaneStats, FailedObject, Traffic, check_kernel, has_privileges,
@@ -38,7 +38,7 @@ impl From<crate::Id> for TaskId {
     }
 }
 
-/// Reports of all nodes, and traces of connections.
+/// Node health reports and connection traces.
 pub mod diagnosis {
     pub use crate::diagnosis::*;
 }

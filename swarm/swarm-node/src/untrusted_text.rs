@@ -8,7 +8,7 @@
 use serde_json::Value;
 use swarm_state::{RequestError, RequestErrorKind, object::TaskStatus, spec::NodeDescription};
 
-/// The first `max_len` characters of a text, as one line without control characters.
+/// Flattens `text` to a single line without control characters, truncated to `max_len` characters.
 pub(crate) fn printable(text: &str, max_len: usize) -> String {
     let characters = text.chars().filter_map(|character| match character {
         '\n' | '\t' => Some(' '),
@@ -90,7 +90,7 @@ fn is_control(character: char) -> bool {
         )
 }
 
-/// The state keeps no more of a task's message or error.
+/// The cluster state truncates a task's message and error to this length.
 const MAX_STATUS_LEN: usize = 1024;
 /// The longest host name that Linux allows.
 const MAX_QUOTED_LEN: usize = 64;

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use swarm_state::RequestError;
 
-/// The answer to a failed request.
+/// The response to a failed request.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
@@ -75,7 +75,7 @@ struct ErrorBody<'a> {
     message: &'a str,
 }
 
-/// Limits the length of a value from a request that an error message repeats.
+/// Truncates a client-supplied value before it is quoted in an error message.
 pub(crate) fn truncated(value: &str) -> String {
     value.chars().take(128).collect()
 }

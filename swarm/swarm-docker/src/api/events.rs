@@ -1,4 +1,4 @@
-//! `GET /events`: changes of the swarm's objects, and of the health of this node's tasks.
+//! `GET /events`: changes to swarm objects and to the health of this node's tasks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -39,7 +39,7 @@ pub(crate) async fn events(
     Ok(([(header::CONTENT_TYPE, "application/json")], lines).into_response())
 }
 
-/// The last events, and a channel for new ones.
+/// A bounded history of recent events, and a channel for new ones.
 #[derive(Debug)]
 pub(crate) struct EventLog {
     history: Mutex<History>,
@@ -54,8 +54,7 @@ struct History {
 }
 
 impl EventLog {
-    /// Starts a task that converts changes into events. It ends with the channel, or when the log
-    /// is dropped.
+    /// Spawns a task that converts changes into events, until the channel closes or the log is dropped.
     pub(crate) fn start(
         changes: broadcast::Receiver<Change>,
         tasks: &swarm_io::Spawner,
@@ -84,8 +83,8 @@ impl EventLog {
         log
     }
 
-    /// Adds the events that the engine would send if it ran the health checks of tasks. Returns when
-    /// the channel is closed.
+    /// Emits `health_status` events for tasks, which the engine cannot do because we run their health checks.
+    /// Returns when the channel closes.
     pub(crate) async fn follow_health(
         self: Arc<Self>,
         mut changes: broadcast::Receiver<HealthChange>,
@@ -101,13 +100,13 @@ impl EventLog {
         }
     }
 
-    /// Number of clients that wait for events.
+    /// Returns the number of connected event streams.
     pub(crate) fn subscriber_count(&self) -> usize {
         self.new_events.receiver_count()
     }
 
-    /// Converts all pending changes into events, so that a request does not depend on when the task
-    /// runs.
+    /// Converts all pending changes into events. Requests call this too, so that they see every earlier
+    /// change even if the background task is behind.
     fn update(&self) -> MutexGuard<'_, History> {
         let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
@@ -159,7 +158,7 @@ pub(crate) struct Event {
     time: i64,
     #[serde(rename = "timeNano")]
     time_nano: i64,
-    /// `status`, `id` and `from`, which older clients read in the events of containers.
+    /// The `status`, `id` and `from` fields, which older clients expect in container events.
     #[serde(flatten)]
     legacy: BTreeMap<&'static str, String>,
 }
@@ -255,7 +254,7 @@ impl Event {
 }
 
 impl Actor {
-    /// Whether its id or name begins with this text, as in Docker.
+    /// Whether the object's id or name starts with `prefix`, as in Docker.
     fn matches(&self, prefix: &str) -> bool {
         let name = self.attributes.get("name");
         self.id.starts_with(prefix) || name.is_some_and(|name| name.starts_with(prefix))
@@ -325,7 +324,7 @@ fn filter_keys() -> Vec<&'static str> {
     [OBJECT_KINDS, &["event", "image", "label", "scope", "type"]].concat()
 }
 
-/// Number of events that are kept for the parameter `since`. 256, as Docker.
+/// The number of events kept for `since`, as in Docker.
 const HISTORY_LEN: usize = 256;
 
 /// Filters by the name or ID of an object. There are no events of the last three kinds.

@@ -22,7 +22,7 @@ use crate::clock;
 pub(crate) struct Params(BTreeMap<String, String>);
 
 impl Params {
-    /// Returns a parameter; an empty text if it is absent.
+    /// Returns a parameter, or an empty string if it is absent.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
@@ -58,7 +58,7 @@ impl Params {
         })
     }
 
-    /// Parses the filters. Other keys than `known` are errors.
+    /// Parses the `filters` parameter, rejecting keys that are not in `known`.
     pub(crate) fn filters(&self, known: &[&str]) -> Result<Filters, ApiError> {
         Filters::parse(self.text("filters"), known)
     }
@@ -119,8 +119,8 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
     }
 }
 
-/// A request body that is stored. Fields that the API does not have are removed, as in Docker.
-/// Those that would have no effect are refused.
+/// A request body that will be stored in the cluster state. Unknown fields are dropped, as in Docker, and
+/// known fields that we would not honour are rejected.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Spec<T>(pub(crate) T);
 
@@ -135,12 +135,12 @@ impl<S: Send + Sync, T: Specification> FromRequest<S> for Spec<T> {
     }
 }
 
-/// An extension of a request, which tells the server how much of its body is held in memory.
+/// A request extension through which handlers report how much of the body they have buffered.
 #[derive(Clone)]
 pub(crate) struct BodyMeter(pub(crate) Arc<dyn Fn(usize) + Send + Sync>);
 
-/// Reads a request's body of at most `limit` bytes into memory. The server counts that memory, and
-/// disconnects slow clients if it is too much.
+/// Buffers a request body of at most `limit` bytes. The size is reported to the server, which disconnects
+/// slow clients when too much is buffered in total.
 pub(crate) async fn read_body(
     request: &Parts,
     body: axum::body::Body,

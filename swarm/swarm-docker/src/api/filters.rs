@@ -1,4 +1,4 @@
-//! The query parameter `filters`, which selects objects of a list.
+//! The `filters` query parameter of list and prune requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,13 @@ use crate::api::error::{ApiError, truncated};
 use crate::api::json::Fields as _;
 use crate::clock;
 
-/// Values by key. An object must match every key, by any of its values. Labels are the exception:
-/// all of them must match.
+/// Filter values by key. Different keys are ANDed and the values of one key are ORed, except that all label
+/// values must match.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Filters(BTreeMap<String, BTreeSet<String>>);
 
 impl Filters {
-    /// Parses `{"name":{"web":true}}` and the older format `{"name":["web"]}`. Other keys than
-    /// `known` are errors.
+    /// Parses `{"name":{"web":true}}` or the older `{"name":["web"]}`, rejecting keys that are not in `known`.
     pub(crate) fn parse(text: &str, known: &[&str]) -> Result<Self, ApiError> {
         if text.is_empty() {
             return Ok(Self::default());
@@ -51,7 +50,7 @@ impl Filters {
         Ok(Self(filters))
     }
 
-    /// The parameter for these filters, without some keys.
+    /// Serializes the filters back into a query parameter, leaving out `keys`.
     pub(crate) fn to_json_without(&self, keys: &[&str]) -> String {
         let mut json = serde_json::json!({});
         for (key, values) in self.0.iter().filter(|it| !keys.contains(&it.0.as_str())) {
@@ -67,7 +66,7 @@ impl Filters {
         self.0.contains_key(key)
     }
 
-    /// The value of `until`: `prune` removes only what is older.
+    /// Returns the `until` cutoff, which limits a prune to older objects.
     pub(crate) fn until(&self) -> Result<Option<Timestamp>, ApiError> {
         let mut values = self.values("until");
         let Some(text) = values.next() else {
@@ -150,7 +149,7 @@ impl Filters {
         Ok(result)
     }
 
-    /// Fails if the key has other values than these.
+    /// Fails if the key has a value that is not in `allowed`.
     pub(crate) fn check_values(&self, key: &str, allowed: &[&str]) -> Result<(), ApiError> {
         match self.values(key).find(|value| !allowed.contains(value)) {
             None => Ok(()),

@@ -1,4 +1,5 @@
-//! JSON with field names in any case. Go accepts them in request bodies, serde does not.
+//! JSON helpers. Go matches field names case-insensitively and serde does not, so request bodies are
+//! normalized first.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -8,12 +9,12 @@ use serde_json::{Map, Value};
 
 use crate::api::schema;
 
-/// Access to JSON of which only some fields are known, such as the engine's answers. Places are
-/// JSON pointers (RFC 6901). What is absent or has another type counts as empty.
+/// Lenient access to JSON that we only partly understand, such as the engine's responses. A `place` is a JSON
+/// pointer (RFC 6901). Missing values and values of the wrong type read as empty.
 pub(crate) trait Fields {
     fn at(&self, place: &str) -> &Value;
 
-    /// Sets a field, and creates the objects that lead to it.
+    /// Sets a nested field, creating parent objects as needed.
     fn set(&mut self, names: &[&str], value: impl Into<Value>);
 
     fn text(&self, place: &str) -> &str {
@@ -28,7 +29,7 @@ pub(crate) trait Fields {
         self.items(place).iter().filter_map(Value::as_str)
     }
 
-    /// Whether it differs from what clients send for an option that is not set.
+    /// Whether the value is anything but a zero value, which is what Go clients send for unset options.
     fn is_set(&self, place: &str) -> bool {
         match self.at(place) {
             Value::Null => false,
@@ -94,14 +95,14 @@ pub(crate) fn restore_case(value: &mut Value) {
     }
 }
 
-/// The documented names by their names in lower case.
+/// Maps lowercased field names to their documented spelling.
 static FIELDS: LazyLock<BTreeMap<String, &str>> = LazyLock::new(|| {
     schema::field_names()
         .map(|name| (name.to_ascii_lowercase(), name))
         .collect()
 });
 
-/// Fields that are maps, with keys from the user.
+/// Fields whose keys are user data and must keep their case.
 const USER_MAPS: [&str; 5] = [
     "AuxiliaryAddresses",
     "DriverOpts",

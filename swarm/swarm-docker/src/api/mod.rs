@@ -1,4 +1,4 @@
-//! The requests about the swarm, which this node answers itself.
+//! The swarm part of the API, which this node handles without the container engine.
 //!
 //! [`version`] and [`extract`] parse a request, [`schema`] and [`validate`] check it, one of the
 //! [`handlers`] executes it with the state in [`app`], and [`view`] builds the response.

@@ -1,6 +1,6 @@
-//! Checks of specifications that Docker's managers refuse. The texts are theirs.
+//! Rejects the service specs that Docker's managers reject, with the same messages.
 //!
-//! They are not in `State::apply`, because it must give the same result for old entries of the log.
+//! These checks are kept out of `State::apply`, which must keep giving the same result for old log entries.
 
 use std::net::IpAddr;
 
@@ -156,8 +156,8 @@ fn invalid(text: impl ToString) -> RequestError {
 const MIN_NANO_CPUS: i64 = 1_000_000;
 const MIN_MEMORY_BYTES: i64 = 4 << 20;
 
-/// Removes the digest that `GET /distribution` gives to built-in images. So a service is the same whether
-/// or not its client has asked for one.
+/// Strips the placeholder digest that `GET /distribution` returns for built-in images, so that the spec is
+/// the same whether or not the client resolved the image.
 pub(crate) fn remove_built_in_digest(spec: &mut ServiceSpec) {
     if let Some(container) = &mut spec.task_template.container_spec
         && let Some((name, BUILT_IN_DIGEST)) = container.image.split_once('@')
@@ -166,7 +166,7 @@ pub(crate) fn remove_built_in_digest(spec: &mut ServiceSpec) {
     }
 }
 
-/// Built-in images have no content that a digest could describe.
+/// A placeholder, since built-in images have no content to hash.
 pub(crate) const BUILT_IN_DIGEST: &str =
     "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 

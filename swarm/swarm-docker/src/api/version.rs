@@ -1,4 +1,4 @@
-//! API versions: the prefix `/v1.NN` of paths, and the headers of all answers.
+//! API versioning: the `/v1.NN` path prefix and the standard response headers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use hyper_util::service::TowerToHyperService;
 
 use crate::api::error::ApiError;
 
-/// The newest supported version of the Engine API. Answers have it in the header `Api-Version`.
+/// The newest supported Engine API version, which is advertised in the `Api-Version` response header.
 pub const MAX_API_VERSION: &str = "1.55";
 
 /// The oldest supported version of the Engine API.
@@ -21,7 +21,7 @@ pub const MIN_API_VERSION: &str = "1.24";
 /// Removes the version from paths before they are routed. A path without a version means the newest
 /// one.
 pub(crate) fn route_versions(routes: Router) -> Router {
-    // A layer of the router would run after the routing, which is too late to change the path.
+    // Wrap the router instead of adding a layer, because layers run after routing, too late to change the path.
     let routes = TowerToHyperService::new(routes);
     Router::new().fallback(move |request: Request| {
         let routes = routes.clone();
@@ -39,7 +39,7 @@ pub(crate) fn route_versions(routes: Router) -> Router {
     })
 }
 
-/// Adds the headers that every answer has.
+/// Adds the headers that every response carries.
 fn add_headers(headers: &mut HeaderMap) {
     headers.insert("Api-Version", HeaderValue::from_static(MAX_API_VERSION));
     headers.insert("Docker-Experimental", HeaderValue::from_static("false"));

@@ -1,4 +1,4 @@
-//! HTTP requests to the engine. Each has its own connection, so none waits for another.
+//! An HTTP client for the container engine. Every request uses its own connection, so a slow one blocks no others.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -24,12 +24,12 @@ use crate::api::version::ApiVersion;
 #[derive(Clone, Debug)]
 pub(crate) struct Engine {
     status: EngineStatus,
-    /// Runs the connections to it, which can outlive a request.
+    /// Drives the connections, which can outlive their requests.
     pub(super) tasks: Spawner,
 }
 
 impl AppState {
-    /// The node's engine, even if it does not work at present.
+    /// Returns the node's engine, even if it is currently failing.
     pub(crate) fn engine(&self) -> Option<Engine> {
         Some(Engine {
             status: self.node.engine()?,
@@ -37,7 +37,7 @@ impl AppState {
         })
     }
 
-    /// The node's engine, unless it is known to fail.
+    /// Returns the node's engine, unless it is known to be failing.
     pub(crate) fn working_engine(&self) -> Option<Engine> {
         self.engine()
             .filter(|engine| engine.status.failure.is_none())
@@ -45,7 +45,7 @@ impl AppState {
 }
 
 impl Engine {
-    /// Its newest API version; `None` if it has never answered.
+    /// Returns the engine's newest API version, or `None` if it has never responded.
     pub(crate) fn api_version(&self) -> Option<ApiVersion> {
         self.status.api_version.parse().ok()
     }
@@ -78,13 +78,12 @@ impl Engine {
         unless_not_found(self.call(Method::DELETE, &path, None).await).map(drop)
     }
 
-    /// Requests a JSON object. Any other status than success is an error.
+    /// Fetches JSON, turning an error status into an `Err`.
     pub(crate) async fn get(&self, path: &str) -> Result<Value, ApiError> {
         self.call(Method::GET, path, None).await
     }
 
-    /// Sends a request of our own, in the engine's newest API version. Any other status than
-    /// success is an error.
+    /// Sends a request of our own in the engine's newest API version, turning an error status into an `Err`.
     pub(crate) async fn call(
         &self,
         method: Method,
@@ -94,7 +93,7 @@ impl Engine {
         read_json(self.request(method, path, body).await?).await
     }
 
-    /// Sends `connect` or `disconnect` for one of its networks.
+    /// Sends `connect` or `disconnect` for an engine network.
     pub(crate) async fn change_network(
         &self,
         network: &str,
@@ -104,7 +103,7 @@ impl Engine {
         let path = format!("/networks/{}/{action}", encoded(network));
         let response = self.request(Method::POST, &path, Some(body)).await?;
 
-        // Podman's answer is not JSON.
+        // Don't parse a successful response, because Podman's is not JSON.
         if response.status().is_success() {
             return Ok(());
         }
@@ -139,10 +138,10 @@ impl Engine {
         Ok(sender)
     }
 
-    /// Returns when the head of the answer has arrived.
+    /// Sends a request and waits for the response headers.
     ///
-    /// No timeout suits all requests: `docker stop` or `prune` may take hours. So this waits as
-    /// long as the engine answers pings.
+    /// No fixed timeout would do, as `docker stop` or a prune can take hours. Instead we wait for as long as
+    /// the engine responds to pings.
     pub(super) async fn send(
         &self,
         mut connection: SendRequest<Body>,
@@ -188,8 +187,7 @@ impl Engine {
     }
 }
 
-/// Reads an answer in JSON; an empty one is `null`. An error of the engine keeps its status and
-/// message.
+/// Reads a JSON response, treating an empty body as `null`. Engine errors keep their status and message.
 pub(crate) async fn read_json(response: Response) -> Result<Value, ApiError> {
     let status = response.status();
     let bytes = timeout(READ_TIMEOUT, to_bytes(response.into_body(), MAX_JSON_LEN)).await;
@@ -218,7 +216,7 @@ pub(crate) fn encoded(name: &str) -> String {
     percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// Removes the escapes from a part of a path.
+/// Percent-decodes a path segment.
 pub(crate) fn decoded(segment: &str) -> String {
     percent_encoding::percent_decode_str(segment)
         .decode_utf8_lossy()
@@ -240,7 +238,7 @@ fn bad_answer(what: &str) -> ApiError {
 const HOST: HeaderValue = HeaderValue::from_static("docker");
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(8);
-/// Time from the head of an answer in JSON to its end.
+/// Timeout for reading a JSON body once the headers have arrived.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// A list of 10,000 containers has about 20 MB.
+/// For scale, a list of 10,000 containers is about 20 MB.
 const MAX_JSON_LEN: usize = 64 << 20;

@@ -1,4 +1,4 @@
-//! `GET /distribution/{name}/json`: the digest of an image, with which clients pin a service.
+//! `GET /distribution/{name}/json`, which clients use to pin a service's image to a digest.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
 use crate::api::validate::BUILT_IN_DIGEST;
 
-/// After an error, the `docker` command warns and continues without a digest.
+/// Resolves an image's digest. Errors are not fatal: the Docker CLI warns and continues without one.
 pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(rest): Path<String>,
@@ -22,7 +22,7 @@ pub(crate) async fn inspect(
 ) -> Result<Response, ApiError> {
     let name = rest.strip_suffix("/json").unwrap_or(&rest);
 
-    // Go's client reduces the slashes of `host:///bin/sh` to one.
+    // The Go client collapses the slashes in `host:///bin/sh`.
     if name.starts_with("host:/") || BuiltInImage::parse(name).is_some() {
         let descriptor = json!({"mediaType": MEDIA_TYPE, "digest": BUILT_IN_DIGEST, "size": 0});
         return Ok(Json(json!({"Descriptor": descriptor, "Platforms": []})).into_response());
@@ -42,5 +42,5 @@ pub(crate) async fn inspect(
 }
 
 const MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
-/// Docker's engine waits 15 s and more for a silent registry.
+/// Give up before Docker does, as it waits 15 s or more for an unresponsive registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(6);

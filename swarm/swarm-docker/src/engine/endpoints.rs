@@ -12,15 +12,14 @@ use crate::api::app::sha256_hex;
 /// The part of a container's network that this node provides.
 #[derive(Default)]
 pub(crate) struct NetworkAddition {
-    /// Replaces the engine's mode, which names a pause container.
+    /// Replaces the engine's `NetworkMode`, which refers to a pause container.
     pub(crate) mode: Option<String>,
-    /// Docker's `EndpointSettings` by the names of the networks.
+    /// Docker's `EndpointSettings`, keyed by network name.
     pub(crate) endpoints: BTreeMap<String, Value>,
     pub(crate) ports: Vec<HostPort>,
 }
 
-/// Docker's `EndpointSettings` of the container with this name. As in Docker, an overlay network
-/// has no gateway there.
+/// Builds a container's `EndpointSettings`. As in Docker, the gateway is left empty for overlay networks.
 pub(crate) fn endpoint_settings(name: &str, interface: &NetworkAttachment) -> Value {
     let network = interface.network_id.as_str();
     let ipv4 = interface.addresses.iter().find(|it| it.addr().is_ipv4());

@@ -1,4 +1,4 @@
-//! Adds the engine's events to those of the swarm.
+//! Merges the engine's event stream with the swarm's.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(crate) async fn combine(
     Ok(own.map(|body| Body::from_stream(stream::select(body.into_data_stream(), of_engine))))
 }
 
-/// Splits the body of the engine's answer into its JSON objects.
+/// Parses a newline-delimited JSON body.
 pub(crate) fn objects(body: Body) -> impl stream::Stream<Item = Value> {
     let start = (body.into_data_stream(), Vec::new());
     stream::unfold(start, |(mut chunks, mut buffer)| async move {
@@ -71,7 +71,7 @@ pub(crate) fn objects(body: Body) -> impl stream::Stream<Item = Value> {
 struct Source {
     app: AppState,
     parts: Parts,
-    /// The client has got all events before this time.
+    /// The client has received every event before this time, so a reconnect resumes here.
     since_ns: i64,
     has_end: bool,
     lines: mpsc::Sender<Bytes>,
@@ -89,7 +89,7 @@ impl Source {
     async fn follow(&mut self) {
         loop {
             if let Some(response) = self.request().await {
-                // Podman refuses the filters for objects of the swarm.
+                // Don't retry a rejected request. Podman, for example, rejects filters on swarm objects.
                 if !response.status().is_success() {
                     return;
                 }
@@ -103,7 +103,7 @@ impl Source {
         }
     }
 
-    /// The parameter `since` closes the gap between the client's request and ours.
+    /// Subscribes with `since`, so that no events are lost before we connect or while we reconnect.
     async fn request(&mut self) -> Option<Response> {
         let seconds = self.since_ns.div_euclid(1_000_000_000);
         let nanos = self.since_ns.rem_euclid(1_000_000_000);
@@ -133,14 +133,14 @@ impl Source {
 }
 
 async fn is_shown(app: &AppState, event: &Value) -> bool {
-    // The engine may be in a swarm of its own.
+    // Drop swarm-scoped events, which would come from the engine's own swarm mode.
     let attributes = event.at("/Actor/Attributes");
     if event.text("/scope") == "swarm" || is_hidden(app, event.at("/Actor")) {
         return false;
     }
 
-    // The events of networks have no labels. A container that has been removed since was probably a
-    // pause container if it was in one of the networks in which those start.
+    // Network events carry no labels, so look the container up. If it is already gone, assume that it was a
+    // pause container if the network is one that those start in.
     if event.text("/Type") == "network"
         && attributes.is_set("/container")
         && let Some(engine) = app.engine()
@@ -154,5 +154,5 @@ async fn is_shown(app: &AppState, event: &Value) -> bool {
 
 const BUFFERED_EVENTS: usize = 16;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// An event contains the labels of its container.
+/// Generous, because an event includes all of its container's labels.
 const MAX_EVENT_LEN: usize = 4 << 20;

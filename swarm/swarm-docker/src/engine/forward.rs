@@ -20,8 +20,8 @@ use crate::api::version::ApiVersion;
 use crate::api::{extract, handlers::unsupported};
 
 impl Engine {
-    /// Returns the engine's answer with any status. If the engine switches protocols, as for `exec`
-    /// and BuildKit, both connections are joined.
+    /// Returns the engine's response, whatever its status. If the engine switches protocols, as it does for
+    /// `exec` and BuildKit, the two connections are spliced together.
     pub(crate) async fn forward(&self, mut request: Request) -> Result<Response, ApiError> {
         let connection = match self.connect().await {
             Ok(connection) => connection,
@@ -46,7 +46,7 @@ impl Engine {
             remove_connection_headers(response.headers_mut());
         }
 
-        // Podman answers some requests with HTTP/1.0, which has no chunks for the client.
+        // Podman sometimes responds with HTTP/1.0, which would rule out chunked encoding towards the client.
         *response.version_mut() = axum::http::Version::HTTP_11;
         Ok(response)
     }
@@ -77,7 +77,7 @@ pub(crate) async fn read_request(request: Request) -> Result<(Parts, Value), Api
     Ok((parts, json))
 }
 
-/// A client's request with another body.
+/// Rebuilds a client's request with a new JSON body.
 pub(crate) fn json_request(mut parts: Parts, json: &Value) -> Request {
     let body = json.to_string();
     parts.headers.remove(header::TRANSFER_ENCODING);
@@ -102,7 +102,7 @@ pub(crate) fn with_params(mut request: Request, params: &[(&str, &str)]) -> Requ
     request
 }
 
-/// These headers describe one connection (RFC 9110 §7.6.1). hyper sets them for the other one.
+/// Removes hop-by-hop headers (RFC 9110 §7.6.1). hyper sets its own for the next hop.
 fn remove_connection_headers(headers: &mut HeaderMap) {
     headers.remove(header::CONNECTION);
     headers.remove(header::TRANSFER_ENCODING);
@@ -117,9 +117,9 @@ async fn join_upgraded(client: OnUpgrade, engine: OnUpgrade) {
 
 /// Copies in both directions until the engine's output ends.
 ///
-/// The end of the input only closes that direction: `docker exec -i … cat < file` still gets its
-/// output. A failure of the input must not cut the output either, which
-/// [`io::copy_bidirectional`] would do when a program ends without reading all input.
+/// EOF on the input is a half-close, so `docker exec -i … cat < file` still receives its output. An input
+/// error must not cut off the output either, as [`io::copy_bidirectional`] would when a process exits without
+/// reading all its input.
 async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + AsyncWrite) {
     let (mut from_client, mut to_client) = io::split(client);
     let (mut from_engine, mut to_engine) = io::split(engine);
@@ -136,7 +136,8 @@ async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + Asyn
 
     tokio::select! {
         () = &mut input => output.await,
-        // Closing a TCP connection with unread input would discard output that is on its way.
+        // Keep draining for a while, because closing with unread input sends a reset that discards output in
+        // flight.
         () = &mut output => drop(timeout(LINGER, input).await),
     }
 }

@@ -1,5 +1,5 @@
-//! Tells the kinds of the engine's containers apart. A container is an entry of a list, an answer to
-//! `inspect`, or the actor of an event.
+//! Classifies the engine's containers. A `container` argument may be a list entry, `inspect` output or an
+//! event's actor.
 
 use serde_json::Value;
 use swarm_state::TaskId;
@@ -7,12 +7,12 @@ use swarm_state::TaskId;
 use crate::api::app::AppState;
 use crate::api::json::Fields as _;
 
-/// Whether clients do not see it: a pause container, or a task of another node that uses the same
-/// engine.
+/// Whether to hide this container from clients, because it is a pause container or a task of another node
+/// that shares the engine.
 pub(crate) fn is_hidden(app: &AppState, container: &Value) -> bool {
     let labels = labels_of(container);
 
-    // Some events of Podman 4 have no labels.
+    // Check the name too, because some Podman 4 events have no labels.
     if labels.text("/com.docker.swarm.overlay.role") == "pause"
         || name_of(container).starts_with("swarm-pause.probe")
     {
@@ -23,7 +23,8 @@ pub(crate) fn is_hidden(app: &AppState, container: &Value) -> bool {
     is_task(container) && app.own_node_id().is_none_or(|own| own.as_str() != node)
 }
 
-/// The labels alone prove nothing: after `docker commit`, a user's container inherits them.
+/// Checks the name as well as the label, because a user's container can inherit task labels through
+/// `docker commit`.
 pub(crate) fn is_task(container: &Value) -> bool {
     let task = labels_of(container).text("/com.docker.swarm.task.id");
     !task.is_empty() && name_of(container).ends_with(task)
@@ -36,12 +37,12 @@ pub(super) fn task_of(container: &Value) -> Option<TaskId> {
 }
 
 pub(crate) fn name_of(container: &Value) -> &str {
-    // `Names` comes first, because an entry of Podman's list also has an empty `Name`.
+    // Try `Names` first, because Podman's list entries also have an empty `Name`.
     let name = first_of(container, ["/Names/0", "/Name", "/Attributes/name"]);
     name.text("").trim_start_matches('/')
 }
 
-/// A container that waits for its restart counts as running, so it keeps its namespace.
+/// A container that is waiting to be restarted counts as running, so that it keeps its namespace.
 pub(super) fn is_running(details: &Value) -> bool {
     let is_alive = matches!(
         details.text("/State/Status"),

@@ -13,14 +13,14 @@ use crate::api::error::{ApiError, truncated};
 use crate::api::handlers::networks::lookup::{find_own, is_predefined};
 use crate::api::json::Fields as _;
 
-/// What the name or ID of a container stands for.
+/// The result of looking up a container.
 pub(crate) enum Container {
-    /// A container of the engine, with the engine's answer to `inspect`.
+    /// An engine container, with its `inspect` output.
     OfEngine(Engine, Value),
     Process(Box<OwnTask>),
 }
 
-/// Finds a container by its name, its ID, or the beginning of its ID.
+/// Finds a container by name, ID or ID prefix.
 pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiError> {
     let term = term.trim_start_matches('/');
     let mut processes = app.node.own_tasks();
@@ -46,7 +46,7 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
     }
 }
 
-/// Whether the name or ID means a network of the engine. Those of the swarm have precedence.
+/// Whether `term` refers to an engine network. Swarm networks take precedence.
 pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
     let own = find_own(app, term);
     if own.is_some_and(|it| !is_predefined(&it.name) && (it.name == term || it.id == term)) {
@@ -66,13 +66,13 @@ pub(super) fn is_local(network: &Value) -> bool {
     network.text("/Scope") != "swarm"
 }
 
-/// Whether this is its name, the beginning of its ID, or its default host name.
+/// Whether `term` is the task's container name, an ID prefix, or its default hostname.
 fn matches(own: &OwnTask, term: &str) -> bool {
     let is_id = !term.is_empty() && own.container.id.starts_with(term);
     is_id || own.task.container_name() == term || is_default_hostname(own, term)
 }
 
-/// A process is named after its task, and uses that name as a container uses its short ID.
+/// A process's hostname is its short task ID, which it may use to look itself up as a container would its short ID.
 pub(super) fn is_default_hostname(own: &OwnTask, term: &str) -> bool {
     term.len() == SHORT_ID_LEN && own.task.id.as_str().starts_with(term)
 }

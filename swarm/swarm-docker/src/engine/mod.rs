@@ -1,4 +1,4 @@
-//! The node's container engine, which gets the requests that are not about the swarm.
+//! Proxies non-swarm requests to the node's container engine.
 //!
 //! | requests | answered by |
 //! |---|---|
@@ -28,7 +28,7 @@ pub(crate) use self::forward::{json_request, read_request, with_params};
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 
-/// Sends the request to the engine. The next handler answers on a node that has none.
+/// Forwards the request to the engine, or falls through to the next handler if the node has none.
 pub(crate) async fn forward_or(
     State(app): State<AppState>,
     request: Request,

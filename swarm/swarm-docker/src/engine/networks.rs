@@ -25,7 +25,7 @@ use crate::api::json::Fields as _;
 use crate::engine::attached;
 use crate::engine::lookup::{QUERY_TIMEOUT, is_local, is_of_engine};
 
-/// Decides who answers a request below `/networks`.
+/// Routes a `/networks` request to the engine, to our own handlers, or to both.
 pub(crate) async fn combine(
     State(app): State<AppState>,
     params: Params,
@@ -49,7 +49,7 @@ pub(crate) async fn combine(
         (Method::GET | Method::DELETE, ["networks", term])
             if params.text("scope") != "swarm" && is_of_engine(&app, &decoded(term)).await =>
         {
-            // The pause container of a container that has just ended may still be in the network.
+            // If a container has just exited, its pause container may still be in the network.
             attached::catch_up(&app).await;
             forward_without_pause_containers(&app, &engine, request).await
         }
@@ -68,7 +68,7 @@ pub(crate) async fn combine(
             let response =
                 attached::change_engine_network(&app, &engine, term, action, request).await?;
 
-            // Podman answers with the text `OK`, which clients would try to parse as JSON.
+            // Podman responds with a plain `OK`, which clients would try to parse as JSON.
             if response.status().is_success() {
                 return Ok(StatusCode::OK.into_response());
             }
@@ -93,7 +93,8 @@ async fn forward_without_pause_containers(
     Ok(Json(network).into_response())
 }
 
-/// Without an answer of the engine, the list has only our networks: `stack deploy` needs it.
+/// Lists both sets of networks. If the engine is down we still return ours, because `stack deploy` depends on
+/// this call.
 async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, ApiError> {
     let (own, of_engine) = ask_both(app, request, next, QUERY_TIMEOUT).await?;
     let own = own.items("");
@@ -178,7 +179,7 @@ async fn prune(app: &AppState, request: Request, next: Next) -> Result<Response,
     Ok(Json(json!({"NetworksDeleted": deleted})).into_response())
 }
 
-/// Returns our answer, and then the engine's or its failure.
+/// Runs the request on our handlers and then on the engine. Only our own failure is fatal.
 async fn ask_both(
     app: &AppState,
     request: Request,

@@ -1,7 +1,7 @@
 //! The connections of a listener, and the limits that protect the node from slow clients.
 //!
-//! A limit that refused new connections would let slow clients lock out all others. So at a limit,
-//! the connection is closed whose client has kept the server waiting for the longest time.
+//! Refusing new connections at a limit would let slow clients lock everyone else out. Instead, we close the
+//! connection that has kept the server waiting the longest.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ pub(super) struct Connection {
     signal: Arc<CloseSignal>,
 }
 
-/// What the server waits for.
+/// What the server is waiting for from the client.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Wait {
     /// The TLS handshake and the headers of a request.
@@ -41,15 +41,15 @@ pub(super) enum Wait {
 struct Table {
     entries: BTreeMap<u64, Entry>,
     next_id: u64,
-    /// At least the memory of all entries: what was last counted, and everything added since.
+    /// An upper bound on the entries' total memory: the last exact count plus everything added since.
     memory_bound: usize,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// Since when the server waits. Empty while it is the server's turn, as in a quiet stream.
+    /// When each wait began. Empty when it is the server's turn, such as during a quiet event stream.
     waits: BTreeMap<Wait, Instant>,
-    /// Bytes in memory.
+    /// Bytes currently buffered.
     request_len: usize,
     response_len: usize,
     signal: Arc<CloseSignal>,
@@ -64,7 +64,8 @@ struct CloseSignal {
 }
 
 impl Connections {
-    /// Adds a connection. `None` if the limit is reached and no connection waits for its client.
+    /// Registers a connection, evicting the slowest client if the table is full. Returns `None` if there is
+    /// none to evict.
     pub(super) fn add(self: &Arc<Self>) -> Option<Connection> {
         let mut table = self.lock();
         if table.entries.len() >= MAX_CONNECTIONS && !table.close_slowest(|_| true) {
@@ -91,7 +92,7 @@ impl Connections {
             .retain(|_, entry| !entry.has_expired(now));
     }
 
-    /// Closes all connections, also upgraded ones.
+    /// Closes all connections, including upgraded ones.
     pub(super) fn close_all(&self) {
         self.lock().entries.clear();
     }
@@ -102,7 +103,7 @@ impl Connections {
 }
 
 impl Connection {
-    /// Starts the timeout of a wait, unless it runs already.
+    /// Starts the timer for `wait`, unless it is already running.
     pub(super) fn start_wait(&self, wait: Wait) {
         let mut table = self.all.lock();
         if let Some(entry) = table.entries.get_mut(&self.id) {
@@ -116,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// Notes that the client has taken data. Its time for the next request starts again.
+    /// Records that the client has accepted data, which also restarts the timer for its next request.
     pub(super) fn record_write(&self) {
         if let Some(entry) = self.all.lock().entries.get_mut(&self.id) {
             entry.waits.remove(&Wait::Reader);
@@ -146,13 +147,14 @@ impl Connection {
         }
     }
 
-    /// Whether the connection was closed. Otherwise the reader is woken when that happens.
+    /// Whether the connection is closed. The waker is registered first, so that a concurrent close cannot be
+    /// missed.
     pub(super) fn is_closed_for_reader(&self, waker: &Waker) -> bool {
         self.signal.reader.register(waker);
         self.signal.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Whether the connection was closed. Otherwise the writer is woken when that happens.
+    /// Like `is_closed_for_reader`, but for the writer's waker.
     pub(super) fn is_closed_for_writer(&self, waker: &Waker) -> bool {
         self.signal.writer.register(waker);
         self.signal.is_closed.load(Ordering::SeqCst)
@@ -166,10 +168,11 @@ impl Drop for Connection {
 }
 
 impl Table {
-    /// Closes slow connections until the others are below the limit. `active` does not count, so
-    /// that one body may be larger than the limit.
+    /// Closes slow connections until the total is within the limit. `active` is excluded, so a single body
+    /// may exceed it.
     fn limit_memory(&mut self, active: u64, added: usize) {
-        // Counting all connections for each request would take a sixth of a manager's time.
+        // Keep a cheap upper bound, because summing all connections on every request would take a sixth of a
+        // manager's time.
         self.memory_bound = self.memory_bound.saturating_add(added);
         if self.memory_bound <= MAX_MEMORY {
             return;
@@ -210,7 +213,8 @@ impl Entry {
     }
 
     fn has_expired(&self, now: Instant) -> bool {
-        // A client that still reads an answer cannot send the next request, so the last kind counts.
+        // Use the last variant that applies: a client that is still reading a response cannot be expected to
+        // send a request.
         let Some((wait, since)) = self.waits.last_key_value() else {
             return false;
         };
@@ -222,7 +226,7 @@ impl Entry {
     }
 }
 
-/// A connection that is not in the table is closed.
+/// Removing an entry from the table is what closes its connection.
 impl Drop for Entry {
     fn drop(&mut self) {
         self.signal.is_closed.store(true, Ordering::SeqCst);
@@ -235,9 +239,9 @@ impl Drop for Entry {
 const MAX_CONNECTIONS: usize = 1024;
 /// Bytes of requests and responses that a listener keeps in memory for slow clients.
 const MAX_MEMORY: usize = 32 << 20;
-/// Time from the start of a connection, or the end of an answer, to the end of the next headers.
+/// Time allowed for a request's headers, counted from the connect or the end of the previous response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time without progress in a body. It is long because of pipes such as `docker logs | less`.
+/// How long a body may stall. This is generous to allow for pipelines such as `docker logs | less`.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One connection: TLS, HTTP, and the protection against web pages.
+//! Serves one connection: TLS, HTTP, and protection against cross-site requests from browsers.
 
 use std::convert::Infallible;
 use std::io;
@@ -34,7 +34,7 @@ pub(super) struct HttpServer {
     pub(super) shutdown: watch::Receiver<()>,
 }
 
-/// What keeps strangers away from a listener.
+/// How access to a listener is restricted.
 #[derive(Clone, Debug)]
 pub(super) enum Access {
     FilePermissions,
@@ -42,7 +42,7 @@ pub(super) enum Access {
     Certificate(MutualTls),
     /// The router checks a token, and is meant for browsers.
     Token,
-    /// Nothing: the listener does not have the API.
+    /// Unrestricted, because the listener serves only metrics.
     Public,
 }
 
@@ -107,7 +107,7 @@ impl HttpServer {
             Err(error) => error.into_response(),
         };
 
-        // No request follows an upgrade, so its connection may be quiet for any time.
+        // No further request follows an upgrade, so skip the wrapper that would start the idle timeout.
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
@@ -116,8 +116,8 @@ impl HttpServer {
 }
 
 impl Access {
-    /// Refuses the requests of web pages. A browser can reach the loopback address, and it may have
-    /// the user's certificate.
+    /// Rejects requests from web pages, since a browser can reach loopback addresses and may hold the user's
+    /// certificate.
     fn check(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         if matches!(self, Self::FilePermissions | Self::Public | Self::Token) {
             return Ok(());
@@ -130,7 +130,7 @@ impl Access {
             ));
         }
 
-        // After DNS rebinding, a page reaches this port under its own name.
+        // Guard against DNS rebinding, where a page reaches this port under its own hostname.
         if matches!(self, Self::Loopback) && !names_loopback(headers) {
             return Err(ApiError::forbidden(
                 "without TLS, the host must be localhost or a loopback address, such as tcp://127.0.0.1:2375",
@@ -141,7 +141,7 @@ impl Access {
 }
 
 async fn accept_tls(socket: Box<dyn Socket>, tls: &MutualTls) -> io::Result<Box<dyn Socket>> {
-    // A client without TLS could not read an alert, so it gets the reason in plain text.
+    // A plain HTTP client couldn't read a TLS alert, so explain the problem in plain HTTP.
     let mut socket = BufReader::with_capacity(1024, socket);
     if socket.fill_buf().await?.first() != Some(&TLS_HANDSHAKE) {
         socket.write_all(NEEDS_TLS.as_bytes()).await?;
@@ -152,9 +152,9 @@ async fn accept_tls(socket: Box<dyn Socket>, tls: &MutualTls) -> io::Result<Box<
     Ok(Box::new(acceptor.accept(socket).await?))
 }
 
-/// Size of a connection's buffers, and so the limit for the headers of a request.
+/// The connection buffer size, which also limits the size of request headers.
 const MAX_BUFFER_LEN: usize = 64 << 10;
-/// The first byte that a client of TLS sends.
+/// The record type that starts every TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
 const NEEDS_TLS: &str = "HTTP/1.0 400 Bad Request\r\nContent-Type: application/json\r\n\r\n\
     {\"message\":\"Client sent an HTTP request to an HTTPS server. Use --tlsverify and a client certificate\"}\n";

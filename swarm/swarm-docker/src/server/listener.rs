@@ -23,15 +23,15 @@ pub(super) enum Transport {
     Unix(UnixListener),
     Loopback(TcpListener),
     Tls(TcpListener, MutualTls),
-    /// It has the metrics instead of the API.
+    /// Serves only metrics, not the API.
     Metrics(TcpListener),
 }
 
-/// The certificate of a server, and the authority whose clients it accepts.
+/// A server certificate, plus the CA that client certificates must be signed by.
 #[derive(Clone, Debug)]
 pub struct MutualTls(pub(super) Arc<ServerConfig>);
 
-/// Why a file for TLS cannot be used.
+/// The error from loading a TLS certificate or key file.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {} for TLS: {reason}", path.display())]
 pub struct TlsFileError {
@@ -45,7 +45,7 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
 impl Listener {
-    /// Listens on a TCP port. Every client that can use it can run programs as this user.
+    /// Listens on a TCP port. Any client that is let in can run arbitrary code as this process's user.
     ///
     /// # Errors
     ///
@@ -68,7 +68,7 @@ impl Listener {
     ///
     /// # Errors
     ///
-    /// Those of `bind`.
+    /// The address cannot be bound.
     pub async fn metrics(address: SocketAddr) -> io::Result<Self> {
         Ok(Self(Transport::Metrics(TcpListener::bind(address).await?)))
     }
@@ -90,7 +90,7 @@ impl Listener {
                 let (socket, _) = listener.accept().await?;
                 socket.set_nodelay(true)?;
 
-                // Otherwise a quiet stream of events would outlive a client whose host has gone.
+                // Without keepalives, a quiet event stream would never notice that the client's host has gone away.
                 let keepalive = TcpKeepalive::new()
                     .with_time(KEEPALIVE)
                     .with_interval(KEEPALIVE);
@@ -108,7 +108,7 @@ impl From<UnixListener> for Listener {
 }
 
 impl MutualTls {
-    /// Reads PEM files, as `--tlscacert`, `--tlscert` and `--tlskey` of dockerd.
+    /// Loads the PEM files that correspond to dockerd's `--tlscacert`, `--tlscert` and `--tlskey`.
     ///
     /// # Errors
     ///
@@ -150,5 +150,5 @@ fn invalid(path: &Path, reason: impl ToString) -> TlsFileError {
     }
 }
 
-/// Time before and between TCP keepalive probes. 15 s, as Go.
+/// The TCP keepalive idle time and interval, matching Go's default.
 const KEEPALIVE: Duration = Duration::from_secs(15);

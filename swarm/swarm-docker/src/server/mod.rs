@@ -38,8 +38,8 @@ pub use listener::{Listener, MutualTls, TlsFileError};
 pub use socket::listen;
 pub use web::WebServer;
 
-/// Returns the Engine API of a node as a router, for programs with their own server. Its background
-/// tasks end when its last clone is dropped; a panic in one of them is logged.
+/// Returns a node's Engine API as a router, for applications that run their own HTTP server. The background
+/// tasks stop when the last clone is dropped, and a panic in one of them is logged.
 pub async fn router(node: RawNode) -> Router {
     let tasks = Arc::new(TaskGroup::new(&Alarm::default()));
     let app = start(node, DetachNotes::default(), &tasks).await;
@@ -51,9 +51,8 @@ pub async fn router(node: RawNode) -> Router {
     }))
 }
 
-/// Serves the Engine API of a node until `shutdown` completes. Requests that are still running are
-/// aborted two seconds later. It also executes the requests to detach that plugins have left next
-/// to the socket.
+/// Serves a node's Engine API until `shutdown` completes, then gives running requests two seconds to finish.
+/// It also processes the detach requests that plugins have left next to the socket.
 ///
 /// ```no_run
 /// use swarm_node::unstable::{NodeConfig, RawNode};
@@ -79,13 +78,13 @@ pub async fn serve(
 
 /// Like [`serve`], on several sockets. Plugins must use the first unix socket.
 ///
-/// Slow clients cannot exhaust the node. Each listener has at most 1,024 connections, and keeps about
-/// 32 MiB of bodies in memory. At these limits, it disconnects the client that it has been waiting
-/// for the longest time. Headers must arrive within 30 s, and a body must not stall for 10 minutes.
+/// To keep slow clients from exhausting the node, each listener allows 1,024 connections and buffers about 32
+/// MiB of bodies. At either limit it disconnects the client that has kept it waiting the longest. Headers
+/// must arrive within 30 s, and a body may stall for at most 10 minutes.
 ///
 /// # Errors
 ///
-/// A background task of the server has panicked. A panic in a request continues in the caller.
+/// One of the server's background tasks has panicked. A panic in a request handler is propagated to the caller.
 pub async fn serve_all(
     node: RawNode,
     listeners: Vec<Listener>,
@@ -181,7 +180,7 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
                 Some(connection) => drop(tasks.spawn(server.clone().serve(socket, connection))),
                 None => tracing::debug!("refused a connection: all others are in use"),
             },
-            // Mostly the process has no free descriptor. That can change, but not at once.
+            // This usually means that we are out of file descriptors, so back off rather than spin.
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection to the Engine API");
                 sleep(ACCEPT_RETRY_DELAY).await;
@@ -189,7 +188,7 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
         }
     }
 
-    // Streams of events and logs would never end by themselves.
+    // Bound the wait for open connections, because event and log streams never finish on their own.
     drop(listener);
     let _ = timeout(SHUTDOWN_TIMEOUT, async {
         while tasks.join_next().await.is_some() {}
@@ -198,8 +197,8 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
     connections.close_all();
 }
 
-/// The precision of the timeouts of connections.
+/// The granularity of connection timeouts.
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Time for which running requests may continue after the shutdown has started.
+/// Grace period for running requests at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -82,7 +82,7 @@ fn membership_routes() -> Router<AppState> {
         .route("/swarm/restore", post(backup::restore)) // extension
 }
 
-/// All of these are extensions.
+/// Attachment routes, all of which are our own extensions.
 fn attachment_routes() -> Router<AppState> {
     Router::new()
         .route(
@@ -102,7 +102,7 @@ fn attachment_routes() -> Router<AppState> {
         .route("/attachments/networks/{network}", get(attachments::network))
 }
 
-/// All of these are extensions.
+/// Diagnosis routes, all of which are our own extensions.
 fn diagnosis_routes() -> Router<AppState> {
     Router::new()
         .route("/diagnosis", get(diagnosis::swarm))
@@ -182,7 +182,7 @@ fn container_routes() -> Router<AppState> {
         .route("/distribution/{*rest}", get(distribution::inspect))
 }
 
-/// The requests that the engine answers. These handlers are for nodes without one.
+/// Routes that are forwarded to the engine. The handlers only run on a node that has none.
 fn engine_routes(app: &AppState) -> Router<AppState> {
     Router::new()
         .route("/images/json", get(unsupported::empty_list))

@@ -8,18 +8,18 @@ use std::path::Path;
 
 use tokio::net::UnixListener;
 
-/// Listens on a unix socket that only its owner and group may use, because whoever uses it can run
-/// programs as this user. Creates its directory, and replaces the socket of a server that has
-/// ended. See [`serve`](crate::serve) for an example.
+/// Binds a unix socket that only its owner and group can use, because any client can run code as this
+/// process's user. Creates the parent directory and replaces a stale socket. See [`serve`](crate::serve) for
+/// an example.
 ///
 /// # Errors
 ///
-/// `AddrInUse` if a server listens there, `AlreadyExists` if the path is not a socket, and those of
-/// the file system.
+/// `AddrInUse` if another server is listening there, `AlreadyExists` if the path is not a socket, or any file
+/// system error.
 ///
 /// # Panics
 ///
-/// Outside of a tokio runtime.
+/// If called outside a tokio runtime.
 pub fn listen(socket: impl AsRef<Path>) -> io::Result<UnixListener> {
     let socket = socket.as_ref();
     remove_stale(socket)?;
@@ -32,7 +32,7 @@ pub fn listen(socket: impl AsRef<Path>) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Removes the socket of a server that has ended. Fails if anything else is at the path.
+/// Removes a socket that no server is listening on. Fails if anything else is at the path.
 fn remove_stale(socket: &Path) -> io::Result<()> {
     let metadata = match fs::symlink_metadata(socket) {
         Ok(metadata) => metadata,

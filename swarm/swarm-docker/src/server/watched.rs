@@ -1,4 +1,4 @@
-//! Sockets and bodies that tell their [`Connection`] when the server waits for the client.
+//! Socket and body wrappers that tell their [`Connection`] when the server is waiting for the client.
 
 use std::io;
 use std::pin::Pin;
@@ -25,7 +25,7 @@ pub(super) struct RequestBody {
     pub(super) connection: Arc<Connection>,
 }
 
-/// The body of a response. After it, the server waits for the next request.
+/// A response body. Dropping it starts the timer for the next request.
 #[derive(Debug)]
 pub(super) struct ResponseBody {
     pub(super) body: Body,
@@ -64,7 +64,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WatchedSocket<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The layers above flush the socket only after they have written their buffers.
+        // The layers above only flush once their own buffers are empty, so the response is no longer in memory.
         self.connection.set_response_len(0);
         Pin::new(&mut self.socket).poll_flush(context)
     }

@@ -1,4 +1,4 @@
-//! The server of the web page.
+//! Serves the dashboard.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 use super::serve_to_browsers;
 
-/// A loopback port for the web page of `swarm-dashboard`.
+/// Serves the `swarm-dashboard` web page on a loopback port.
 ///
 /// ```no_run
 /// use swarm_dashboard::web::{self, Token};
@@ -30,19 +30,19 @@ pub struct WebServer {
 }
 
 impl WebServer {
-    /// The address of the page unless the operator chooses another one.
+    /// The dashboard's default address.
     pub const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7380);
 
     /// Listens on a loopback address.
     ///
     /// # Errors
     ///
-    /// Those of [`new`](Self::new) and of `bind`.
+    /// The address cannot be bound, or [`new`](Self::new) rejects it.
     pub async fn bind(address: SocketAddr, token: Token) -> io::Result<Self> {
         Self::new(TcpListener::bind(address).await?, token)
     }
 
-    /// Uses an open socket.
+    /// Wraps an existing listener.
     ///
     /// # Errors
     ///
@@ -61,7 +61,7 @@ impl WebServer {
         })
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }

@@ -1,32 +1,32 @@
-//! The handle of an attached workload.
+//! A handle to an attached workload.
 
 use std::{ops::Deref, time::Duration};
 
 use super::Error;
 use crate::{attachment::AttachmentStatus, node};
 
-/// A workload in a network. It dereferences to its [`AttachmentStatus`] as it was when this handle was
-/// returned.
+/// A handle to a workload in a network. It dereferences to a snapshot of the [`AttachmentStatus`], taken when
+/// the handle was returned.
 ///
-/// Dropping the handle does not detach the workload, and the handle does not keep its node running.
-/// It stands for an owner in a network, so it stays valid if the attachment is replaced. Calls for one
-/// owner take effect in the order in which they were first polled.
+/// Dropping the handle does not detach the workload, and holding it does not keep the node running. It refers
+/// to the attachment by owner and network, so it stays valid if the attachment is replaced. Calls for the
+/// same owner take effect in the order in which they were first polled.
 #[derive(Clone, Debug)]
 pub struct Attachment(pub(super) node::Attachment);
 
 impl Attachment {
-    /// Returns its addresses and other settings.
+    /// Returns the attachment's addresses and other settings.
     #[must_use]
     pub const fn status(&self) -> &AttachmentStatus {
         self.0.status()
     }
 
-    /// Sets whether the workload is found by name and receives new connections of its service. Call
-    /// it whenever your health check changes. Its addresses and established TCP connections work in
-    /// both states.
+    /// Sets whether the workload appears in DNS and receives new connections to its service. Call this
+    /// whenever the result of your health check changes. Direct traffic to the workload's addresses and
+    /// established TCP connections are not affected.
     ///
-    /// Other nodes follow within milliseconds. Published ports first wait up to 10 s for a namespace
-    /// to listen on their TCP target ports.
+    /// The change reaches other nodes within milliseconds. For published TCP ports, the node first waits up
+    /// to 10 s for the namespace to listen on the target ports.
     ///
     /// - **Repeating:** safe.
     /// - **Cancelling:** the change still takes effect.
@@ -42,7 +42,7 @@ impl Attachment {
     /// Makes the workload not ready, and waits until no host sends it new connections. That usually
     /// takes about 0.3 s. The workload should then finish its requests and stop.
     ///
-    /// A host whose node is not running still forwards packets, so it is waited for too.
+    /// A host keeps forwarding packets while its node is stopped, so the call waits for such hosts too.
     ///
     /// - **Repeating:** safe, and waits again.
     /// - **Cancelling:** the workload still becomes not ready.
@@ -55,13 +55,13 @@ impl Attachment {
         self.0.drain(timeout).await.map_err(Error::from_request)
     }
 
-    /// Checks that the attachment still exists, and that the kernel has all of its network.
+    /// Checks that the attachment still exists and that its network is fully configured in the kernel.
     ///
     /// - **Repeating** and **cancelling:** safe, because it changes nothing.
     /// - **Needs:** a cluster, but no leader.
     ///
     /// # Errors
-    /// What is wrong; `Unavailable` if the node cannot tell yet.
+    /// An error that describes the problem, or `Unavailable` if the node cannot tell yet.
     pub async fn check(&self) -> Result<(), Error> {
         self.0.check().await.map_err(Error::from_request)
     }

@@ -24,7 +24,7 @@ pub struct Builder {
 }
 
 impl Node {
-    /// Begins to configure a node that keeps its keys and state in `data_dir`. Each node needs its own
+    /// Returns a builder for a node that stores its keys and state in `data_dir`. Each node needs its own
     /// directory, which is created if necessary.
     pub fn builder(data_dir: impl Into<PathBuf>) -> Builder {
         Builder {
@@ -35,7 +35,7 @@ impl Node {
 }
 
 impl Builder {
-    /// Sets the name under which other nodes list this one. By default the host's name.
+    /// Sets the name that peers see for this node. Defaults to the system's hostname.
     pub fn hostname(mut self, hostname: impl Into<String>) -> Self {
         self.config.hostname = hostname.into();
         self
@@ -43,9 +43,9 @@ impl Builder {
 
     /// Sets the address at which other nodes reach this one. Behind 1:1 NAT, this is the public one.
     ///
-    /// By default, the first node uses the host's only address, and the others use the one from
-    /// which they reach the manager. A node keeps its addresses until it leaves the cluster, or the
-    /// host loses them; if you ask for different ones meanwhile, `init` and `join` fail.
+    /// By default, the first node uses the host's only address, and joining nodes use the address from which
+    /// they reach the manager. A node keeps its addresses until it leaves the cluster or they disappear from
+    /// the host. Until then, `init` and `join` fail if you ask for different ones.
     pub const fn advertise(mut self, addr: IpAddr) -> Self {
         self.addresses.advertise = Some(addr);
         self
@@ -57,26 +57,26 @@ impl Builder {
         self
     }
 
-    /// Sets a separate address for the workloads' traffic. By default the advertised one.
+    /// Sets a separate address for workload traffic. Defaults to the advertised address.
     pub const fn data_path(mut self, addr: IpAddr) -> Self {
         self.addresses.data_path = Some(addr);
         self
     }
 
-    /// Sets the TCP port of a manager. 2377 by default.
+    /// Sets the TCP port that the node listens on as a manager. Defaults to 2377.
     pub const fn manager_port(mut self, port: u16) -> Self {
         self.config.manager_port = port;
         self.addresses.manager_port = Some(port);
         self
     }
 
-    /// Sets the TCP and UDP port of gossip, which must be the same on all nodes. 7946 by default.
+    /// Sets the TCP and UDP port for gossip, which must be the same on all nodes. Defaults to 7946.
     pub const fn gossip_port(mut self, port: u16) -> Self {
         self.config.gossip_port = port;
         self
     }
 
-    /// Sets the DNS servers for names outside the cluster. By default those in `/etc/resolv.conf`.
+    /// Sets the upstream DNS servers for names outside the cluster. Defaults to the servers in `/etc/resolv.conf`.
     pub fn dns_servers(mut self, servers: impl IntoIterator<Item = IpAddr>) -> Self {
         self.config.upstream_dns = Some(servers.into_iter().collect());
         self
@@ -90,12 +90,12 @@ impl Builder {
         self
     }
 
-    /// Starts the node in the current tokio runtime, which needs its I/O and time drivers. If the data
-    /// directory belongs to a member of a cluster, the node resumes that membership and its
-    /// attachments. If it cannot, it starts all the same, in [`State::Failed`](crate::State::Failed).
+    /// Starts the node on the current tokio runtime, which must have I/O and time enabled. If the data
+    /// directory belongs to a cluster member, the node resumes that membership and its attachments. A failure
+    /// to resume is not an error: the node starts in [`State::Failed`](crate::State::Failed).
     ///
-    /// - **Repeating:** fails while the first node is running. After you have dropped that one, the
-    ///   call waits until it has stopped.
+    /// - **Repeating:** fails while the first node is running. If that node has been dropped, the call waits
+    ///   for it to stop.
     /// - **Cancelling:** stops the node again.
     /// - **Needs:** nothing.
     ///

@@ -4,7 +4,7 @@ use swarm_state::{RequestError, RequestErrorKind};
 
 use crate::node::StartError;
 
-/// Why a call failed. The message is for people; programs look at [`kind`](Self::kind).
+/// The error returned by all node operations. Match on [`kind`](Self::kind); the message is meant for humans.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
@@ -12,18 +12,18 @@ pub struct Error {
     message: String,
 }
 
-/// What a program can do about an [`Error`].
+/// The category of an [`Error`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// Try again. The cause, such as an election or an unreachable manager, can pass without your
-    /// help. This is the only kind for which that is true.
+    /// A transient failure, such as a leader election or an unreachable manager. This is the only kind that
+    /// is worth retrying unchanged.
     Unavailable,
-    /// An option is malformed, or does not fit this host or this cluster.
+    /// An option is malformed, or is not valid for this host or cluster.
     InvalidArgument,
     /// A network, service, node, namespace or device does not exist.
     NotFound,
-    /// A name, address or port is taken, or the object exists with other options.
+    /// A name, address or port is taken, or the object already exists with different options.
     AlreadyExists,
     /// The network or service does not accept attachments.
     PermissionDenied,
@@ -55,7 +55,7 @@ impl Error {
         self.kind
     }
 
-    /// Returns whether the same call can succeed later although you change nothing.
+    /// Returns whether the failure is transient, so that the same call may succeed later.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self.kind, ErrorKind::Unavailable)

@@ -1,5 +1,5 @@
-//! Makes `init`, `join` and `leave` repeatable: a call whose goal has been reached succeeds, as long as
-//! its options hold too.
+//! Makes `init`, `join` and `leave` idempotent: a call succeeds if the node is already in the requested state
+//! with matching options.
 
 use std::net::IpAddr;
 
@@ -47,6 +47,7 @@ pub(super) async fn init(
         return Ok(());
     };
 
+    // Try first and inspect the membership afterwards, because checking first would race with a concurrent `init`.
     let active = node.active();
     match active.filter(|_| error.kind == RequestErrorKind::AlreadyInSwarm) {
         Some(active) => {
@@ -129,7 +130,8 @@ fn check_addresses(node: &ActiveNode, wanted: Addresses) -> Result<(), Error> {
     check("listen address", listen, current.listen.ip())
 }
 
-/// Compares the options with the existing cluster. A node that has been demoted no longer has them.
+/// Checks the options against the existing cluster. A demoted node has no cluster state to compare them with,
+/// so it accepts any options.
 #[cfg(feature = "manager")]
 fn check_cluster(node: &RawNode, wanted: &super::ClusterOptions) -> Result<(), Error> {
     let Ok(Some(cluster)) = node.read(|state| state.cluster().cloned()) else {
@@ -167,7 +169,7 @@ fn check<T: PartialEq + std::fmt::Debug>(
     }
 }
 
-/// The form in which the requests take an address: empty for the default.
+/// Formats an address for a request, where an empty string selects the default.
 fn text(addr: Option<IpAddr>) -> String {
     addr.map(|addr| addr.to_string()).unwrap_or_default()
 }

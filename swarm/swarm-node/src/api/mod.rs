@@ -1,5 +1,5 @@
-//! The stable API. It decides nothing: it translates typed options into requests for
-//! [`RawNode`](crate::node::RawNode), and its errors into ones that do not mention Docker.
+//! The stable API: a thin layer that turns typed options into [`RawNode`](crate::node::RawNode) requests, and
+//! Docker-style errors into ones that make sense without Docker.
 
 mod attachment;
 mod builder;

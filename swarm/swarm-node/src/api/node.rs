@@ -1,4 +1,4 @@
-//! The handle of a node.
+//! The public handle to a node.
 
 use super::{
     Attachment, Error, LeaveOptions, Status, Ticket,
@@ -10,11 +10,12 @@ use crate::{
     node::{Events, RawNode},
 };
 
-/// One host's member of a cluster. Clones are handles of the same node.
+/// A handle to the cluster member running on this host. Clones refer to the same node.
 ///
 /// **Dropping the last handle stops the node** in the background, like [`shutdown`](Self::shutdown).
 ///
-/// Each method says whether it can be repeated, what dropping its future does, and what it needs:
+/// Each method documents whether it is safe to repeat, what happens if its future is dropped, and which of
+/// these preconditions it needs:
 ///
 /// | it needs | otherwise it fails with |
 /// |---|---|
@@ -22,27 +23,28 @@ use crate::{
 /// | a manager | the same, or `NotManager` on a worker |
 /// | a leader | the same as for a cluster, or `Unavailable` after about 10 s without one |
 ///
-/// A call that is said to run to its end does so from its first poll, unless the node stops first.
-/// After the node has stopped, everything that can fail does so with `Closed`.
+/// A call that "runs to completion" continues in the background once it has been polled, unless the node
+/// stops first. After the node has stopped, every fallible method returns `Closed`.
 #[derive(Clone, Debug)]
 pub struct Node {
     pub(super) raw: RawNode,
     pub(super) addresses: Addresses,
 }
 
-/// The life of the node.
+/// Lifecycle.
 impl Node {
     /// Creates a cluster with this node as its first manager.
     ///
-    /// - **Repeating:** succeeds if the node is already in a cluster, also after a restart.
-    /// - **Cancelling:** it runs to its end, before any later `join` or `leave`.
+    /// - **Repeating:** succeeds if the node is already in a cluster, even after a restart.
+    /// - **Cancelling:** runs to completion, ahead of any later `join` or `leave`.
     /// - **Needs:** nothing.
     ///
     /// # Errors
-    /// `InvalidArgument` if the host has several addresses and you have not
-    /// [chosen one](crate::Builder::advertise); `AlreadyExists` if the node is in a cluster with other options
-    /// or addresses, although only a manager can compare the options; `InOtherCluster` while it is
-    /// joining one.
+    /// - `InvalidArgument` if the host has several addresses and you have not
+    ///   [chosen one](crate::Builder::advertise).
+    /// - `AlreadyExists` if the node is in a cluster with different addresses or options. Only a manager can
+    ///   compare the options.
+    /// - `InOtherCluster` if the node is joining a cluster.
     #[cfg(feature = "manager")]
     pub async fn init(&self, options: super::ClusterOptions) -> Result<(), Error> {
         membership::init(&self.raw, self.addresses, options).await
@@ -52,25 +54,27 @@ impl Node {
     ///
     /// - **Repeating:** succeeds if the node is already in that cluster, in any role, even if the
     ///   managers are unreachable. If it is still joining, the new ticket replaces the previous one.
-    /// - **Cancelling:** it runs to its end, before any later `init` or `leave`.
+    /// - **Cancelling:** runs to completion, ahead of any later `init` or `leave`.
     /// - **Needs:** a leader that is reachable through one of the ticket's managers.
     ///
     /// # Errors
-    /// `Unavailable` if no manager can be reached; after a timeout, the node keeps trying in the
-    /// background. `InvalidArgument` if the ticket is no longer valid. `InOtherCluster`.
-    /// `FailedPrecondition` if the node was admitted but could not start: [remove](Self::remove_peer) it
-    /// before you try again. `AlreadyExists` if the node is a member with other addresses than the builder's.
+    /// - `Unavailable` if no manager is reachable. After a timeout, the node keeps trying in the background.
+    /// - `InvalidArgument` if the ticket is no longer valid.
+    /// - `InOtherCluster` if the node belongs to a different cluster.
+    /// - `FailedPrecondition` if the node was admitted but could not start. [Remove](Self::remove_peer) it
+    ///   before you try again.
+    /// - `AlreadyExists` if the node is already a member and its addresses differ from the builder's.
     pub async fn join(&self, ticket: &Ticket) -> Result<(), Error> {
         membership::join(&self.raw, self.addresses, ticket).await
     }
 
-    /// Returns the ticket with which other nodes join in this role. Any number of them can use it.
+    /// Returns a ticket that lets any number of nodes join in the given role.
     ///
     /// - **Repeating** and **cancelling:** safe, because it changes nothing.
     /// - **Needs:** a manager, but no leader.
     ///
     /// # Errors
-    /// Only those for what it needs.
+    /// Fails only if the precondition above is not met.
     pub async fn ticket(&self, role: Role) -> Result<Ticket, Error> {
         let invitation = self.raw.invitation(role.to_spec()).await;
         let (cluster, token, managers) = invitation.map_err(Error::from_request)?;
@@ -84,8 +88,8 @@ impl Node {
     /// Leaves the cluster: detaches all workloads, and removes the node's networks and keys from the
     /// host. The others list the node as down until a manager [removes](Self::remove_peer) it.
     ///
-    /// - **Repeating:** succeeds if the node is not in a cluster. It also ends an attempt to join.
-    /// - **Cancelling:** it runs to its end, before any later `init` or `join`.
+    /// - **Repeating:** succeeds if the node is not in a cluster. It also cancels a pending join.
+    /// - **Cancelling:** runs to completion, ahead of any later `init` or `join`.
     /// - **Needs:** nothing.
     ///
     /// # Errors
@@ -95,8 +99,9 @@ impl Node {
         membership::leave(&self.raw, options).await
     }
 
-    /// Stops the node, and returns when its ports and data directory are free. It remains a member of
-    /// the cluster, and its workloads stay connected until the next node starts with this directory.
+    /// Stops the node and waits until its ports and data directory are released. The node remains a cluster
+    /// member, and its workloads stay connected so that a node started from the same directory can take them
+    /// over.
     ///
     /// - **Repeating:** safe.
     /// - **Cancelling:** the node still stops.
@@ -105,22 +110,22 @@ impl Node {
         self.raw.shutdown().await;
     }
 
-    /// Returns whether the node is in a cluster, and its identity there. It works in every state.
+    /// Returns the node's membership state and identity. Available in every state.
     #[must_use]
     pub fn status(&self) -> Status {
         Status::of(&self.raw)
     }
 
-    /// Returns the problems that the node currently sees on its host and its tunnels, each with a
-    /// remedy. It is empty on a healthy node, and works in every state.
+    /// Returns the problems currently detected on this host and its tunnels, each with a suggested fix. The
+    /// list is empty on a healthy node. Available in every state.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let findings = self.raw.findings().into_iter();
         findings.map(in_plain_words).collect()
     }
 
-    /// Subscribes to changes of peers, networks, services, attachments and findings. The first events
-    /// describe the current state. It works in every state, and ends when the node stops.
+    /// Subscribes to changes to peers, networks, services, attachments and findings. The stream starts with
+    /// events that describe the current state and ends when the node stops. Available in every state.
     ///
     /// ```no_run
     /// # async fn example(node: swarm_node::Node) {
@@ -137,7 +142,7 @@ impl Node {
         self.raw.events()
     }
 
-    /// Returns the interface that our own daemon uses. It is outside of semver.
+    /// Returns the lower-level interface that `swarm-bin` uses, which is exempt from semver.
     #[cfg(feature = "unstable")]
     #[must_use]
     pub const fn raw(&self) -> &RawNode {
@@ -152,16 +157,16 @@ impl Node {
     /// - **Needs:** a cluster, but no leader.
     ///
     /// # Errors
-    /// Only those for what it needs.
+    /// Fails only if the precondition above is not met.
     pub fn peers(&self) -> Result<Vec<Peer>, Error> {
         self.raw.peers().map_err(Error::from_request)
     }
 
-    /// Promotes or demotes a node. It changes its role within seconds, or when it comes back up, and its
-    /// workloads keep running.
+    /// Promotes or demotes a node without interrupting its workloads. The change takes effect within seconds
+    /// or, if the node is down, when it comes back.
     ///
     /// - **Repeating:** safe.
-    /// - **Cancelling:** it runs to its end, before this node's next change.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
     /// - **Needs:** a manager and a leader.
     ///
     /// # Errors
@@ -175,7 +180,7 @@ impl Node {
     /// keys are rotated, and the addresses of its attachments become free.
     ///
     /// - **Repeating:** succeeds if there is no such node.
-    /// - **Cancelling:** it runs to its end, before this node's next change.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
     /// - **Needs:** a manager and a leader.
     ///
     /// # Errors
@@ -191,12 +196,13 @@ impl Node {
     /// Returns the network with this name, and creates it if it does not exist.
     ///
     /// - **Repeating:** returns the same network.
-    /// - **Cancelling:** it runs to its end, before this node's next change.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
     /// - **Needs:** a leader; and a manager, unless the network exists.
     ///
     /// # Errors
-    /// `AlreadyExists` if the network lacks one of the options, because a network cannot be changed;
-    /// `InvalidArgument`; `PermissionDenied` if it does not accept attachments.
+    /// - `AlreadyExists` if an existing network lacks one of the options, since networks are immutable.
+    /// - `InvalidArgument` if an option is invalid.
+    /// - `PermissionDenied` if the existing network does not accept attachments.
     pub async fn ensure_network(&self, options: NetworkOptions) -> Result<Network, Error> {
         let result = self.raw.ensure_network(options).await;
         result.map_err(Error::from_request)
@@ -208,7 +214,7 @@ impl Node {
     /// - **Needs:** a leader.
     ///
     /// # Errors
-    /// Only those for what it needs.
+    /// Fails only if the precondition above is not met.
     pub async fn networks(&self) -> Result<Vec<Network>, Error> {
         let catalog = self.raw.catalog().await.map_err(Error::from_request)?;
         Ok(catalog.networks)
@@ -217,7 +223,7 @@ impl Node {
     /// Removes the network with this name or id.
     ///
     /// - **Repeating:** succeeds if there is no such network.
-    /// - **Cancelling:** it runs to its end, before this node's next change.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
     /// - **Needs:** a leader; and a manager, unless the network is gone.
     ///
     /// # Errors
@@ -232,13 +238,14 @@ impl Node {
     /// if they differ. Its members are the attachments that [join](AttachOptions::member_of) it.
     ///
     /// - **Repeating:** returns the same service.
-    /// - **Cancelling:** it runs to its end, before this node's next change.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
     /// - **Needs:** a leader; and a manager, unless nothing has to change.
     ///
     /// # Errors
-    /// `NotFound` for the network; `AlreadyExists` if the service is in another network;
-    /// `InvalidArgument`, also if a port is taken; `PermissionDenied` if the network or the service does
-    /// not accept attachments.
+    /// - `NotFound` if the network does not exist.
+    /// - `AlreadyExists` if the service is in a different network.
+    /// - `InvalidArgument` if an option is invalid or a port is taken.
+    /// - `PermissionDenied` if the network or the service does not accept attachments.
     pub async fn ensure_service(&self, options: ServiceOptions) -> Result<Service, Error> {
         let result = self.raw.ensure_service(options).await;
         result.map_err(Error::from_request)
@@ -250,7 +257,7 @@ impl Node {
     /// - **Needs:** a leader.
     ///
     /// # Errors
-    /// Only those for what it needs.
+    /// Fails only if the precondition above is not met.
     pub async fn services(&self) -> Result<Vec<Service>, Error> {
         let catalog = self.raw.catalog().await.map_err(Error::from_request)?;
         Ok(catalog.services)
@@ -259,7 +266,7 @@ impl Node {
     /// Removes the service with this name or id. Its members stay attached to their network.
     ///
     /// - **Repeating:** succeeds if there is no such service.
-    /// - **Cancelling:** it runs to its end, before this node's next change.
+    /// - **Cancelling:** runs to completion, ahead of this node's next change.
     /// - **Needs:** a leader; and a manager, unless the service is gone.
     ///
     /// # Errors
@@ -276,16 +283,16 @@ impl Node {
     /// has its interface, DNS, the network's VIPs and its host ports, and its program can start.
     /// Attachments survive a restart of the node.
     ///
-    /// - **Repeating:** returns the same attachment. With another device or other options, it replaces
-    ///   the owner's attachment in this network, and keeps its addresses unless you request others.
-    /// - **Cancelling:** it runs to its end. A later [`detach`](Self::detach) undoes it.
-    /// - **Needs:** a leader, unless the node holds a suitable address. It keeps those of detached
-    ///   workloads for a day, and up to four spare ones in each network that it uses. A workload on a
-    ///   spare address gets its names and joins its service when a leader is back.
+    /// - **Repeating:** returns the same attachment. If the device or the options differ, the call replaces
+    ///   the owner's attachment in this network, keeping its addresses unless you request new ones.
+    /// - **Cancelling:** runs to completion. A later [`detach`](Self::detach) undoes it.
+    /// - **Needs:** a leader, unless the node has a suitable address in reserve. It keeps the addresses of
+    ///   detached workloads for a day, plus up to four spares in each network it uses. A workload on a spare
+    ///   address appears in DNS and joins its service once a leader is available.
     ///
     /// # Errors
-    /// Nothing has changed, with one exception: if the kernel rejects a replacement, or another program
-    /// has its host port, the previous attachment is gone too.
+    /// A failed call changes nothing, with one exception: if a replacement fails because the kernel rejects
+    /// it or another process holds its host port, the previous attachment is lost as well.
     ///
     /// | kind | cause |
     /// |---|---|
@@ -303,7 +310,7 @@ impl Node {
     /// [`drain`](Attachment::drain) a member of a service first.
     ///
     /// - **Repeating:** succeeds if there is no such attachment.
-    /// - **Cancelling:** it runs to its end.
+    /// - **Cancelling:** runs to completion.
     /// - **Needs:** nothing. Without a leader, the managers learn of it later.
     ///
     /// # Errors
@@ -313,15 +320,15 @@ impl Node {
         result.map_err(Error::from_request)
     }
 
-    /// Lets the programs of this host reach the workloads and VIPs of a network, for example a reverse
-    /// proxy or a monitoring agent. That lasts until [`unexpose`](Self::unexpose), also over reboots.
+    /// Gives processes on this host, such as a reverse proxy or a monitoring agent, access to a network's
+    /// workloads and VIPs. The setting persists across reboots until you call [`unexpose`](Self::unexpose).
     ///
     /// The network sees the host at the addresses of the returned attachment, but cannot connect to it.
     /// Port 53 of the IPv4 address answers the host's queries for names such as `SERVICE.NETWORK`.
     /// Nothing is opened to other machines, or to workloads of other networks.
     ///
     /// - **Repeating:** returns the same attachment.
-    /// - **Cancelling:** it runs to its end.
+    /// - **Cancelling:** runs to completion.
     /// - **Needs:** a leader, unless the node holds a suitable address, as for [`attach`](Self::attach); a
     ///   manager if the network does not accept attachments.
     ///
@@ -337,7 +344,7 @@ impl Node {
     /// Undoes [`expose`](Self::expose) for the network with this name or id.
     ///
     /// - **Repeating:** succeeds if the network is not exposed.
-    /// - **Cancelling:** it runs to its end.
+    /// - **Cancelling:** runs to completion.
     /// - **Needs:** nothing. Without a leader, the managers learn of it later.
     ///
     /// # Errors
@@ -347,8 +354,8 @@ impl Node {
         result.map_err(Error::from_request)
     }
 
-    /// Returns the attachments of this node, including those from before a restart. It works in every
-    /// state, and is empty unless the node is active.
+    /// Returns this node's attachments, including any made before a restart. The list is empty unless the
+    /// node is active.
     #[must_use]
     pub fn attachments(&self) -> Vec<Attachment> {
         self.raw.attachments().into_iter().map(Attachment).collect()

@@ -1,6 +1,6 @@
-//! The options of creating and leaving a cluster.
+//! Options for creating and leaving a cluster.
 
-/// The argument of [`Node::init`](crate::Node::init). These settings cannot be changed later.
+/// Options for [`Node::init`](crate::Node::init). They cannot be changed once the cluster exists.
 ///
 /// ```
 /// use swarm_node::ClusterOptions;
@@ -12,17 +12,17 @@
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct ClusterOptions {
-    /// The ranges from which networks get their subnets. By default 10.0.0.0/8, then 172.16.0.0/16.
+    /// The ranges that subnets are allocated from. Defaults to 10.0.0.0/8, followed by 172.16.0.0/16.
     pub address_pools: Vec<ipnet::IpNet>,
     /// The prefix length of those subnets. 24 by default.
     pub subnet_prefix_len: Option<u8>,
-    /// The UDP port of VXLAN on all nodes. 4789 by default. The next port must be free too.
+    /// The UDP port that all nodes use for VXLAN. Defaults to 4789. The port after it must also be free.
     pub data_path_port: Option<u16>,
 }
 
 #[cfg(feature = "manager")]
 impl ClusterOptions {
-    /// Adds a range from which networks get their subnets.
+    /// Adds a range to allocate subnets from.
     #[must_use]
     pub fn address_pool(mut self, pool: ipnet::IpNet) -> Self {
         self.address_pools.push(pool);
@@ -36,7 +36,7 @@ impl ClusterOptions {
         self
     }
 
-    /// Sets the UDP port of VXLAN.
+    /// Sets the UDP port for VXLAN.
     #[must_use]
     pub const fn data_path_port(mut self, port: u16) -> Self {
         self.data_path_port = Some(port);
@@ -44,7 +44,7 @@ impl ClusterOptions {
     }
 }
 
-/// The argument of [`Node::leave`](crate::Node::leave).
+/// Options for [`Node::leave`](crate::Node::leave).
 ///
 /// ```
 /// let options = swarm_node::LeaveOptions::default().force();

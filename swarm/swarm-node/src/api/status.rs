@@ -16,30 +16,30 @@ pub struct Status {
     pub state: State,
     /// The node's id, while it is [active](State::Active).
     pub id: Option<Id>,
-    /// Its role, while it is active.
+    /// The node's role, while it is active.
     pub role: Option<Role>,
-    /// The address that it advertises, while it is active.
+    /// The node's advertised address, while it is active.
     pub addr: Option<IpAddr>,
 }
 
-/// The stages in the life of a node.
+/// The lifecycle state of a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum State {
-    /// It is not in a cluster: it is new, has left, or was removed by the managers.
+    /// Not in a cluster, because the node is new, has left, or was removed by the managers.
     Inactive,
     /// No manager answered [`Node::join`](crate::Node::join), and the node keeps trying.
     Joining,
-    /// It is a running member of a cluster.
+    /// A running member of a cluster.
     Active,
-    /// It cannot run, for example because a file is corrupt or a manager's port is in use. A member of a
-    /// cluster retries every second, and its workloads stay connected meanwhile.
+    /// The node cannot run, for example because a file is corrupt or the manager port is in use. A cluster
+    /// member retries every second, and its workloads stay connected in the meantime.
     ///
     /// A node also fails if the managers reject it while it is joining in the background, and if
     /// one of its background tasks panics. In the last case it has shut down, and you can start
     /// another node with the same data directory.
     Failed(Error),
-    /// It has been shut down.
+    /// The node has been shut down.
     Closed,
 }
 

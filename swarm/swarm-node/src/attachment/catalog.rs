@@ -8,7 +8,7 @@ use super::{Network, Service};
 /// Everything that a worker may know about the cluster's networks and services.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Catalog {
-    /// The index in the Raft log at which it was read.
+    /// The Raft log index at which this snapshot was taken.
     pub(crate) index: u64,
     pub(crate) networks: Vec<Network>,
     pub(crate) services: Vec<Service>,

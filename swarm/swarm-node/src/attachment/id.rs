@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct Id(pub(crate) swarm_state::Id);
 
-/// A string is not an [`Id`] or a [`Ticket`](crate::Ticket). The message does not repeat the string,
-/// because a ticket is a secret.
+/// The error from parsing an invalid [`Id`] or [`Ticket`](crate::Ticket). The message omits the input,
+/// because tickets are secret.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("expected {expected}")]
 pub struct ParseError {

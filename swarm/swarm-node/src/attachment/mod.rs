@@ -1,4 +1,4 @@
-//! The types with which a program describes its own workloads, networks and services.
+//! The types that an embedding application uses to describe its workloads, networks and services.
 
 mod catalog;
 mod id;

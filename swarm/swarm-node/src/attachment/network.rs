@@ -9,7 +9,7 @@ use swarm_state::{
 
 use super::Id;
 
-/// The argument of [`Node::ensure_network`](crate::Node::ensure_network).
+/// Options for [`Node::ensure_network`](crate::Node::ensure_network).
 ///
 /// ```
 /// use swarm_node::NetworkOptions;
@@ -21,42 +21,42 @@ use super::Id;
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 #[non_exhaustive]
 pub struct NetworkOptions {
-    /// Unique in the swarm: at most 63 letters, digits, `-` and `_`.
+    /// A name that is unique in the swarm: at most 63 letters, digits, `-` and `_`.
     pub name: String,
-    /// Whether its packets are encrypted between the nodes. They are then forwarded by the node's
-    /// process, so they pause while that restarts.
+    /// Whether to encrypt traffic between nodes. Encrypted traffic is forwarded by the node's process, so it
+    /// pauses while that process restarts.
     #[serde(default)]
     pub encrypted: bool,
-    /// Whether its workloads reach nothing outside of it.
+    /// Whether to cut workloads off from everything outside the network.
     #[serde(default)]
     pub internal: bool,
-    /// Whether it has IPv6 in addition to IPv4. An IPv6 subnet implies it.
+    /// Whether to enable IPv6 alongside IPv4. Implied by an IPv6 subnet.
     #[serde(default)]
     pub ipv6: bool,
-    /// Its subnets; empty: a free /24 of the swarm's pools.
+    /// The subnets to use. If empty, a free subnet (a /24 by default) is allocated from the swarm's pools.
     #[serde(default)]
     pub subnets: Vec<IpNet>,
 }
 
-/// A network that accepts attachments. It can be passed wherever the name of one is expected.
+/// A network that accepts attachments. It can be passed wherever a network name is expected.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]
 pub struct Network {
-    /// Its id.
+    /// The network's id.
     pub id: Id,
-    /// Its name.
+    /// The network's name.
     pub name: String,
-    /// Whether its packets are encrypted between the nodes.
+    /// Whether traffic between nodes is encrypted.
     pub encrypted: bool,
-    /// Whether its workloads reach nothing outside of it.
+    /// Whether workloads are cut off from everything outside the network.
     pub internal: bool,
-    /// Its subnets.
+    /// The subnets allocated to the network.
     pub subnets: Vec<IpNet>,
 }
 
 impl NetworkOptions {
-    /// An IPv4 network without encryption.
+    /// Creates options for an unencrypted IPv4 network.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -67,14 +67,14 @@ impl NetworkOptions {
         }
     }
 
-    /// Encrypts its packets between the nodes.
+    /// Encrypts traffic between nodes.
     #[must_use]
     pub const fn encrypted(mut self) -> Self {
         self.encrypted = true;
         self
     }
 
-    /// Gives its workloads no way out of it.
+    /// Cuts workloads off from everything outside the network.
     #[must_use]
     pub const fn internal(mut self) -> Self {
         self.internal = true;
@@ -120,8 +120,8 @@ impl NetworkOptions {
         spec
     }
 
-    /// The first of these options that an existing network lacks, as the end of a sentence. It may
-    /// have more than they ask for.
+    /// Describes the first requested option that `network` lacks, as a phrase for an error message. Features
+    /// that were not requested are not a mismatch.
     pub(crate) fn missing_in(&self, network: &Network) -> Option<String> {
         if self.encrypted && !network.encrypted {
             return Some("is not encrypted".to_owned());

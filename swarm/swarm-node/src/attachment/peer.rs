@@ -14,17 +14,17 @@ use super::Id;
 pub struct Peer {
     /// The node's id, which stays the same when its address changes.
     pub id: Id,
-    /// Its host name. Empty for a node that received a certificate but has never connected.
+    /// The node's hostname. Empty if it has been issued a certificate but has never connected.
     pub hostname: String,
-    /// The address that it advertises.
+    /// The node's advertised address.
     pub addr: Option<IpAddr>,
-    /// Whether it is a manager.
+    /// Whether the node is a manager or a worker.
     pub role: Role,
     /// False once the managers have declared it down.
     pub is_up: bool,
 }
 
-/// The part that a node plays in the cluster. Nodes of both roles can attach workloads.
+/// A node's role in the cluster. Both roles can attach workloads.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]

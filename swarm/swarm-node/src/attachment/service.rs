@@ -11,7 +11,7 @@ use swarm_state::{
 
 use super::{Id, Protocol};
 
-/// The argument of [`Node::ensure_service`](crate::Node::ensure_service).
+/// Options for [`Node::ensure_service`](crate::Node::ensure_service).
 ///
 /// ```
 /// use swarm_node::{AccessPolicy, ServiceOptions};
@@ -26,29 +26,29 @@ use super::{Id, Protocol};
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 #[non_exhaustive]
 pub struct ServiceOptions {
-    /// Its DNS name, unique in the swarm: at most 63 letters, digits, `-` and `_`.
+    /// The service's DNS name, which must be unique in the swarm: at most 63 letters, digits, `-` and `_`.
     pub name: String,
-    /// Name or id of the attachable network in which it has its VIP and its members.
+    /// The name or id of the attachable network that holds the service's VIP and members.
     pub network: String,
-    /// Ports that are open on every node.
+    /// Ports to publish on every node.
     #[serde(default)]
     pub ports: Vec<ServicePort>,
 
-    /// Who may connect to its members, and where they may connect. With `None`, an existing service
-    /// keeps its policy, so that a caller who does not know about one cannot remove it.
+    /// Controls who may connect to the members, and where they may connect to. `None` leaves an existing
+    /// service's policy unchanged, so a caller that is unaware of policies cannot remove one by accident.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessPolicy>,
 
-    /// How connections are distributed among its members. With `None`, an existing service keeps that.
+    /// The load-balancing policy. `None` leaves an existing service's policy unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub balancing: Option<ServicePolicy>,
 
-    /// Its VIPs, at most one of each IP version. The others are allocated.
+    /// Static VIPs, at most one per IP version. Any that are missing are allocated automatically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub virtual_ips: Vec<IpAddr>,
 }
 
-/// A port that is open on every node. The members see the client's address.
+/// A port that is published on every node. Members see the client's original address.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 #[non_exhaustive]
@@ -56,35 +56,35 @@ pub struct ServicePort {
     /// The transport protocol.
     #[serde(default)]
     pub protocol: Protocol,
-    /// The port on the nodes. With 0, the swarm selects one from 30000.
+    /// The port on the nodes, or 0 to have the swarm pick one, starting at 30000.
     pub published_port: u16,
-    /// The port in the members.
+    /// The port that the members listen on.
     pub target_port: u16,
 }
 
-/// A service that accepts attachments. It can be passed wherever the name of one is expected.
+/// A service that accepts attachments. It can be passed wherever a service name is expected.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]
 pub struct Service {
-    /// Its id.
+    /// The service's id.
     pub id: Id,
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// The names of its networks.
+    /// The names of the networks that the service is in.
     pub networks: Vec<String>,
-    /// Its VIPs in these networks.
+    /// The service's VIPs in those networks.
     pub virtual_ips: Vec<IpAddr>,
-    /// Its published ports, with the numbers that the swarm has selected.
+    /// The published ports, with automatically assigned numbers filled in.
     pub ports: Vec<ServicePort>,
-    /// The attachments on all nodes that have joined it, whether or not they are ready.
+    /// The service's attachments on all nodes, whether or not they are ready.
     pub members: Vec<Member>,
 
-    /// Its access policy.
+    /// The access policy in effect.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
 
-    /// How connections are distributed among its members.
+    /// The load-balancing policy in effect.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balancing: ServicePolicy,
 }
@@ -98,17 +98,17 @@ pub struct Member {
     pub service: String,
     /// The id of the attachment or task.
     pub id: Id,
-    /// Its DNS name.
+    /// The workload's DNS name.
     pub name: String,
-    /// The id of its node.
+    /// The node that the workload runs on.
     pub node: Id,
-    /// Why it receives no connections of the service, such as "its node is down"; `None` if it does.
+    /// The reason the member is out of rotation, such as "its node is down". `None` if it receives connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<String>,
 }
 
 impl ServiceOptions {
-    /// A service with a name and a VIP in this network.
+    /// Creates options for a service with a VIP in `network`.
     pub fn new(name: impl Into<String>, network: impl AsRef<str>) -> Self {
         Self {
             name: name.into(),
@@ -120,19 +120,19 @@ impl ServiceOptions {
         }
     }
 
-    /// Opens a TCP port on every node.
+    /// Publishes a TCP port on every node.
     #[must_use]
     pub fn publish_tcp(self, published_port: u16, target_port: u16) -> Self {
         self.publish(Protocol::Tcp, published_port, target_port)
     }
 
-    /// Opens a UDP port on every node.
+    /// Publishes a UDP port on every node.
     #[must_use]
     pub fn publish_udp(self, published_port: u16, target_port: u16) -> Self {
         self.publish(Protocol::Udp, published_port, target_port)
     }
 
-    /// Sets its [policy](field@Self::access).
+    /// Sets the [access policy](field@Self::access).
     #[must_use]
     pub fn access(mut self, policy: AccessPolicy) -> Self {
         self.access = Some(policy);
@@ -212,7 +212,8 @@ impl ServiceOptions {
 
     /// Whether the service has exactly these ports.
     fn has_ports_of(&self, service: &Service) -> bool {
-        // Each existing port may fulfil only one wish, and a wish for a certain number has priority.
+        // Each existing port can satisfy only one request. Match explicit port numbers first, so that a
+        // request for "any port" doesn't take one of theirs.
         let mut wanted = self.ports.clone();
         wanted.sort_by_key(|port| port.published_port == 0);
 
@@ -240,7 +241,7 @@ impl Service {
         let targets = service.spec.task_networks().iter();
         let networks = targets.filter_map(|it| state.network(it.target.parse().ok()?));
 
-        // The VIP in the ingress network is only reserved.
+        // The ingress VIP is allocated but never used, so leave it out.
         let ingress = state.ingress().map(|ingress| ingress.id);
         let vips = service
             .endpoint

@@ -1,4 +1,4 @@
-//! What an attachment has got.
+//! The addresses and settings assigned to an attachment.
 
 use std::net::IpAddr;
 
@@ -9,8 +9,8 @@ use swarm_state::{NetworkId, TaskId};
 
 use super::{AttachOptions, Id};
 
-/// The settings of an attachment. A namespace has them already, except for its `resolv.conf`. The
-/// guest of a virtual machine has to be configured with them.
+/// An attachment's network settings. The node applies them to a namespace itself, except for `resolv.conf`.
+/// For a virtual machine, you have to configure them in the guest.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 #[non_exhaustive]
@@ -18,14 +18,14 @@ pub struct AttachmentStatus {
     pub(crate) id: TaskId,
     /// The options as they were given.
     pub options: AttachOptions,
-    /// The owner of the options, or else their name.
+    /// The effective owner: `options.owner`, or `options.name` if that is unset.
     pub owner: String,
-    /// The name of its network.
+    /// The name of the network.
     pub network: String,
     pub(crate) network_id: NetworkId,
-    /// The name of its interface in the namespace, or that of the TAP device.
+    /// The name of the interface in the namespace, or of the TAP device.
     pub interface: String,
-    /// The MAC address of its interface.
+    /// The interface's MAC address.
     pub mac: MacAddr,
     /// One address for each IP version of the network, with the prefix length of its subnet.
     pub addresses: Vec<IpNet>,
@@ -33,37 +33,36 @@ pub struct AttachmentStatus {
     /// `network inspect` shows it. Container runtimes report it, but routes use `gateways`.
     #[serde(default)]
     pub subnet_gateways: Vec<IpAddr>,
-    /// The gateways of its default routes; none in an internal network.
+    /// The next hops of the default routes. Empty in an internal network.
     #[serde(default)]
     pub gateways: Vec<IpAddr>,
-    /// The MTU of its interface in bytes. Like `gateways`, it can be 0 or empty in the first moments
-    /// after a restart of the node.
+    /// The interface's MTU in bytes. Just after the node restarts, this can briefly be 0 and `gateways` empty.
     #[serde(default)]
     pub mtu: u16,
-    /// The DNS server that knows the names of the swarm.
+    /// The DNS server that resolves the swarm's names.
     pub dns_server: IpAddr,
-    /// Whether it is [ready](crate::Attachment::set_ready).
+    /// Whether the workload is [ready](crate::Attachment::set_ready).
     pub is_ready: bool,
-    /// Whether it receives no connections of its service although it is ready, because it
-    /// [follows its sockets](AttachOptions::follow_sockets) and does not listen.
+    /// Whether the workload is ready but out of rotation, because it
+    /// [follows its sockets](AttachOptions::follow_sockets) and is not listening.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_held_back: bool,
 }
 
 impl AttachmentStatus {
-    /// Returns its id in the cluster. An attachment that replaces it has a different one.
+    /// Returns the attachment's cluster-wide id, which changes if the attachment is replaced.
     #[must_use]
     pub fn id(&self) -> Id {
         Id(self.id.into())
     }
 
-    /// Returns the id of its network.
+    /// Returns the network's id.
     #[must_use]
     pub fn network_id(&self) -> Id {
         Id(self.network_id.into())
     }
 
-    /// The content of the workload's `/etc/resolv.conf`.
+    /// Returns the contents to write to the workload's `/etc/resolv.conf`.
     #[must_use]
     pub fn resolv_conf(&self) -> String {
         format!("nameserver {}\noptions ndots:0\n", self.dns_server)

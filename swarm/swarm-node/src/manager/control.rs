@@ -21,7 +21,7 @@ use crate::{
 /// Timeout for a TCP connection to a new manager.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers a request of another manager.
+/// Handles one request from another manager.
 pub(super) async fn serve(
     manager: Arc<ManagerCore>,
     connection: Connection,
@@ -32,7 +32,7 @@ pub(super) async fn serve(
         ControlRequest::AskNodes { nodes, question } => {
             ControlReply::Answers(manager.ask_in_sessions(nodes, &question).await)
         }
-        // A node that joins knows one manager, which need not be the leader.
+        // A joining node may know only one manager, so forward its request if we are not the leader.
         request @ (ControlRequest::JoinRaft { .. } | ControlRequest::LeaveRaft { .. })
             if !manager.is_leader() =>
         {
@@ -60,8 +60,8 @@ fn reply_to(result: Result<(), ControlReply>) -> ControlReply {
     }
 }
 
-/// Adds a node to the Raft group, or changes its address there. A new member gets its vote when it
-/// has the log.
+/// Adds a node to the Raft group, or updates its address. A new member becomes a voter once it has caught up
+/// with the log.
 async fn add_member(
     manager: &ManagerCore,
     node: NodeId,
@@ -82,9 +82,10 @@ async fn add_member(
     match raft_id_of(manager, node) {
         // The reply to an earlier request was lost.
         Some(known) if known == raft_id && manager.members().contains(&context) => return Ok(()),
-        // The node has another address now.
+        // The node's address has changed, and adding it again updates that.
         Some(known) if known == raft_id => {}
-        // The node has lost its log, or an attempt to join has failed.
+        // The node has a new Raft id because it lost its log or an earlier join failed. Drop the stale member
+        // first.
         Some(former) => {
             let removed = manager.raft.remove_member(former).await;
             removed.map_err(|error| failed(&error))?;
@@ -105,7 +106,7 @@ fn unavailable(reason: String) -> ControlReply {
     ControlReply::Rejected(RequestError::rpc(RequestErrorKind::Unavailable, reason))
 }
 
-/// Whether `addr` accepts TCP connections. Whose port it is, is not checked.
+/// Whether `addr` accepts TCP connections. This does not verify who is listening.
 async fn is_port_open(manager: &ManagerCore, addr: &str) -> bool {
     let Ok(addr) = addr.parse::<SocketAddr>() else {
         return false;
@@ -116,7 +117,7 @@ async fn is_port_open(manager: &ManagerCore, addr: &str) -> bool {
     matches!(connected, Ok(Ok(_)))
 }
 
-/// The node's id in the Raft group, which may be newer than the applied state.
+/// Looks up the node's id in the Raft configuration, which may be ahead of the applied state.
 fn raft_id_of(manager: &ManagerCore, node: NodeId) -> Option<MemberId> {
     for (id, context) in &manager.raft.status().borrow().members {
         if MemberContext::from_bytes(context).is_some_and(|context| context.node == node) {
@@ -126,8 +127,8 @@ fn raft_id_of(manager: &ManagerCore, node: NodeId) -> Option<MemberId> {
     None
 }
 
-/// Removes a node from the Raft group, and its manager from the state. The leader cannot remove
-/// itself: its successor does.
+/// Removes a node from the Raft group and clears its manager status in the cluster state. A leader cannot
+/// remove itself, so that is left to its successor.
 pub(super) async fn remove_member(manager: &ManagerCore, node: NodeId) -> Result<(), ControlReply> {
     if let Some(raft_id) = raft_id_of(manager, node) {
         manager

@@ -1,4 +1,4 @@
-//! Collects the reports of all nodes and the findings of the swarm, and carries the probes of traces.
+//! Gathers node reports and swarm-wide findings, and delivers trace probes to nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +70,7 @@ impl ManagerCore {
         Tracer(self).trace(request).await
     }
 
-    /// The problems that the cluster state shows.
+    /// Returns the problems that can be derived from the cluster state.
     pub(crate) fn swarm_findings(&self) -> Vec<Finding> {
         let members = self.gossip.get().map(gossip::members).unwrap_or_default();
         let running: BTreeSet<NodeId> = members
@@ -79,7 +79,7 @@ impl ManagerCore {
             .map(|member| member.node)
             .collect();
 
-        // The texts contain the errors of tasks, which workers have reported.
+        // Findings quote task errors, which come from workers and cannot be trusted.
         let mut findings = self.read(|state| swarm::examine(state, clock::now(), &running));
         for finding in &mut findings {
             sanitize(finding);

@@ -1,4 +1,4 @@
-//! A manager stops for ever when its node learns of a greater epoch than that of its Raft group.
+//! Fencing: a manager stops permanently once it learns of an epoch newer than its own Raft group's.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ use crate::{
 };
 
 impl ManagerCore {
-    /// Whether the swarm was continued without this manager.
+    /// Whether a forced new cluster or a restore has superseded this manager.
     pub(crate) fn is_replaced(&self) -> bool {
         self.credentials().epoch.epoch() > self.epoch
     }
 
-    /// What a replaced manager tells the operator.
+    /// Returns the finding that tells the operator this manager has been replaced.
     pub(crate) fn replacement(&self) -> Option<Finding> {
         let newest = self.credentials().epoch.epoch();
         if newest <= self.epoch {
@@ -55,7 +55,7 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
     manager.raft.shutdown().await;
 }
 
-/// Answers the greeting of a new connection. Returns whether this manager may serve it.
+/// Responds to the greeting on a new connection, and returns whether the connection may be served.
 pub(super) async fn welcome(
     manager: &ManagerCore,
     connection: &mut Connection,
@@ -63,10 +63,12 @@ pub(super) async fn welcome(
 ) -> bool {
     let peer = connection.peer().map(|peer| peer.node_id);
     let (Some(node), Some(greeting)) = (peer, connection.greeting) else {
-        // A node that wants to join gets the reason with the refusal of its certificate.
+        // Let a joining node through even if we have been replaced, so that the rejection of its certificate
+        // request can tell it why.
         return !manager.is_replaced() || hello.required_role().is_none();
     };
 
+    // A newer epoch stops this manager for good, so accept one only with a valid proof.
     if is_credible(manager, &greeting) {
         manager.credentials().epoch.learn(greeting.epoch).await;
     }

@@ -1,4 +1,4 @@
-//! Connects the decisions of [`Leader`](swarm_state::leader::Leader) with the log and the gossip.
+//! Drives the [`Leader`](swarm_state::leader::Leader) state machine, connecting it to Raft and gossip.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::clock;
 
-/// A command of the leader that was not applied.
+/// A command that the leader proposed but could not apply.
 struct FailedCommand {
     /// The name of its operation.
     command: String,
@@ -27,7 +27,7 @@ impl FailedCommand {
     fn log(&self) {
         let Self { command, error } = self;
 
-        // Each change of the leader can interrupt a command. A lasting cause has a finding.
+        // Any leader change can interrupt a command, and persistent causes are reported as findings.
         if error.kind == RequestErrorKind::Unavailable {
             tracing::info!(%command, error = %error.message, "a command of the leader was interrupted");
         } else {
@@ -36,10 +36,10 @@ impl FailedCommand {
     }
 }
 
-/// Pause before this manager tries again to lead.
+/// Delay before the leader loop restarts after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs until the manager stops; acts while it leads.
+/// Runs the leader loop whenever this manager is the leader, until the manager stops.
 pub(super) async fn run(manager: Arc<ManagerCore>) {
     let mut status = manager.raft.status();
     loop {
@@ -48,7 +48,7 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
             .await
             .is_ok();
 
-        // The first decision requires everything that earlier leaders have committed.
+        // Apply everything that previous leaders committed first, or we would plan from stale state.
         if is_leader && manager.raft.read_barrier().await.is_ok() {
             tracing::info!(node = %manager.node, "this manager leads the swarm");
             if let Err(failure) = lead(&manager).await {
@@ -76,7 +76,7 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
     }
 }
 
-/// Logs each change of the leader, until the manager stops.
+/// Logs every leader change until the manager stops.
 pub(super) async fn log_changes(manager: Arc<ManagerCore>) {
     let mut status = manager.raft.status();
     let mut last = None;
@@ -102,7 +102,7 @@ pub(super) async fn log_changes(manager: Arc<ManagerCore>) {
     }
 }
 
-/// Returns `Ok` when this manager does not lead any more.
+/// Executes the state machine's outputs. Returns `Ok` once this manager is no longer the leader.
 async fn lead(manager: &Arc<ManagerCore>) -> Result<(), FailedCommand> {
     let mut status = manager.raft.status();
     let term = status.borrow().term;
@@ -178,7 +178,7 @@ async fn propose(manager: &ManagerCore, operation: Operation) -> Result<Reply, F
         }
     }
 
-    // The command is not forwarded to another leader: that one decides for itself.
+    // Never forward this to a new leader, which makes its own decisions from newer state.
     let command = operation.at(clock::now()).with_random(clock::random);
     let result = match manager.propose_as_leader(&command).await {
         Ok(result) => result,
@@ -190,7 +190,7 @@ async fn propose(manager: &ManagerCore, operation: Operation) -> Result<Reply, F
     })
 }
 
-/// The name of an operation, without its fields: they can contain keys.
+/// Returns an operation's name for logging. The fields are left out because they can contain keys.
 fn name_of(operation: &Operation) -> String {
     let json = serde_json::to_value(operation).unwrap_or_default();
     variant_name(&json).unwrap_or_default().to_owned()

@@ -26,13 +26,13 @@ use crate::rpc::{
     messages::Hello,
 };
 
-/// Time for a node to send its next lines, and for a manager to send anything to the other one.
+/// How long to wait for a node's next batch, or for any message from the other manager.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A manager that has nothing else to send for this long sends `null`.
+/// An idle connection carries a `null` message this often, so that it doesn't hit `ANSWER_TIMEOUT`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 impl ManagerCore {
-    /// Output of these tasks from all nodes; a follower gets it through the leader.
+    /// Streams the output of `tasks` from all nodes. Followers go through the leader, which holds the sessions.
     pub(crate) fn logs(self: &Arc<Self>, tasks: Vec<TaskId>, options: LogOptions) -> TaskLogs {
         if self.is_leader() {
             return TaskLogs::new(self.collect_logs(tasks, options));
@@ -63,6 +63,7 @@ impl ManagerCore {
             }
         });
 
+        // A followed task may stay quiet indefinitely, so the timeout applies only to one-off reads.
         let nodes = tasks_by_node.into_iter().map(|(node, tasks)| {
             let client = self.node_requests.logs(node);
             let remote = client.map(|client| client.start(tasks.clone(), options));
@@ -80,7 +81,7 @@ impl ManagerCore {
         stream::select_all(nodes).boxed()
     }
 
-    /// The connection to the leader that all requests share. It closes with the last of them.
+    /// Returns the connection to the leader, which is shared by all requests and closes after the last one.
     fn leader_logs(self: &Arc<Self>) -> LogClient {
         let mut shared = self
             .leader_logs

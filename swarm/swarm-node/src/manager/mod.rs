@@ -1,5 +1,5 @@
-//! A manager: a member of the Raft group, the server of port 2377 and, while it leads, the driver
-//! of [`Leader`](swarm_state::leader::Leader).
+//! The manager role. A manager is a member of the Raft group, serves port 2377 and, while it is the leader,
+//! drives the [`Leader`](swarm_state::leader::Leader) state machine.
 //!
 //! ```text
 //!   node ── propose, read ──▶ Manager ──▶ Raft<ReplicatedState> ── raft_transport ──▶ other managers
@@ -33,8 +33,8 @@ pub(crate) use raft_member::{LeaderReply, ManagerConfig, ManagerCore};
 pub(crate) use server::{issue_certificate, renew_own_certificate};
 pub(crate) use state_machine::{MemberContext, ReplicatedState, snapshot_to_json};
 
-/// Owns the tasks of a running manager. Dropping it ends them, which closes the port and the Raft
-/// log shortly afterwards; [`stop`](Self::stop) also waits for that.
+/// Owns a running manager's background tasks. Dropping it aborts them, which closes the port and the Raft log
+/// shortly afterwards. Use [`stop`](Self::stop) to wait for that.
 ///
 /// The tasks share the [`ManagerCore`]. They must never hold this type, or they would keep
 /// themselves alive.

@@ -1,4 +1,4 @@
-//! Requests of the leader to the nodes, in their sessions: for the output of tasks, and questions.
+//! Tracks the log requests and diagnostic questions that the leader sends to nodes over their sessions.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use crate::rpc::{
     session::LeaderMessage,
 };
 
-/// Open requests by node.
+/// Pending requests, by node.
 #[derive(Debug, Default)]
 pub(super) struct NodeRequests {
     by_node: Mutex<BTreeMap<NodeId, SessionRequests>>,
@@ -33,8 +33,7 @@ struct SessionRequests {
 }
 
 impl NodeRequests {
-    /// Allows requests in a session, which replaces an earlier one of the node. Returns the
-    /// messages to send to the node.
+    /// Registers a session, replacing the node's previous one. Returns the queue of messages to send on it.
     pub(super) fn open(
         &self,
         session: SessionId,
@@ -51,7 +50,7 @@ impl NodeRequests {
         receiver
     }
 
-    /// Ends all requests of a session.
+    /// Cancels a session's pending requests.
     pub(super) fn close(&self, session: SessionId) {
         let mut by_node = self.by_node();
 
@@ -64,12 +63,12 @@ impl NodeRequests {
         }
     }
 
-    /// Requests output in the session of a node; `None` if it has none.
+    /// Returns the log client for a node, or `None` if the node has no session.
     pub(super) fn logs(&self, node: NodeId) -> Option<LogClient> {
         Some(self.by_node().get(&node)?.logs.clone())
     }
 
-    /// Asks a node. `None` if it has no session.
+    /// Sends a question to a node. Returns `None` if the node has no session.
     pub(super) fn ask(
         &self,
         node: NodeId,
@@ -81,13 +80,14 @@ impl NodeRequests {
         let message = LeaderMessage::Question { request, question };
         requests.messages.send(message).ok()?;
 
+        // Prune questions whose caller has timed out, or an unresponsive node would make the map grow forever.
         let (sender, receiver) = oneshot::channel();
         requests.questions.retain(|_, sender| !sender.is_closed());
         requests.questions.insert(request, sender);
         Some(receiver)
     }
 
-    /// Passes an answer to whoever still waits for it.
+    /// Delivers an answer, unless the caller has given up on it.
     pub(super) fn deliver_answer(&self, node: NodeId, request: u64, answer: Answer) {
         if let Some(requests) = self.by_node().get_mut(&node)
             && let Some(sender) = requests.questions.remove(&request)

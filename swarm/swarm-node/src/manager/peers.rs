@@ -1,4 +1,4 @@
-//! Finds other managers by their ids, wherever they are now.
+//! Locates other managers by node id, even after their addresses have changed.
 
 use std::{
     collections::BTreeSet,
@@ -18,11 +18,11 @@ use tokio::time::timeout;
 use super::{raft_member::ManagerCore, state_machine::MemberContext};
 use crate::rpc::{Connection, messages::Hello};
 
-/// Time for a manager to answer at its known address. One that has moved waits this long once.
+/// How long to wait for a manager at its previous address. A manager that has really moved pays this delay once.
 const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl ManagerCore {
-    /// The most probable address of a manager.
+    /// Returns our best guess at a manager's current address.
     pub(crate) fn locate(&self, member: &MemberContext) -> Option<SocketAddr> {
         let managers: Vec<SocketAddr> = self
             .members()
@@ -43,8 +43,8 @@ impl ManagerCore {
         Some(self.address_book().lookup(member.node, hints))
     }
 
-    /// Connects to this manager and to no other one. After a failure, the next call may try another
-    /// address.
+    /// Connects to `member`, failing if a different manager responds. After a failure, the next call may try
+    /// another address.
     pub(crate) async fn dial(&self, member: &MemberContext, hello: &Hello) -> Option<Connection> {
         let addr = self.locate(member)?;
         let dialed = self.credentials().dial(addr, hello).await;
@@ -52,6 +52,7 @@ impl ManagerCore {
             .inspect_err(|error| tracing::debug!(%error, "cannot connect to a manager"))
             .ok();
 
+        // Even the wrong manager has proved its identity, so remember where we found it.
         let answered = connection.as_ref().and_then(|it| Some(it.peer()?.node_id));
         if let Some(node) = answered {
             self.record_address(node, addr);
@@ -63,8 +64,8 @@ impl ManagerCore {
         connection
     }
 
-    /// Whether a manager that connects from `addr` is a copy, because it still answers at an address
-    /// that is known here. Two hosts must not vote and acknowledge entries as one member.
+    /// Whether the manager connecting from `addr` is a clone, which it is if the same identity still responds
+    /// at a known address. Two hosts must never vote or acknowledge entries as one Raft member.
     pub(super) async fn is_duplicate(&self, node: NodeId, addr: SocketAddr) -> bool {
         if self.address_book().has_seen(node, addr) {
             return false;

@@ -1,4 +1,4 @@
-//! Asks nodes in their sessions. Only the leader has sessions, so followers ask through it.
+//! Sends diagnostic questions to nodes. Only the leader holds sessions, so followers go through it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,8 +15,7 @@ use crate::rpc::{
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl ManagerCore {
-    /// Asks all of these nodes at once. Those that have no session or do not answer in time are
-    /// missing in the result.
+    /// Asks the nodes concurrently. Nodes that have no session or time out are omitted from the result.
     pub(crate) async fn ask_nodes(
         &self,
         nodes: Vec<NodeId>,

@@ -51,9 +51,9 @@ pub(crate) struct ManagerConfig {
     /// The epoch of the Raft group.
     pub(crate) epoch: Epoch,
     pub(crate) log: RedbLog,
-    /// The key of the log.
+    /// The key that encrypts the log.
     pub(crate) data_key: DataKey,
-    /// Raft's unit of time.
+    /// The length of a Raft tick.
     pub(crate) tick: Duration,
     pub(crate) start: Start,
     pub(crate) credentials: Credentials,
@@ -61,7 +61,7 @@ pub(crate) struct ManagerConfig {
     pub(crate) changes: broadcast::Sender<Change>,
 }
 
-/// A member of the Raft group, and everything else that the tasks of a manager share.
+/// The Raft handle and all other state shared between a manager's background tasks.
 pub(crate) struct ManagerCore {
     pub(crate) raft: Raft<ReplicatedState>,
     pub(crate) node: NodeId,
@@ -73,14 +73,13 @@ pub(crate) struct ManagerCore {
     pub(crate) duplicates: Duplicates,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) node_requests: NodeRequests,
-    /// The connection over which a follower reads the output of tasks, while it has one.
+    /// A follower's connection to the leader for task logs, if one is open.
     pub(super) leader_logs: Mutex<Option<WeakLogClient>>,
-    /// What this manager decides while it leads. Lock it after the state, see
-    /// [`decide`](Self::decide).
+    /// The leader state machine. Lock order: the cluster state first, then this (see [`decide`](Self::decide)).
     decisions: Mutex<Leader>,
-    /// Tells the leader which nodes are dead; set once the worker has started the gossip.
+    /// The gossip agent used for failure detection, set once the worker has started it.
     pub(super) gossip: OnceLock<Agent>,
-    /// The verdicts of this node's worker on the other nodes.
+    /// The peers that this node's worker considers absent.
     pub(super) absent: OnceLock<watch::Receiver<AbsentMembers>>,
     credentials: watch::Sender<Credentials>,
     listener: ListenerHandle,
@@ -100,11 +99,11 @@ pub(crate) enum LeaderReply {
 
 /// Timeout for a proposal, including an election. Slow disks get more time.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for the reply of a leader after another one was elected.
+/// How long to keep waiting for the old leader's reply after a new one has been elected.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a new manager to receive the log and its vote.
+/// Timeout for a new manager to catch up with the log and become a voter.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The writes that a slow disk adds to that time.
+/// The number of disk writes to allow for on top of `JOIN_TIMEOUT`, so that managers with slow disks can join.
 const JOIN_WRITES: u32 = 8;
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -117,8 +116,8 @@ impl fmt::Debug for ManagerCore {
 }
 
 impl ManagerCore {
-    /// Reads the log, which blocks. Returns the messages to send to other members, and the listener
-    /// of port 2377.
+    /// Reads the log and starts Raft, blocking on disk I/O. Also returns the queue of outgoing Raft messages
+    /// and the listener for the manager port.
     pub(super) fn new(
         config: ManagerConfig,
         tasks: Spawner,
@@ -159,7 +158,7 @@ impl ManagerCore {
         Ok((Arc::new(manager), outgoing, config.listener))
     }
 
-    /// Passes the gossip to the leader's failure detection. Called once per manager.
+    /// Connects gossip to the leader's failure detection. Only the first call has an effect.
     pub(crate) fn set_gossip(&self, gossip: Agent, absent: watch::Receiver<AbsentMembers>) {
         let _ = self.absent.set(absent);
         let _ = self.gossip.set(gossip);
@@ -169,8 +168,8 @@ impl ManagerCore {
         self.raft.with(|replicated| read(replicated.state()))
     }
 
-    /// Calls the state machine that decides for the leader. `decide` must not call
-    /// [`read`](Self::read).
+    /// Locks the leader state machine. The closure must not call [`read`](Self::read), because that would
+    /// invert the lock order.
     pub(super) fn decide<R>(&self, decide: impl FnOnce(&mut Leader) -> R) -> R {
         decide(&mut lock(&self.decisions))
     }
@@ -185,8 +184,8 @@ impl ManagerCore {
         }
     }
 
-    /// Why this manager has stopped, and what the operator can do; `None` if it runs or recovers by
-    /// itself.
+    /// Explains why this manager has stopped and what to do about it. Returns `None` if it is running or will
+    /// recover automatically.
     pub(crate) fn failure(&self) -> Option<String> {
         if let Some(replacement) = self.replacement() {
             return Some(replacement.to_string());
@@ -218,14 +217,14 @@ impl ManagerCore {
             && !self.is_replaced()
     }
 
-    /// Whether the Raft log is an old copy, which the other managers have noticed, or damaged.
+    /// Whether the Raft log is corrupt, or the other managers have found it to be a stale copy.
     pub(crate) fn has_lost_log(&self) -> bool {
         self.raft
             .fatal_error()
             .is_some_and(|error| error.is_log_lost())
     }
 
-    /// This manager as a member of the Raft group.
+    /// Returns this manager's standing in the Raft group.
     pub(crate) fn state(&self) -> ManagerState {
         if self.has_lost_log() || self.raft.status().borrow().role == Role::Removed {
             ManagerState::Excluded
@@ -245,7 +244,7 @@ impl ManagerCore {
         status.voters.contains(&status.id)
     }
 
-    /// Time for a new manager to receive the log and its vote, at the present speed of its disk.
+    /// Returns the time allowed for catching up and becoming a voter, given the current disk latency.
     pub(crate) fn join_timeout(&self) -> Duration {
         JOIN_TIMEOUT + self.raft.health().write_time * JOIN_WRITES
     }
@@ -261,7 +260,7 @@ impl ManagerCore {
             .collect()
     }
 
-    /// Node id and present address of the leader, if known.
+    /// Returns the leader's node id and current address, if known.
     pub(crate) fn leader(&self) -> Option<MemberContext> {
         let leader = {
             let receiver = self.raft.status();
@@ -273,8 +272,8 @@ impl ManagerCore {
         Some(MemberContext { addr, ..leader })
     }
 
-    /// Commits a command, on a follower through the leader. Returns after this manager has applied
-    /// it. Raft repeats it during elections and transfers of the leadership.
+    /// Commits a command and waits until this manager has applied it. A follower forwards the command to the
+    /// leader, and Raft retries it across elections and leadership transfers.
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
         let command = operation.at(clock::now()).with_random(clock::random);
         match self.raft.propose(encode(&command)?).await {
@@ -283,7 +282,8 @@ impl ManagerCore {
         }
     }
 
-    /// Commits a command if this manager leads, and returns its result.
+    /// Commits a command without forwarding it. The outer error comes from Raft; the inner one means that the
+    /// command itself was rejected.
     pub(super) async fn propose_as_leader(
         &self,
         command: &Command,
@@ -303,7 +303,7 @@ impl ManagerCore {
             return LeaderReply::NotSent;
         };
 
-        // A leader that is silent must not delay the request when it has a successor.
+        // Stop dialling an unresponsive leader as soon as it has a successor.
         let dialed = tokio::select! {
             dialed = self.dial(&leader, &Hello::Control) => dialed,
             () = self.leader_replaced(leader.node) => None,
@@ -316,7 +316,7 @@ impl ManagerCore {
             return LeaderReply::Unknown;
         }
 
-        // A former leader may still have committed the request, so it gets some more time.
+        // A deposed leader may still have committed the request, so give its reply time to arrive.
         let replaced = async {
             self.leader_replaced(leader.node).await;
             sleep(FORMER_LEADER_TIMEOUT).await;
@@ -330,7 +330,7 @@ impl ManagerCore {
         }
     }
 
-    /// Waits until another node than `former` leads.
+    /// Waits until a node other than `former` is the leader.
     pub(super) async fn leader_replaced(&self, former: NodeId) {
         let mut status = self.raft.status();
         while self.leader().is_none_or(|leader| leader.node == former) {
@@ -351,7 +351,7 @@ impl ManagerCore {
         }
     }
 
-    /// Passes the snapshot settings of the swarm to Raft, until the manager stops.
+    /// Keeps Raft's snapshot settings in sync with the swarm spec.
     pub(super) async fn apply_snapshot_settings(self: Arc<Self>) {
         loop {
             if let Some(spec) = self.read(|state| Some(state.cluster()?.spec.raft.clone())) {
@@ -372,8 +372,7 @@ impl ManagerCore {
         self.credentials.borrow().clone()
     }
 
-    /// Waits until this node trusts a root certificate that does not cover the certificates of an
-    /// accepted peer.
+    /// Waits until a root rotation leaves an already accepted peer's certificate chain untrusted.
     pub(super) async fn distrusts(
         &self,
         peer: &[CertificateDer<'_>],
@@ -381,7 +380,7 @@ impl ManagerCore {
     ) {
         let mut credentials = self.credentials.subscribe();
         let distrusted = credentials.wait_for(|credentials| {
-            // The configuration that has accepted the peer need not be checked again.
+            // The handshake has already verified the chain against this configuration.
             let is_unchanged =
                 accepted_with.is_some_and(|config| Arc::ptr_eq(config, &credentials.server));
             !is_unchanged && !tls::is_issued_below(credentials.identity.ca_pem(), peer)
@@ -406,7 +405,7 @@ fn encode(command: &Command) -> Result<Vec<u8>, RequestError> {
         .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))
 }
 
-/// The user's error for a proposal that failed.
+/// Converts a failed proposal into a user-facing error.
 pub(super) fn propose_error(error: &ProposeError) -> RequestError {
     use RequestErrorKind::{InvalidArgument, Unavailable};
 
@@ -435,7 +434,7 @@ pub(super) fn propose_error(error: &ProposeError) -> RequestError {
 const HANGING: &str = "the disk of this manager hangs or is full, or the manager is stuck; use \
     another manager. A change that was requested may still be made";
 
-/// Docker's error, with its code.
+/// Docker's message verbatim, including the gRPC code.
 fn no_leader() -> RequestError {
     let text = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible \
         that too few managers are online. Make sure more than half of the managers are online.";

@@ -17,21 +17,22 @@ use crate::{
     rpc::{Connection, messages::Hello},
 };
 
-/// Messages queued for one peer; further ones are dropped, and Raft sends them again.
+/// The queue length per peer. Overflow is dropped, which is safe because Raft retransmits.
 const MAX_QUEUED_MESSAGES: usize = 4096;
 /// Pause after a failed connection.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
-/// A connection without a message for this time is idle. Those of the leader never are.
+/// A connection is considered idle after this long without a message. Heartbeats keep the leader's
+/// connections busy.
 const IDLE_TIME: Duration = Duration::from_millis(300);
-/// Pauses before the connections to a leader that may have ended. While a process ends, its port
-/// can be open for longer than its connections.
+/// Delays between probes of a leader that may have exited. One probe is not enough, because an exiting
+/// process can close its connections before its listening socket.
 const CHECK_PAUSES: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(10),
     Duration::from_millis(40),
     Duration::from_millis(150),
 ];
-/// Timeout for one of these connections.
+/// Timeout for each of those probes.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to a peer.
@@ -64,7 +65,8 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut outgoing: UnboundedReceiv
             is_for_snapshots: is_snapshot,
         };
 
-        // Another context has another address. The former task ends when its queue is dropped.
+        // A changed context means a new address, so start a new sender. The old one exits when its queue is
+        // dropped.
         if peers.get(&route).is_none_or(|peer| peer.context != context) {
             let Some(member) = MemberContext::from_bytes(&context) else {
                 continue;
@@ -89,8 +91,8 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut outgoing: UnboundedReceiv
     }
 }
 
-/// After the loss of the connection from the leader: if its port refuses connections, its process
-/// has ended, and the others elect another leader at once.
+/// Probes the leader's port after its connection has dropped. A refused connection means that the process has
+/// exited, so Raft can start an election without waiting for the timeout.
 pub(super) async fn check_process(manager: &ManagerCore, node: NodeId) {
     let Some(leader) = manager.leader().filter(|leader| leader.node == node) else {
         return;
@@ -117,9 +119,10 @@ pub(super) async fn check_process(manager: &ManagerCore, node: NodeId) {
     }
 }
 
-/// Runs until the connection fails or the peer's address changes. If it fails just after a message
-/// that followed a long pause, returns that message: the peer's host has probably restarted
-/// meanwhile.
+/// Sends queued messages until the connection fails or the peer's address changes.
+///
+/// If the connection fails on the first message after an idle period, that message is returned for a retry:
+/// the peer's host has probably rebooted, and we only found out by writing.
 async fn send_all(
     connection: &mut Connection,
     first: Bytes,
@@ -136,8 +139,8 @@ async fn send_all(
         let sent = clock::instant();
         let next = tokio::select! {
                     next = queue.recv() => next?,
-                    // The peer sends nothing: this returns when it closes the connection. A message
-                    // would be lost.
+                    // The peer never writes on this connection, so a read completes only when it closes.
+                    // Noticing that now avoids losing the next message.
                     _ = connection.recv_bytes(None) => {
                         let is_probably_lost = was_idle && sent.elapsed() < IDLE_TIME;
                         return is_probably_lost.then_some(message);
@@ -149,7 +152,7 @@ async fn send_all(
     }
 }
 
-/// Runs until the peer's address changes.
+/// Connects and reconnects to one peer until its queue is dropped.
 async fn send_to_peer(
     manager: Arc<ManagerCore>,
     peer: MemberId,
@@ -177,13 +180,13 @@ async fn send_to_peer(
             }
         }
 
-        // Connect again at once. Followers use their connections only for elections, which a lost
-        // message would delay.
+        // Reconnect immediately. Connections between followers carry only election traffic, so a lost message
+        // would delay an election.
         if lost.is_some() {
             continue;
         }
 
-        // The queued messages are outdated after the pause. Raft sends again what is still needed.
+        // The queued messages would be stale after the backoff, and Raft retransmits whatever still matters.
         manager.raft.report_unreachable(peer);
         while queue.try_recv().is_ok() {}
         sleep(RETRY_INTERVAL).await;

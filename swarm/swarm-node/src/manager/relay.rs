@@ -16,7 +16,7 @@ use crate::rpc::{
     Connection, FrameError, FrameReader, FrameWriter, messages::Hello, session::LeaderMessage,
 };
 
-/// Relays a session until one of its ends closes it, or another manager leads.
+/// Relays a session until either end closes it or the leader changes.
 pub(super) async fn serve(manager: Arc<ManagerCore>, mut worker: Connection, node: NodeId) {
     if manager.is_leader() {
         return session::serve(manager, worker, node).await;

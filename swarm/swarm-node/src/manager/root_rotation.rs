@@ -1,5 +1,5 @@
-//! Replaces the swarm's certificate authority (`docker swarm ca --rotate`). All steps are entries
-//! of the log, so another leader can continue.
+//! Rotates the swarm's root CA (`docker swarm ca --rotate`). Every step is a Raft log entry, so a new leader
+//! can pick up where the old one stopped.
 //!
 //! ```text
 //!   operator: another value of ForceRotate
@@ -9,9 +9,9 @@
 //!   nodes:    trust only the new authority; close connections of peers that have no certificate of it
 //! ```
 //!
-//! In between, nodes with old and new certificates trust each other: every new certificate comes
-//! with the one that the old authority has issued to the new one. A node that is down delays the
-//! end, since it could not return afterwards. Start or remove it.
+//! During the rotation, nodes with old and new certificates trust each other because every new certificate is
+//! sent with the cross-signed one. A node that is down blocks the last step until it is started or removed,
+//! since it would be locked out afterwards.
 
 use std::{error::Error, sync::Arc, time::Duration};
 
@@ -27,16 +27,16 @@ use crate::{
     security::{CaError, JoinToken, RootCa, tls_info},
 };
 
-/// Shortest time between two decisions.
+/// Minimum interval between checks, which would otherwise run for every log entry.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the manager stops; acts while it leads.
+/// Advances a pending rotation whenever this manager is the leader, until the manager stops.
 pub(super) async fn run(manager: Arc<ManagerCore>) {
     let mut status = manager.raft.status();
     loop {
-        // The decision requires everything that earlier leaders have committed.
+        // Use a read barrier so that we don't repeat a step that a previous leader has committed.
         let has_work = manager.is_leader() && manager.read(is_pending);
         let is_ready = has_work && manager.raft.read_barrier().await.is_ok();
         if is_ready && let Err(error) = take_step(&manager).await {
@@ -74,7 +74,7 @@ async fn take_step(manager: &ManagerCore) -> Result<(), Box<dyn Error + Send + S
             "all nodes have new certificates: the old certificate authority is not trusted any more"
         );
 
-        // A join token contains the digest of the root certificate.
+        // Join tokens pin the digest of the root certificate, so they have to change with it.
         let tokens = JoinTokens {
             worker: JoinToken::generate(&successor.certificate).to_string(),
             manager: JoinToken::generate(&successor.certificate).to_string(),
@@ -93,7 +93,7 @@ async fn take_step(manager: &ManagerCore) -> Result<(), Box<dyn Error + Send + S
     Ok(())
 }
 
-/// Whether all nodes have reported that the successor has issued their certificates.
+/// Whether every node has reported a certificate issued by the new CA.
 fn all_renewed(state: &State) -> bool {
     let Some(cluster) = state.cluster() else {
         return false;
@@ -111,8 +111,9 @@ fn create_successor(present: &StoredCa, forced_rotation: u64) -> Result<StoredCa
     let cross_signed =
         RootCa::from_pem(&present.certificate, &present.key)?.cross_sign(&new, now)?;
 
-    // A node that was off when the present authority replaced the former one still trusts that one.
-    // No node trusts an older one, because all have a certificate of the present authority.
+    // A node that was offline when the last rotation finished still trusts the previous root, so keep that
+    // cross-signed certificate in the chain. Older ones can go, because every node holds a certificate from
+    // the current CA.
     let by_former = present
         .cross_signed
         .split_inclusive(END_OF_CERTIFICATE)

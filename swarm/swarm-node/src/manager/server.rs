@@ -1,5 +1,4 @@
-//! Serves port 2377: checks the peer against the swarm's state and answers by purpose of the
-//! connection.
+//! Serves the manager port: authorizes each peer against the cluster state, then dispatches on its `Hello`.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +34,7 @@ const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A Raft connection in which nothing arrives for this long is closed; heartbeats are far more
 /// frequent.
 const RAFT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time for a former member to complete a message, to which Raft replies that it was removed.
+/// Grace period for a removed member to finish its message, so that Raft can reply that it was removed.
 const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each connection has its own buffers, so this bounds the memory that a worker can occupy. A healthy
 /// one has its session, and briefly one or two other connections.
@@ -84,8 +83,7 @@ impl WorkerConnections {
     }
 }
 
-/// Closes the connection if the certificate authority of the peer is replaced and the peer has no
-/// certificate of its successor.
+/// Serves a connection, closing it if a root rotation leaves the peer's certificate untrusted.
 async fn serve_while_trusted(manager: Arc<ManagerCore>, Accepted { connection, hello }: Accepted) {
     let certificates = connection.peer_certificates();
     let config = connection.accepted_with().cloned();
@@ -175,7 +173,7 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
     }
 }
 
-/// The root certificate in the state. A new manager that has no state yet answers with its own.
+/// Returns the root certificate from the cluster state or, on a new manager without state, from its own identity.
 fn root_certificate(manager: &ManagerCore) -> String {
     let stored = manager.read(|state| Some(state.cluster()?.root_ca.certificate.clone()));
     stored.unwrap_or_else(|| manager.credentials().identity.ca_pem().to_owned())
@@ -208,7 +206,8 @@ async fn serve_raft(manager: &ManagerCore, mut connection: Connection) {
         return receive_raft_messages(manager, connection, &peer).await;
     }
 
-    // The check after each message is not enough, because a message need not ever end.
+    // Lifting the size limit would let a removed member stream one endless message and never reach the
+    // per-message check, so watch its membership as well.
     connection.accept_any_length();
     tokio::select! {
         () = receive_raft_messages(manager, connection, &peer) => {}
@@ -256,7 +255,7 @@ async fn serve_control(manager: Arc<ManagerCore>, mut connection: Connection) {
         return;
     };
 
-    // The peer may have lost its right while this manager has waited for the request.
+    // The peer may have been demoted or removed while we were waiting for the request.
     if !is_allowed(&manager, peer, &Hello::Control) {
         return;
     }
@@ -264,26 +263,27 @@ async fn serve_control(manager: Arc<ManagerCore>, mut connection: Connection) {
     control::serve(manager, connection, request).await;
 }
 
-/// Returns when the peer has lost the rights of a manager.
+/// Waits until the peer is demoted or removed.
 async fn loses_control(manager: &ManagerCore, peer: Option<NodeId>) {
     while is_allowed(manager, peer, &Hello::Control) {
         tokio::time::sleep(PERMISSION_CHECK_INTERVAL).await;
     }
 }
 
-/// Whether the peer got a manager's certificate after the last entry that this manager has applied.
-/// Then the state cannot say whether the peer is a manager. The peer may lead by now, and only its
-/// messages can update the state.
+/// Whether the peer's manager certificate is newer than the last entry we applied, so that our state cannot
+/// know of its promotion. We have to accept such a peer: it may be the leader by now, and only its messages
+/// can bring us up to date.
 fn is_promotion_unknown(manager: &ManagerCore, peer: &PeerIdentity) -> bool {
     let issued_at = clock::timestamp(peer.not_before + MAX_CLOCK_SKEW);
     peer.role == CertRole::Manager && issued_at > manager.read(State::now)
 }
 
-/// Whether the state still grants what the peer's certificate allows: the node may have been
-/// removed or demoted since the certificate was issued or the connection was opened. A removed node
-/// may open a session or request a certificate, and learns of its removal. A demoted manager stays
-/// in the Raft group until another one leads; afterwards, the reply to a Raft message tells it that
-/// it was removed.
+/// Checks the peer against the cluster state, because it may have been removed or demoted since its
+/// certificate was issued or the connection was opened.
+///
+/// A removed node may still open a session or ask for a renewal, since that is how it learns of its removal.
+/// A demoted manager stays in the Raft group until another manager is the leader, and then finds out from the
+/// reply to its next Raft message.
 fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> bool {
     let Some(node) = peer else { return true };
     let Standing {
@@ -298,7 +298,7 @@ fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> boo
         | Hello::RenewCertificate(_)
         | Hello::Greet
         | Hello::Duplicate => true,
-        // The removal of a member can need its own vote.
+        // A member's own vote may be needed to commit its removal.
         Hello::Raft => in_raft_group || (!removed && !demoted),
         Hello::Control | Hello::Logs | Hello::SessionOf { .. } => !removed && !demoted,
         Hello::RootCa | Hello::Locate | Hello::IssueCertificate(_) => !removed,
@@ -340,8 +340,9 @@ impl Standing {
         standing
     }
 
-    /// The role in the next certificate. A demoted manager keeps its own until it has left the Raft
-    /// group: the last one has no successor, and all others would refuse it as a worker.
+    /// The role for the node's next certificate. A demoted manager keeps the manager role until it has left
+    /// the Raft group, because the other members would reject a worker's certificate, and the last manager
+    /// has no one to hand over to.
     const fn role(&self) -> CertRole {
         if self.demoted && !self.in_raft_group {
             CertRole::Worker
@@ -351,7 +352,7 @@ impl Standing {
     }
 }
 
-/// Issues the first certificate of a node. The reasons of a refusal are Docker's.
+/// Issues a joining node's first certificate. Rejections use Docker's messages.
 async fn issue(
     manager: &ManagerCore,
     connection: &Connection,
@@ -412,8 +413,8 @@ async fn issue(
     }
 }
 
-/// The id follows from the request, so a node that has missed the answer can ask again without
-/// joining twice. The request contains a new key, and the token that decides the role.
+/// Derives the node id from the request, so that a node that retries after a lost reply doesn't join twice.
+/// The id is unique because the CSR contains a fresh key, and hashing the token ties it to a role.
 fn new_node_id(request: &IssueRequest) -> NodeId {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(request.token.as_bytes());
@@ -446,13 +447,11 @@ fn refuse_because(error: RequestError) -> IssueReply {
 const WRONG_TOKEN: &str = "A valid join token is necessary to join this cluster";
 const NO_CLUSTER: &str = "this manager has not received the cluster's state yet; try again";
 
-/// Issues the next certificate of a node. Its role is the one in the swarm's state, not the one of
-/// the present certificate.
+/// Renews a node's certificate, taking the role from the cluster state rather than from the old certificate.
 ///
-/// The present certificate may have expired, so that a swarm continues whose nodes were all off for
-/// a long time. This gives no rights to former nodes, because the state knows them; the manager
-/// first makes sure that its state is current. To limit the use of stolen copies, an expired
-/// certificate is refused after the node has renewed a newer one.
+/// Expired certificates are accepted, so that a swarm recovers after all its nodes have been off for a long
+/// time. Removed nodes gain nothing from this, because they are checked against up-to-date state. To limit
+/// the value of a stolen copy, an expired certificate is rejected once the node has renewed a newer one.
 async fn renew(
     manager: &Arc<ManagerCore>,
     peer: Option<&PeerIdentity>,
@@ -464,8 +463,8 @@ async fn renew(
     let node = peer.node_id;
     let has_expired = !peer.is_valid_at(clock::system_now());
 
-    // In these two cases an outdated state could grant too much. It could also take too much: a
-    // manager deletes its log when it gets the certificate of a worker.
+    // Stale state is dangerous in these two cases. It could grant rights that the node has lost, or wrongly
+    // demote it, and a manager deletes its Raft log when it receives a worker's certificate.
     let standing = Standing::of(node, manager);
     let is_manager = standing.in_raft_group || peer.role == CertRole::Manager;
     let is_being_demoted = standing.demoted && is_manager;
@@ -492,7 +491,7 @@ async fn renew(
         Err(reason) => return refuse(&reason),
     };
 
-    // The node does not wait for this record. If it fails, the next renewal makes one.
+    // Record the renewal in the background. If that fails, the next renewal makes up for it.
     let proposer = Arc::clone(manager);
     manager.tasks.spawn("certificate record", async move {
         let record = Operation::RenewCertificate { node, valid_since };
@@ -501,17 +500,18 @@ async fn renew(
     IssueReply::Issued(issued)
 }
 
-/// The start of the renewed certificate's validity, for the state. If it is from the future, it
-/// must not seem newer than its successor, which is valid since one hour ago, in whole seconds.
+/// Returns the `not_before` time to record for the old certificate. It is clamped so that a certificate from
+/// the future never looks newer than its replacement, which is backdated by `MAX_CLOCK_SKEW` and rounded down
+/// to whole seconds.
 fn renewed_since(not_before: SystemTime, now: SystemTime) -> Timestamp {
     clock::timestamp(not_before.min(now - MAX_CLOCK_SKEW - Duration::from_secs(1)))
 }
 
 const UNKNOWN_NODE: &str = "the node is not part of this cluster";
 
-/// Issues the next certificate of this manager without the others, which cannot be reached with an
-/// expired one. It gets no new rights: it has the key of the certificate authority, and the others
-/// check its role in the state.
+/// Lets a manager sign its own renewal, since it cannot reach the others with an expired certificate. This
+/// grants no new rights: the manager already holds the CA key, and its peers check its role against the
+/// cluster state.
 pub(crate) fn renew_own_certificate(
     manager: &ManagerCore,
     key: &NodeKey,
@@ -549,7 +549,7 @@ fn sign(
     issue_certificate(&cluster, node_id, role, csr_pem)
 }
 
-/// Issues a certificate in the name of the cluster.
+/// Signs a node certificate with the cluster's issuing CA.
 pub(crate) fn issue_certificate(
     cluster: &Cluster,
     node_id: NodeId,
@@ -572,7 +572,7 @@ pub(crate) fn issue_certificate(
         .sign_csr(csr_pem, &subject, validity)
         .map_err(|error| error.to_string())?;
 
-    // With the cross-signed certificate, nodes that still trust the former root accept this one.
+    // Append the cross-signed chain for peers that still trust only the previous root.
     let cert_pem = certificate + &issuer.cross_signed;
     Ok(Issued {
         node_id,

@@ -35,8 +35,8 @@ use crate::{
     untrusted_text::{clean_description, clean_task_status, printable},
 };
 
-/// Minimum interval between two reports of a node's routes, or of its failures. Agents send them
-/// less often.
+/// Rate limit for a node's route and finding reports, which are written to the Raft log. Well-behaved workers
+/// report less often.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a session has ended.
@@ -76,7 +76,7 @@ impl SessionEnd {
     }
 }
 
-/// Serves one session until the connection is lost or another manager leads.
+/// Serves one session until the connection is lost or this manager loses the leadership.
 pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, node: NodeId) {
     if !manager.is_leader() {
         let _ = connection.send(&redirect(&manager)).await;
@@ -140,8 +140,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         Ok(_) => {
             tracing::info!(%node, %addr, "session started");
 
-            // The routes are stored before the node gets networks, whose subnets have to avoid
-            // them.
+            // Store the routes before sending an assignment, because the node's subnets must not overlap them.
             if let Some(routes) = routes {
                 report_routes(&manager, node, routes).await;
             }
@@ -173,7 +172,7 @@ async fn confirm_membership(
         return true;
     }
 
-    // A new leader may still have to apply the entry with which the node has joined.
+    // A new leader may not have applied the node's join yet, so catch up before declaring it removed.
     if manager.read_barrier().await.is_err() {
         return false; // the worker tries again
     }
@@ -185,7 +184,7 @@ async fn confirm_membership(
     !is_removed
 }
 
-/// Admits the host and opens its session in one step, so that no other claim comes between.
+/// Admits the host and opens its session under one lock, so that a rival claim cannot slip in between.
 fn open(manager: &ManagerCore, claim: Claim) -> Result<SessionId, Admission> {
     let now = clock::instant();
     manager.read(|state| {
@@ -196,8 +195,8 @@ fn open(manager: &ManagerCore, claim: Claim) -> Result<SessionId, Admission> {
     })
 }
 
-/// Sends heartbeats until the connection fails. With slow disks, the registration takes longer than
-/// a worker waits for a silent leader.
+/// Sends heartbeats until the connection fails. On slow disks, committing the registration can take longer
+/// than the worker's session timeout.
 async fn keep_alive(connection: &mut Connection) -> FrameError {
     loop {
         sleep(HEARTBEAT_INTERVAL).await;
@@ -272,7 +271,8 @@ async fn read_loop(
     }
 }
 
-/// Runs beside the [`read_loop`], because a response may need an answer of the same node.
+/// Runs concurrently with [`read_loop`], which would otherwise deadlock on a request such as `Diagnose` that
+/// waits for an answer from the same node.
 async fn answer_loop(
     manager: &ManagerCore,
     node: NodeId,
@@ -315,10 +315,9 @@ async fn report_findings(
     Ok(())
 }
 
-/// Stores the networks that a node's host reaches by itself. The node stays usable if they are
-/// rejected.
+/// Stores the networks that the node's host already has routes to. A rejected report does not end the session.
 async fn report_routes(manager: &ManagerCore, node: NodeId, networks: HostNetworks) {
-    // The state would refuse such a report too, but only after it has been written to the log.
+    // `State::apply` would reject this too, but only after it had been written to the log.
     if networks.max_list_len() > HostNetworks::MAX_LEN {
         tracing::warn!(
             %node,
@@ -405,8 +404,8 @@ async fn send_assignment(
         AssignmentUpdate::Changes(changes) => LeaderMessage::AssignmentChanges(changes),
     };
 
-    // An assignment includes secrets and configs, so sending it can take long. It must not keep the
-    // worker from a new leader, which would declare it down.
+    // An assignment includes secrets and configs, so sending it can take a while. Abort if we lose the
+    // leadership, so that the worker reaches the new leader before it is declared down.
     let mut status = manager.raft.status();
     tokio::select! {
         sent = writer.send_large(message) => Ok(sent?),
@@ -414,7 +413,7 @@ async fn send_assignment(
     }
 }
 
-/// Waits for a change of the log; false when the manager stops.
+/// Waits for the log to change. Returns false when the manager stops.
 async fn changed(
     status: &mut watch::Receiver<overlay_raft::Status>,
     pacer: &mut Pacer,
@@ -422,7 +421,7 @@ async fn changed(
 ) -> bool {
     let is_running = status.changed().await.is_ok();
 
-    // Changes that follow at once become a part of the same assignment.
+    // Debounce, so that a burst of changes goes out as one assignment.
     sleep(CHANGE_DEBOUNCE).await;
     pacer.wait(interval).await;
     is_running

@@ -15,7 +15,7 @@ use crate::clock;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct MemberContext {
     pub(crate) node: NodeId,
-    /// `address:port` of its manager.
+    /// The manager's advertised `address:port`.
     pub(crate) addr: String,
 }
 
@@ -44,7 +44,7 @@ impl ReplicatedState {
         }
     }
 
-    /// Publishes no changes.
+    /// Creates a state whose changes have no subscribers.
     pub(crate) fn detached() -> Self {
         Self::new(broadcast::channel(1).0)
     }
@@ -54,20 +54,20 @@ impl ReplicatedState {
     }
 }
 
-/// Prepares a command of another manager for the log. `None` if that one has a newer version, whose
-/// command would stop this leader.
+/// Vets a forwarded command before it enters the log. Returns `None` if we cannot parse it, because a command
+/// from a newer version would stop this leader when applied.
 pub(super) fn admit(entry: Bytes) -> Option<Bytes> {
     let mut command = Command::from_json(&entry)
         .inspect_err(|error| tracing::warn!(%error, "refused a command of a newer manager"))
         .ok()?;
 
-    // Only the leader's clock counts: one that is ahead would end the quarantine of addresses
-    // early.
+    // Restamp it with the leader's clock. A follower whose clock is ahead would otherwise release quarantined
+    // addresses early.
     command.at = clock::now();
     command.to_entry().ok().map(Bytes::from)
 }
 
-/// The name of a command's operation, for the log. Its fields can contain secrets.
+/// Returns the operation's name for logging. The fields are left out because they can contain secrets.
 fn operation_name(command: &[u8]) -> Option<String> {
     let command: Value = serde_json::from_slice(command).ok()?;
     let name = variant_name(command.get("operation")?)?;
@@ -92,16 +92,16 @@ pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, RequestError> {
     })
 }
 
-/// The snapshot of a state in JSON: the length of the JSON, and an LZ4 block.
+/// Encodes a snapshot as the length of the JSON followed by an LZ4 block.
 fn compress(json: &[u8]) -> Vec<u8> {
     lz4_flex::compress_prepend_size(json)
 }
 
-/// The JSON of a snapshot.
+/// The inverse of [`compress`].
 fn decompress(snapshot: &[u8]) -> Result<Vec<u8>, RestoreError> {
     let (len, block) = lz4_flex::block::uncompressed_size(snapshot).map_err(damaged)?;
 
-    // The length is checked before so much memory is allocated.
+    // A corrupt length prefix must not trigger a huge allocation.
     let max = block.len().saturating_mul(MAX_COMPRESSION_RATIO);
     if len > max {
         return Err(RestoreError::new(format!(
@@ -122,7 +122,7 @@ pub(crate) fn snapshot_to_json(snapshot: &[u8]) -> Result<Value, RestoreError> {
     serde_json::from_slice(&json).map_err(|error| RestoreError::new(error.to_string()))
 }
 
-/// LZ4 cannot compress more.
+/// The highest ratio that the LZ4 format can achieve.
 const MAX_COMPRESSION_RATIO: usize = 255;
 
 impl StateMachine for ReplicatedState {

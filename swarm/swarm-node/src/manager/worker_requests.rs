@@ -1,5 +1,6 @@
-//! Answers the requests in a worker's session. A worker may change only its own attachments and
-//! restart its own tasks, and learns only about networks and services that accept attachments, and about findings.
+//! Handles the requests that a worker sends over its session. A worker may only change its own attachments
+//! and restart its own tasks. What it can look up is limited too: attachable networks and services, and
+//! findings.
 
 use swarm_state::{
     AttachRequest, NetworkId, NodeId, Operation, ReplyValue, RequestError, RequestErrorKind,
@@ -18,7 +19,7 @@ pub(super) async fn answer(
     node: NodeId,
     request: Request,
 ) -> Result<Response, RequestError> {
-    // A leader that has just been elected, or has lost its quorum, may have an old state.
+    // The state may be stale if we have only just been elected or have lost the quorum.
     if needs_latest_state(&request) {
         manager.read_barrier().await?;
     }
@@ -64,8 +65,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Lookups decide what a call returns. The other requests go through the log, or are repeated by the
-/// worker, so that an old state only delays it.
+/// Lookups are returned straight to a caller, so they must be current. Other requests either go through the
+/// log or are repeated by the worker, so stale state only delays them.
 fn needs_latest_state(request: &Request) -> bool {
     matches!(
         request,
@@ -79,7 +80,7 @@ async fn update_attachments(
     detach: Vec<TaskId>,
     mut attach: Vec<AttachRequest>,
 ) -> Result<Response, RequestError> {
-    // The state would refuse these too, but only after they have been written to the log.
+    // `State::apply` would reject these too, but only after they had been written to the log.
     if detach.len().max(attach.len()) > AttachRequest::MAX_PER_OPERATION {
         let text = "too many attachments in one request";
         return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
@@ -93,7 +94,7 @@ async fn update_attachments(
         request.aliases_are_optional &= allows_reservations;
     }
 
-    // The names of attachments are protected from the swarm's first reservation on, even an empty one.
+    // Attachment names are only protected once the swarm has made a reservation, so make an empty one.
     if allows_reservations && !uses_reservations {
         let first = Operation::Reserve {
             node,
@@ -153,7 +154,8 @@ async fn report_attachments(
             .truncate(AttachmentReport::MAX_PORT_RANGES);
     }
 
-    // A node repeats a report until its assignment has it, and older managers could not apply one.
+    // Drop reports that change nothing, since a node repeats them until they show up in its assignment.
+    // Nothing is proposed while any manager is too old to apply it.
     let is_allowed = manager.read(|state| {
         reports.retain(|(id, report)| {
             let attachment = state.attachments().get(id);

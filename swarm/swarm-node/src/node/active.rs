@@ -34,8 +34,8 @@ pub(crate) struct ActiveNode {
 }
 
 impl ActiveNode {
-    /// Starts a node that has joined a swarm, and stores its membership when it is ready. After an
-    /// error nothing runs.
+    /// Starts a node that has just joined, and persists its membership once it is ready. On error, everything
+    /// is stopped again.
     pub(super) async fn start_new(
         launch: &Launch,
         credentials: Credentials,
@@ -101,8 +101,8 @@ impl ActiveNode {
         })
     }
 
-    /// Waits for the first assignment and for gossip, and until this node's manager has applied that
-    /// it is ready.
+    /// Waits until the first assignment has arrived, gossip is running, and the local manager, if any, lists
+    /// this node as ready.
     async fn ready(&self) -> Result<(), RequestError> {
         // Gossip starts after the first assignment.
         if timeout(READY_TIMEOUT, self.worker.wait_for_gossip())
@@ -123,7 +123,7 @@ impl ActiveNode {
         self.worker.credentials()
     }
 
-    /// The managers that the leader has named last, or else those from the time of joining.
+    /// Returns the managers in the latest assignment, falling back to those saved when the node joined.
     pub(crate) fn manager_addresses(&self) -> Vec<SocketAddr> {
         match self.assignment() {
             Some(assignment) => worker::manager_addresses(&assignment),
@@ -167,7 +167,7 @@ impl ActiveNode {
         }
     }
 
-    /// Stops the daemon's part. Tasks and the kernel's networking state stay for the next start.
+    /// Stops the worker and the manager, leaving tasks and kernel state in place for the next start.
     pub(super) async fn stop(&self) {
         self.has_stopped.send_replace(true);
         self.upkeep.stop().await;
@@ -213,10 +213,10 @@ async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<M
     );
 }
 
-/// Timeout for the first assignment and the start of gossip. On a busy host, changes of the data plane
-/// take 10 s.
+/// Timeout for receiving the first assignment and starting gossip. It is generous because data plane changes
+/// can take 10 s on a busy host.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for leaving the Raft group. Without a quorum the node leaves the swarm all the same.
+/// Timeout for leaving the Raft group. Without a quorum, the node leaves the swarm anyway.
 const LEAVE_RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NOT_READY: &str = "the managers sent no assignment or the gossip agent did not start in \

@@ -1,5 +1,5 @@
-//! Notices when the host gets a new address. The node then restarts with that one: a manager tells the
-//! other managers, and a worker tells the leader.
+//! Detects that the host's address has changed, so that the node can restart with the new one. A manager then
+//! announces it to the other managers, and a worker to the leader.
 
 use std::{io::ErrorKind, net::IpAddr, time::Duration};
 
@@ -9,12 +9,13 @@ use tokio::{io::unix::AsyncFd, net::UdpSocket, time::sleep};
 use super::{advertise, state_file::StateFile};
 use crate::clock;
 
-/// Pause before a check, in which a new address can follow the old one. The other nodes declare this one dead after 1.5 to 3 s.
+/// Delay before each check, which gives a new address time to appear after the old one is removed. It must
+/// stay well below the 1.5 to 3 s after which peers declare this node dead.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns when the host has a new address in place of a stored one.
 pub(super) async fn wait_for_new_address(stored: &StateFile) {
-    // The host never has the advertised addresses if it is behind NAT.
+    // Check the local addresses, since a host behind NAT never has the advertised ones.
     let control = stored.addresses.control.local;
     let data_path = stored.addresses.data_path.local;
 
@@ -33,7 +34,7 @@ pub(super) async fn wait_for_new_address(stored: &StateFile) {
             continue;
         }
 
-        // Reading very many interfaces takes long. The pause limits it to 10 % of the time.
+        // Listing interfaces is slow on a host that has many, so back off to spend at most 10% of the time on it.
         let start = clock::instant();
         if let Ok(Some(_)) = advertise::replace_lost(stored).await {
             return;
@@ -42,7 +43,7 @@ pub(super) async fn wait_for_new_address(stored: &StateFile) {
     }
 }
 
-/// Returns at once if the kernel has refused the subscription.
+/// Waits for a netlink address notification. Without a subscription it returns immediately, so the caller polls.
 async fn wait_for_change(changes: Option<&AsyncFd<Notifications>>) {
     if let Some(changes) = changes
         && let Ok(mut ready) = changes.readable().await

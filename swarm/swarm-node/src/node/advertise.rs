@@ -1,5 +1,4 @@
-//! Selects the [addresses](crate::addresses) of a node. Where Docker has the same error, the text is
-//! Docker's.
+//! Selects a node's [addresses](crate::addresses). Errors that Docker also has use Docker's wording.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -63,7 +62,7 @@ pub(super) const DATA_PATH: OptionName = OptionName {
 };
 
 impl OptionName {
-    /// An error that continues `advice` with "with" and the name of the option.
+    /// Builds the error "`advice` with OPTION", naming the option as each API spells it.
     pub(super) fn is_needed(self, advice: &str) -> RequestError {
         invalid_argument(format!("{advice} with {}", self.flag))
             .in_plain_words(format!("{advice} with {}", self.method))
@@ -81,7 +80,7 @@ pub(super) async fn resolve(
 ) -> Result<StateFile, RequestError> {
     let owned = [options.listen, options.advertise, options.data_path].map(str::to_owned);
 
-    // Netlink blocks, and for long while another program holds the kernel's routing lock.
+    // Netlink calls block, sometimes for a long time if another process holds the RTNL lock.
     blocking(move || {
         let [listen, advertise, data_path] = &owned;
         let options = AddressOptions {
@@ -121,8 +120,8 @@ fn resolve_now(
     })
 }
 
-/// Compares the advertised address with the one with which the node arrives at a manager. Without
-/// `--advertise-addr` the node advertises that one.
+/// Checks the advertised address against `seen`, the source address that the manager observed. Without
+/// `--advertise-addr`, the node simply adopts `seen`.
 pub(super) fn confirm(
     addresses: &mut NodeAddresses,
     options: AddressOptions<'_>,
@@ -139,6 +138,8 @@ pub(super) fn confirm(
 
     addresses.control.advertised = seen;
     addresses.control.is_confirmed = true;
+
+    // A data path that shares the control address is confirmed along with it.
     if options.data_path.is_empty() || (addresses.data_path == former && former.advertised == seen)
     {
         addresses.data_path = addresses.control;
@@ -146,7 +147,7 @@ pub(super) fn confirm(
     Ok(())
 }
 
-/// Fails at once if the gossip cannot start. It would try again for as long as the node runs.
+/// Fails early if the gossip port cannot be bound. The worker would otherwise retry forever.
 pub(super) async fn check_gossip_port(
     addresses: &NodeAddresses,
     port: u16,
@@ -159,7 +160,7 @@ pub(super) async fn check_gossip_port(
     }
 }
 
-/// The error of a port of the swarm that cannot be opened.
+/// Explains a failure to bind one of the swarm's ports.
 pub(super) fn listen_error(what: &str, error: &std::io::Error) -> RequestError {
     let problem = format!("listen on {what}: {error}");
     if error.kind() != std::io::ErrorKind::AddrInUse {
@@ -174,13 +175,13 @@ pub(super) fn listen_error(what: &str, error: &std::io::Error) -> RequestError {
     internal(text).in_plain_words(problem)
 }
 
-/// Whether `--listen-addr` has the value that the Docker CLI sends by itself.
+/// Whether `--listen-addr` is empty or the Docker CLI's default.
 pub(super) fn is_default_listen_addr(text: &str) -> bool {
     matches!(text, "" | "0.0.0.0:2377")
 }
 
-/// Replaces local addresses that the host has lost by the new ones of the same interfaces. `None`
-/// if no address has changed, or if an interface has no new address, or several.
+/// Replaces each lost local address with the new address of the same interface, provided that there is
+/// exactly one. Returns `None` if nothing was replaced.
 pub(super) async fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, RequestError> {
     let interfaces = read_interfaces().await?;
     let mut replaced = replace(stored, &interfaces, |lost, interface| {
@@ -188,7 +189,7 @@ pub(super) async fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>
             return Ok(lost);
         };
 
-        // The public address belongs to the machine, not to its private address.
+        // Behind NAT, assume that the machine keeps its public address when the private one changes.
         if lost.is_behind_nat() {
             return Ok(MappedAddr { local, ..lost });
         }
@@ -204,8 +205,8 @@ pub(super) async fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>
     Ok(is_changed.then_some(replaced))
 }
 
-/// Replaces the addresses of another host: by those of the interfaces with the same names, or by
-/// this host's only address.
+/// Adapts addresses that were stored on a different host, using the interfaces with the same names or,
+/// failing that, this host's only address.
 pub(super) async fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError> {
     let interfaces = read_interfaces().await?;
     let replaced = replace(
@@ -292,8 +293,8 @@ impl Host<'_> {
         }
     }
 
-    /// An advertised address with its local one. If the host does not have it, that is `listen`, or
-    /// else the source of the route to `peer` or to the address itself.
+    /// Pairs an advertised address with a local one. If the address is not on this host, the local side is
+    /// `listen`, or else the source of the route to `peer` or to the advertised address.
     fn mapped_addr(
         &self,
         option: AddressOption<'_>,
@@ -328,9 +329,9 @@ impl Host<'_> {
         })
     }
 
-    /// The address of this host that is most probably behind the public one.
+    /// Guesses which local address is behind the NAT address `public`.
     fn behind_nat(&self, public: IpAddr, peer: Option<IpAddr>) -> Result<IpAddr, RequestError> {
-        // Neighbours reach each other without NAT, so this is the address of another machine.
+        // There is no NAT within a subnet, so an on-link address must belong to another machine.
         for interface in &self.interfaces {
             if let Some(own) = interface.addresses.iter().find(|it| it.contains(&public)) {
                 return Err(invalid_argument(format!(
@@ -348,7 +349,7 @@ impl Host<'_> {
             .ok_or_else(|| invalid_argument(UNKNOWN_ADDRESS))
     }
 
-    /// An address of this host, or the only address of an interface.
+    /// Resolves a local IP address, or the name of an interface that has only one.
     fn own_address(&self, text: &str) -> Result<IpAddr, RequestError> {
         if let Ok(ip) = text.parse::<IpAddr>() {
             return match interface_with(ip, &self.interfaces) {
@@ -362,7 +363,7 @@ impl Host<'_> {
         let interface = interface_named(text, &self.interfaces)
             .ok_or_else(|| invalid_argument(NOT_AN_ADDRESS))?;
 
-        // The IP version of the swarm is preferred, and in a new one IPv4.
+        // Prefer the swarm's IP version, or IPv4 for a new swarm.
         let prefers_ipv4 = self.manager.is_none_or(|manager| manager.is_ipv4());
         let (preferred, others): (Vec<IpAddr>, Vec<IpAddr>) =
             usable_addresses(interface).partition(|ip| ip.is_ipv4() == prefers_ipv4);
@@ -410,8 +411,8 @@ impl<'a> AddressOption<'a> {
     }
 }
 
-/// The address of a listener that gets the connections to `local`. The Docker CLI sends 0.0.0.0 by
-/// default, which stands for all addresses of any IP version.
+/// Returns a bind address that accepts connections to `local`. The Docker CLI sends 0.0.0.0 by default, so we
+/// treat that as the wildcard for IPv6 too.
 fn listen_for(listen: SocketAddr, local: IpAddr) -> SocketAddr {
     if !listen.ip().is_unspecified() {
         return SocketAddr::new(local, listen.port());
@@ -430,8 +431,7 @@ async fn read_interfaces() -> Result<Vec<Interface>, RequestError> {
     .await
 }
 
-/// Calls `replacement` with each stored address whose local one the host does not have, and with
-/// the name of its former interface.
+/// Calls `replacement` for each stored address that the host has lost, passing the name of the interface it was on.
 fn replace(
     stored: &StateFile,
     interfaces: &[Interface],
@@ -445,7 +445,7 @@ fn replace(
         addresses.data_path = replacement(addresses.data_path, &stored.data_path_interface)?;
     }
 
-    // A manager that has listened at one address only moves with it.
+    // A listener that was bound to a specific address has to follow it.
     addresses.listen = listen_for(addresses.listen, addresses.control.local);
 
     Ok(StateFile {
@@ -462,7 +462,7 @@ fn interface_with(addr: IpAddr, interfaces: &[Interface]) -> Option<String> {
         .map(|interface| interface.name.to_string())
 }
 
-/// The only address of an interface in one IP version that other hosts can reach.
+/// Returns the interface's usable address of the given IP version, if it has exactly one.
 fn only_address_of(name: &str, ipv4: bool, interfaces: &[Interface]) -> Option<IpAddr> {
     let addresses: Vec<IpAddr> = usable_addresses(interface_named(name, interfaces)?)
         .filter(|ip| ip.is_ipv4() == ipv4)
@@ -503,8 +503,8 @@ pub(super) fn split_port(text: &str) -> (&str, Option<u16>) {
     (text.trim_matches(['[', ']']), None)
 }
 
-/// The host's only address that other hosts can reach, except for those of tunnels and of container
-/// engines. IPv6 addresses count only on a host without IPv4.
+/// Returns the host's externally reachable address, or an error unless there is exactly one. Tunnels and
+/// container bridges are ignored, and so is IPv6 if the host has IPv4.
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
     let devices = external_interfaces(interfaces);
     let mut candidates: Vec<(&str, IpAddr)> = Vec::new();
@@ -536,7 +536,7 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
     }
 }
 
-/// Whether it is a bridge with a name that Docker or Podman gives to its own ones.
+/// Recognizes Docker's and Podman's bridges by their names.
 fn is_container_bridge(interface: &Interface) -> bool {
     let name = interface.name.as_str();
     let has_network_id = name

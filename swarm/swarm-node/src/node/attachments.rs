@@ -14,11 +14,11 @@ use crate::{
     },
 };
 
-/// A workload in a network. It dereferences to its [`AttachmentStatus`] at the time when this
-/// handle was returned.
+/// A handle to a workload in a network. It dereferences to a snapshot of the [`AttachmentStatus`], taken when
+/// the handle was returned.
 ///
-/// Dropping the handle does not detach the workload. The handle stands for its owner and network,
-/// so it stays valid if the attachment is replaced.
+/// Dropping the handle does not detach the workload. It refers to the attachment by owner and network, so it
+/// stays valid if the attachment is replaced.
 #[derive(Clone, Debug)]
 pub struct Attachment {
     node: RawNode,
@@ -26,22 +26,20 @@ pub struct Attachment {
 }
 
 impl RawNode {
-    /// Connects a network namespace or a virtual machine with a network, on a worker or a manager.
-    /// When this returns, the workload has its interface, DNS, the VIPs of the network and its host
-    /// ports, and its program can start.
+    /// Connects a network namespace or a virtual machine to a network, on a worker or a manager. When this
+    /// returns, the interface, DNS, VIPs and host ports are set up and the workload can start.
     ///
-    /// A repeated call returns the same attachment, also without a leader. If the owner is already
-    /// in this network with another device or other options, that attachment is replaced, and its
-    /// addresses stay unless others are requested. Attachments survive a restart of the node. The
-    /// call runs to its end even if its future is dropped, and later calls for the same owner wait
-    /// for it.
+    /// Repeating the call returns the same attachment, even without a leader. If the device or the options
+    /// differ, the owner's attachment in this network is replaced, keeping its addresses unless new ones are
+    /// requested. Attachments survive a restart of the node. The call runs to completion even if its future
+    /// is dropped, and later calls for the same owner wait for it.
     ///
-    /// Without a leader, the workload starts on addresses that the node has reserved: its previous
-    /// ones, or spare ones, with which it has no names and no service until a leader is back.
+    /// Without a leader, the workload starts on addresses that the node holds in reserve: either its previous
+    /// ones or spares. On a spare address, it has no DNS names and no service until a leader is available.
     ///
     /// # Errors
-    /// The message names the cause, and nothing has changed. Only if the kernel refuses a
-    /// replacement, or another program has its host port, the former attachment is gone too.
+    /// A failed call changes nothing, with one exception: if a replacement fails because the kernel rejects
+    /// it or another process holds its host port, the previous attachment is lost as well.
     ///
     /// | kind | cause |
     /// |---|---|
@@ -66,12 +64,11 @@ impl RawNode {
         Ok(self.handle_of(status))
     }
 
-    /// Removes the attachment of an owner from the network with this name or id; it is no error if
-    /// there is none. Its connections break: [`drain`](Attachment::drain) a member of a service
-    /// first.
+    /// Removes an owner's attachment, if there is one, from the network with this name or id. This breaks its
+    /// connections, so [`drain`](Attachment::drain) a service member first.
     ///
-    /// It needs no leader: the managers learn it later. On a locked node, the interface stays until
-    /// the node is unlocked.
+    /// No leader is needed, as the managers are told later. On a locked node, the interface stays until the
+    /// node is unlocked.
     ///
     /// # Errors
     /// The node has been shut down.
@@ -89,7 +86,7 @@ impl RawNode {
     /// See [`Node::expose`](crate::Node::expose).
     ///
     /// # Errors
-    /// They are listed there.
+    /// The same as for `Node::expose`.
     pub async fn expose(&self, network: &str) -> Result<Attachment, RequestError> {
         let network = network.to_owned();
         let expose = move |table| exposed::expose(table, network.clone());
@@ -100,7 +97,7 @@ impl RawNode {
     /// See [`Node::unexpose`](crate::Node::unexpose).
     ///
     /// # Errors
-    /// They are listed there.
+    /// The same as for `Node::unexpose`.
     pub async fn unexpose(&self, network: &str) -> Result<(), RequestError> {
         self.detach(AttachRequest::HOST_OWNER, network).await
     }
@@ -144,8 +141,8 @@ impl RawNode {
         }
     }
 
-    /// The attachments of this node, including those of earlier runs; empty unless it is active in a
-    /// swarm.
+    /// Returns this node's attachments, including any made before a restart. The list is empty unless the
+    /// node is active.
     #[must_use]
     pub fn attachments(&self) -> Vec<Attachment> {
         let Some(node) = self.active() else {
@@ -184,8 +181,8 @@ impl RawNode {
         .await
     }
 
-    /// Runs an idempotent operation as a part of the worker, so that it ends with the worker. A
-    /// change of the node's role or address replaces the worker; then the operation runs again.
+    /// Runs an idempotent operation that is cancelled when the worker stops. If a role or address change
+    /// replaces the worker, the operation is retried on the new one.
     pub(super) async fn on_worker<T, F>(
         &self,
         operation: impl Fn(&Worker) -> F,
@@ -197,13 +194,15 @@ impl RawNode {
         loop {
             let worker = self.worker()?;
 
-            // An operation that runs while the worker stops can fail because of that.
+            // Discard the result if the worker has stopped, since that may be why the operation failed.
             if let Some(result) = worker.run(operation(&worker)).await
                 && !worker.has_stopped()
             {
                 return Ok(result);
             }
 
+            // An empty transition waits for the one in progress. If the worker is still the same afterwards,
+            // it wasn't being replaced and must have failed.
             self.transition(async |_| Ok(())).await?;
             if Arc::ptr_eq(&worker, &self.worker()?) {
                 let text = "the node's worker has failed; its log has the reason";
@@ -218,17 +217,17 @@ impl RawNode {
 }
 
 impl Attachment {
-    /// Its settings.
+    /// Returns the attachment's addresses and other settings.
     #[must_use]
     pub const fn status(&self) -> &AttachmentStatus {
         &self.status
     }
 
-    /// Sets whether it is found by name and gets new connections of its service, as often as your
-    /// health check changes. Its addresses and established TCP connections work in both states.
+    /// Sets whether the workload appears in DNS and receives new connections to its service. Direct traffic
+    /// to its addresses and established TCP connections are not affected.
     ///
-    /// Other nodes follow within milliseconds, without a leader. Published ports first wait until a
-    /// namespace listens on their TCP target ports, at most for 10 s.
+    /// The change reaches other nodes within milliseconds and needs no leader. For published TCP ports, the
+    /// node first waits up to 10 s for the namespace to listen on the target ports.
     ///
     /// # Errors
     /// `NotFound` if it was detached; `Internal` if the data directory cannot be written.
@@ -238,8 +237,8 @@ impl Attachment {
         self.node.change_attachments(&self.owner, change).await
     }
 
-    /// Makes it not ready, and waits until no host sends it new connections. That takes about 0.3 s,
-    /// and needs no leader. The workload should then finish its requests and stop.
+    /// Marks the workload as not ready and waits until no host sends it new connections, which takes about
+    /// 0.3 s and needs no leader. The workload should then finish its requests and stop.
     ///
     /// A host whose daemon is not running still forwards packets, so this waits until that daemon is
     /// back, or until the host falls silent or is marked as down. An attachment that has been
@@ -269,10 +268,10 @@ impl Attachment {
         self.node.on_worker(wait).await?
     }
 
-    /// Checks that it still exists, and that the kernel has its whole network.
+    /// Checks that the attachment still exists and that its network is fully configured in the kernel.
     ///
     /// # Errors
-    /// What is wrong. With `Unavailable`, the node cannot tell at present.
+    /// An error that describes the problem, or `Unavailable` if the node cannot tell yet.
     pub async fn check(&self) -> Result<(), RequestError> {
         let check = |worker: &Worker| attachments::check(worker.attachments(), self.status.clone());
         self.node.on_worker(check).await?
@@ -295,7 +294,7 @@ impl Deref for Attachment {
     }
 }
 
-/// Leaves `drain` the time to save that the attachment is not ready.
+/// The minimum time that `drain` allows for persisting the not-ready state.
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Stands for no timeout, because `Duration::MAX` cannot be added to an instant.
+/// Effectively no timeout. Adding `Duration::MAX` to an `Instant` would overflow.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);

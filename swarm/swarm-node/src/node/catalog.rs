@@ -38,7 +38,7 @@ impl RawNode {
         Ok(catalog)
     }
 
-    /// The attachable network with this name or id; also on a worker.
+    /// Looks up an attachable network by name or id. Works on workers too.
     ///
     /// # Errors
     /// The network is not attachable, or no leader has answered within 10 s.
@@ -49,11 +49,11 @@ impl RawNode {
         }
     }
 
-    /// Like [`find_network`](Self::find_network), for a workload that is about to start: while no leader
-    /// answers, it also finds the networks that this node already takes part in.
+    /// Like [`find_network`](Self::find_network), but falls back to the networks this node is already in if
+    /// the leader is unreachable, so that workloads can start without one.
     ///
     /// # Errors
-    /// The same as there.
+    /// The same as for `find_network`.
     pub async fn find_network_to_attach(
         &self,
         name: &str,
@@ -78,7 +78,7 @@ impl RawNode {
         }
     }
 
-    /// The service with this name or id, if it accepts attachments; also on a worker.
+    /// Looks up a service that accepts attachments, by name or id. Works on workers too.
     ///
     /// # Errors
     /// The service does not accept attachments, or no leader has answered within 10 s.
@@ -92,7 +92,7 @@ impl RawNode {
     /// See [`Node::ensure_network`](crate::Node::ensure_network).
     ///
     /// # Errors
-    /// The same as there.
+    /// The same as for `Node::ensure_network`.
     pub async fn ensure_network(&self, options: NetworkOptions) -> Result<Network, RequestError> {
         self.change_in_turn(async move |node| node.find_or_create_network(&options).await)
             .await
@@ -101,7 +101,7 @@ impl RawNode {
     /// See [`Node::ensure_service`](crate::Node::ensure_service).
     ///
     /// # Errors
-    /// The same as there.
+    /// The same as for `Node::ensure_service`.
     pub async fn ensure_service(&self, options: ServiceOptions) -> Result<Service, RequestError> {
         self.change_in_turn(async move |node| node.find_or_change_service(&options).await)
             .await
@@ -149,7 +149,7 @@ impl RawNode {
                 .change(&what, Operation::CreateNetwork { id, spec })
                 .await;
 
-            // Another manager may have been faster.
+            // Look again before reporting an error, because another manager may have just created the network.
             found = self.find_network(name).await?;
             if found.is_none() {
                 created?;
@@ -192,7 +192,7 @@ impl RawNode {
             }
         };
 
-        // Another manager may have been faster.
+        // Look again before reporting an error, because another manager may have just made the same change.
         match self.find_service(name).await? {
             Some(it) if it.networks.contains(&network.name) && options.are_met_by(&it) => Ok(it),
             Some(_) | None => Err(changed.err().unwrap_or_else(|| changed_meanwhile(name))),
@@ -219,7 +219,7 @@ impl RawNode {
         self.change(&what, update).await
     }
 
-    /// `reason` says why the change is needed.
+    /// Proposes `operation`. On a worker it fails with `reason`, which says why a change was needed.
     async fn change(&self, reason: &str, operation: Operation) -> Result<(), RequestError> {
         self.require_manager(reason).await?;
         self.propose(operation).await.map(drop)
@@ -246,7 +246,7 @@ impl RawNode {
         }
     }
 
-    /// Sends a request that changes nothing, again in each new session until it is answered.
+    /// Sends a read-only request, retrying in each new session until it is answered or `limit` expires.
     async fn ask_leader(
         &self,
         request: Request,

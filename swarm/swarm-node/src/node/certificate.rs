@@ -2,11 +2,11 @@
 //!
 //! | reason | action |
 //! |---|---|
-//! | 50 % to 80 % of its validity are over | the node requests another certificate |
-//! | it has expired, because the node was off | the same; a manager issues it itself |
-//! | it is not valid yet, because the clock was ahead | the same |
-//! | the swarm's certificate authority has a successor | the node requests a certificate of the successor |
-//! | the successor has replaced the authority | the node trusts the new root certificate |
+//! | 50% to 80% of its lifetime has passed | request a new certificate |
+//! | it expired while the node was off | the same, except that a manager signs its own |
+//! | it is not valid yet, because the clock was ahead | as for an expired one |
+//! | a root rotation has started | request a certificate from the new CA |
+//! | a root rotation has finished | trust the new root certificate |
 
 use std::{
     error::Error,
@@ -27,25 +27,23 @@ use crate::{
     worker::{RenewError, Worker},
 };
 
-/// Shortest time between two renewals by age. If the clocks of the nodes differ, a new certificate
-/// can be old at once.
+/// Minimum interval between age-based renewals. With clock skew, a new certificate can look due immediately.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause after a failure, or if the issuer does not know yet that it has a successor.
+/// Delay before retrying after a failure, or after reaching a manager that hasn't seen the rotation yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A suspended computer renews its certificate at most this long after it has resumed.
+/// Bounds how late a renewal can be after the machine resumes from suspend.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// When the issuer changes, the nodes request their certificates within this time, multiplied by
-/// their number.
+/// During a root rotation, requests are spread over this duration times the number of nodes.
 const TIME_PER_NODE: Duration = Duration::from_millis(2);
 
 /// What has to change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Step {
-    /// The certificate is old.
+    /// The certificate is due for renewal.
     Renew,
-    /// Another authority issues the certificates.
+    /// A new CA has started issuing certificates.
     ChangeIssuer,
-    /// Another authority is trusted.
+    /// The new CA has become the trust root.
     ChangeRoot,
 }
 
@@ -76,7 +74,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
             Ok(credentials) => {
                 tracing::info!(reason = ?step, "this node has new certificates");
 
-                // The manager may not have known of the new issuer yet. Do not ask again at once.
+                // The manager may not have known about the new issuer yet, so back off before asking again.
                 let is_unchanged =
                     next_step(&credentials.identity, assignment.as_deref()) == Some(step);
                 if is_unchanged {
@@ -99,7 +97,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
     }
 }
 
-/// Waits until an assignment requires other certificates; `None` if the worker has stopped.
+/// Waits for an assignment with a different issuer or root. Returns `None` if the worker has stopped.
 async fn wait_for_step(
     assignments: &mut watch::Receiver<Option<Arc<Assignment>>>,
     identity: &NodeIdentity,
@@ -111,9 +109,8 @@ async fn wait_for_step(
     next_step(identity, assignment.as_deref())
 }
 
-/// The shortest time until the next renewal by age. A certificate that is not valid is replaced at
-/// once, but if that has succeeded, not again: the clock of this node may be so late that no new
-/// certificate is valid yet.
+/// Returns the minimum delay before the next age-based renewal. An invalid certificate is replaced without
+/// delay, but only once: if our clock is far behind, every new one will look invalid too.
 fn pause_after(step: Step, was_valid: bool, has_succeeded: bool) -> Duration {
     let is_renewed = step == Step::Renew && has_succeeded;
     if was_valid || is_renewed {
@@ -123,8 +120,7 @@ fn pause_after(step: Step, was_valid: bool, has_succeeded: bool) -> Duration {
     }
 }
 
-/// Takes a step. Uses the new credentials for later connections, also after a restart, and returns
-/// them.
+/// Carries out `step`, then persists the new credentials and uses them for future connections.
 async fn take(
     step: Step,
     config: &NodeConfig,
@@ -153,8 +149,7 @@ async fn take(
     };
     let credentials = worker.credentials().with_identity(changed)?;
 
-    // Save it before it is used: the managers may refuse the former certificate as soon as they see
-    // the new one.
+    // Persist before use, because the managers may reject the old certificate once they have seen the new one.
     save(config, manager, &credentials.identity).await?;
 
     if let Some(manager) = manager {
@@ -191,7 +186,7 @@ fn is_valid(identity: &NodeIdentity) -> bool {
     identity.subject().is_valid_at(clock::system_now())
 }
 
-/// What the managers want to change about the certificates; `None`: nothing.
+/// Returns the change that the assignment calls for, if any.
 fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option<Step> {
     let assignment = assignment?;
     let wanted = tls_info(&assignment.trust_root, &assignment.certificate_issuer);
@@ -206,8 +201,7 @@ fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option
     }
 }
 
-/// Reads the system's clock repeatedly, because timers stop while the computer is suspended, and
-/// the clock may be corrected.
+/// Polls the wall clock rather than sleeping once, because timers stop during suspend and the clock may be stepped.
 async fn sleep_until_renewal(certificate: &PeerIdentity) {
     let renewal_time = certificate.renewal_time(u32::from_be_bytes(clock::random()));
     while let Some(left) = time_until_renewal(certificate, renewal_time, clock::system_now()) {

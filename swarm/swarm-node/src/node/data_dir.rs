@@ -1,4 +1,4 @@
-//! The lock that gives a data directory to one node.
+//! Locks a data directory for exclusive use by one node.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::lock;
 
-/// Why a node does not start.
+/// Why a node could not be started.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -24,7 +24,7 @@ pub enum StartError {
     DataDir {
         /// The directory.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The data directory belongs to a version that is too old or too new. It is unchanged.
@@ -35,7 +35,7 @@ pub enum StartError {
         /// The two versions.
         source: swarm_state::VersionError,
     },
-    /// Another node, of this or another process, uses the data directory.
+    /// The data directory is in use by another node, in this process or another one.
     #[error("another node uses the data directory {}", .path.display())]
     DataDirInUse {
         /// The directory.
@@ -62,8 +62,8 @@ pub(super) struct DataDirLock {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct DirId(u64, u64);
 
-/// The nodes of this process. A dropped node stops in the background, and the program has no handle left
-/// to wait for that, so the next node finds it here.
+/// The lock holders in this process. A dropped node stops in the background with no handle left to await, so
+/// the next node looks it up here and waits for it.
 static HOLDERS: Mutex<BTreeMap<DirId, watch::Receiver<Stage>>> = Mutex::new(BTreeMap::new());
 
 impl Stage {
@@ -74,7 +74,7 @@ impl Stage {
 }
 
 impl DataDirLock {
-    /// Creates and locks the directory for the node whose stage this is.
+    /// Creates and locks the directory. `stage` lets a later node see when this one is stopping.
     pub(super) async fn acquire(
         dir: &Path,
         stage: watch::Receiver<Stage>,
@@ -129,5 +129,5 @@ fn open_private_dir(dir: &Path) -> io::Result<(File, DirId)> {
     Ok((file, DirId(metadata.dev(), metadata.ino())))
 }
 
-/// A node never finishes stopping if nobody drives its current-thread runtime any longer.
+/// Bounds the wait for the previous holder, which never finishes if its current-thread runtime is no longer driven.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The diagnosis of a node and of its whole swarm.
+//! Diagnostics for this node and for the whole swarm.
 
 use std::time::Duration;
 
@@ -23,9 +23,8 @@ use crate::{
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl RawNode {
-    /// The problems of the whole swarm that this manager finds in the cluster state, and the names
-    /// of the other nodes that have findings. It asks no other node. Empty on a worker, and without
-    /// a leader.
+    /// Returns the swarm-wide problems visible in the cluster state, including which other nodes have
+    /// findings. No other node is contacted. The list is empty on a worker or when there is no leader.
     #[must_use]
     pub fn swarm_findings(&self) -> Vec<Finding> {
         let Some(node) = self.active() else {
@@ -47,7 +46,7 @@ impl RawNode {
             .ok()?
     }
 
-    /// What this node observes. It asks no other node.
+    /// Returns this node's own observations, without contacting other nodes.
     #[must_use]
     pub fn report(&self) -> NodeReport {
         let of_worker = self.active().map(|node| node.worker.diagnostics().report());
@@ -69,7 +68,7 @@ impl RawNode {
     /// Asks all nodes of the swarm what they observe. Works on every node, and takes at most 8 s.
     ///
     /// # Errors
-    /// This node is not in a swarm, or reaches no leader. [`report`](Self::report) then says why.
+    /// This node is not in a swarm or cannot reach the leader. [`report`](Self::report) has the details.
     pub async fn diagnose(&self) -> Result<Diagnosis, RequestError> {
         let node = self.active().ok_or_else(not_in_swarm)?;
 

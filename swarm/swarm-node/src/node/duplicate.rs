@@ -1,14 +1,13 @@
-//! A host with a copy of a node's data directory, such as a cloned virtual machine, stays out of
-//! the swarm.
+//! Keeps clones out of the swarm: hosts with a copy of a node's data directory, such as a cloned VM.
 //!
-//! It finds itself at another address, like a node that has moved. So it asks at the former one
-//! whether the original still runs: before it starts, and again later, because the original may
-//! have been off. The leader decides the remaining cases, see
-//! [`Leader::admit`](swarm_state::leader::Leader::admit). The verdict is stored, so that the copy
-//! does not take over while the original restarts.
+//! A clone starts up at a new address, just like a node that has moved. To tell the two apart, the node
+//! probes its old address for the original, both before starting and periodically afterwards in case the
+//! original was off. [`Leader::admit`](swarm_state::leader::Leader::admit) handles the remaining cases. The
+//! result is persisted so that the clone cannot take over while the original restarts.
 //!
-//! If the original's daemon is paused or has ended, its kernel answers. That is no verdict, because
-//! it is not authenticated, and the operator may have moved the directory: the copy only waits.
+//! If the original's daemon is paused or has exited, only its kernel responds. That is not proof, because the
+//! response is unauthenticated and the operator may have moved the directory on purpose, so the node just
+//! waits.
 
 use std::{
     future::pending,
@@ -44,18 +43,18 @@ use crate::{
     worker,
 };
 
-/// Time for the original to answer. The first start of a node that has moved takes this longer.
+/// How long to wait for the original. This delays the first start of a node that has really moved.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time without an answer after which a kernel that has answered counts as gone. Its answers are
-/// limited to one per second, and can be lost.
+/// How long a kernel that has responded before must stay silent to be considered gone. Its responses are
+/// rate-limited to one per second and can be lost.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which a datagram is sent again.
+/// Retransmission interval for the gossip ping.
 const RESEND_INTERVAL: Duration = Duration::from_millis(150);
-/// Pause between two questions to the former address, and between two reports of a copy.
+/// Interval between probes of the old address, and between a clone's reports.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 impl RawNode {
-    /// Fails if this host is a copy. Called before anything of the node runs.
+    /// Fails if this host is a clone. Must be called before any part of the node starts.
     pub(super) async fn refuse_duplicate(
         &self,
         state: &StateFile,
@@ -65,7 +64,7 @@ impl RawNode {
         let node = credentials.identity.subject().node_id;
         let mut original = load_verdict(&config.data_dir).await?;
 
-        // A daemon that has seen its address change need not ask, and must not lose time.
+        // A daemon that watched its own address change cannot be a clone, so don't delay its restart.
         if original.is_none()
             && !state.has_moved_running
             && let Some(former) = state.moved_from
@@ -166,8 +165,8 @@ fn describe_waiting(original: IpAddr) -> String {
     )
 }
 
-/// Whether the kernel at the node's address in `saved` still has the node's networks, and so may
-/// run its tasks. Another host that has got this address does not answer.
+/// Whether the kernel at the address in `saved` still has this node's data plane, and so may be running its
+/// tasks. An unrelated host that has taken over the address does not respond.
 async fn has_network_at_former_host(
     state: &StateFile,
     saved: &Assignment,
@@ -193,7 +192,8 @@ async fn is_local(addr: IpAddr) -> bool {
     UdpSocket::bind((addr, 0)).await.is_ok()
 }
 
-/// Returns the node's former address as soon as the node runs there, too. `None` if it has never moved.
+/// Probes the node's old address and returns it once the original shows up there. Returns `None` if the node
+/// has never moved.
 async fn watch_former_address(config: &NodeConfig, node: &ActiveNode) -> Option<IpAddr> {
     let former = node.state.moved_from?;
 
@@ -207,19 +207,20 @@ async fn watch_former_address(config: &NodeConfig, node: &ActiveNode) -> Option<
     }
 }
 
-/// Whether a node with the identity of this one answers at `addr`.
+/// Whether a node with our identity responds at `addr`.
 async fn runs_at(
     addr: IpAddr,
     config: &NodeConfig,
     credentials: &Credentials,
     assignment: &Assignment,
 ) -> bool {
-    // A host can have its former address again, and the manager listens at all addresses.
+    // If this host has regained its old address, we would reach our own manager and mistake it for the original.
     if is_local(addr).await {
         return false;
     }
 
-    // An old copy has outdated gossip keys, but a manager also shows its certificate.
+    // An old copy's gossip keys may have been rotated out, but a manager can still be recognized by its
+    // certificate.
     let is_manager = assignment
         .managers
         .iter()
@@ -238,7 +239,7 @@ async fn runs_at(
     }
 }
 
-/// Returns `Ok` when a member of the gossip with this node's name replies at `member`.
+/// Pings `member` until a gossip member with this node's name replies.
 async fn ping_own_name(
     source: IpAddr,
     member: SocketAddr,
@@ -262,8 +263,8 @@ async fn ping_own_name(
     }
 }
 
-/// A verdict that cannot be read is an error, because a clone that started would take the place of the
-/// original.
+/// Loads the original's address if this host is a known clone. An unreadable file is an error, because
+/// starting anyway could displace the original.
 async fn load_verdict(data_dir: &Path) -> Result<Option<IpAddr>, RequestError> {
     let file = verdict_file(data_dir);
     let Some(bytes) = files::with(&file, files::sync::read)

@@ -1,13 +1,13 @@
 //! Errors that depend on the state of the node.
 //!
-//! Each has Docker's text for our daemon, and a plain one for the stable API. Only [`unavailable`]
-//! tells the caller to try again, so it is reserved for states that pass without anyone's help.
+//! Each has Docker's wording for the daemon and a Docker-free version for the stable API. Only
+//! [`unavailable`] tells the caller to retry, so it is reserved for transient states.
 
 use std::fmt;
 
 use swarm_state::{RequestError, RequestErrorKind};
 
-/// For a call that needs a manager, on a node that is in no swarm.
+/// For a call that needs a manager, on a node that is not in a swarm.
 pub(super) fn no_swarm() -> RequestError {
     let text = "This node is not a swarm manager. Use \"docker swarm init\" or \
         \"docker swarm join\" to connect this node to swarm and try again.";

@@ -1,7 +1,7 @@
 //! Events for an embedding program.
 //!
-//! Events are the differences between two snapshots of the node. So a slow subscriber loses no change
-//! that lasts, and the node needs no queue for it.
+//! Events are computed by diffing snapshots of the node, so a slow subscriber never misses a lasting change
+//! and the node doesn't have to queue anything for it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -41,22 +41,22 @@ pub enum Event {
     PeerChanged(Peer),
     /// The managers have declared a node down, or removed it.
     PeerDown(Peer),
-    /// A network exists.
+    /// A network has been created, or already existed when you subscribed.
     NetworkAdded(Network),
     /// A network has grown by a subnet.
     NetworkChanged(Network),
     /// A network has been removed.
     NetworkRemoved(Network),
-    /// A service exists.
+    /// A service has been created, or already existed when you subscribed.
     ServiceAdded(Service),
-    /// A service has other ports or members.
+    /// A service's ports, members or other settings have changed.
     ServiceChanged(Service),
     /// A service has been removed.
     ServiceRemoved(Service),
-    /// A workload on any node receives the connections of its service. A node sees this for services
-    /// with published ports, and for those in the networks of its own workloads.
+    /// A workload on any node has started to receive its service's connections. Reported for services that
+    /// publish ports or share a network with one of this node's workloads.
     MemberReady(Member),
-    /// It no longer receives new connections: it is not ready, is gone, or its node has failed.
+    /// A member no longer receives new connections, because it is not ready, it is gone, or its node has failed.
     MemberLeft(Member),
     /// This node has a new attachment.
     Attached(Box<AttachmentStatus>),
@@ -64,7 +64,7 @@ pub enum Event {
     Detached(Box<AttachmentStatus>),
     /// This node has noticed a problem.
     FindingRaised(Finding),
-    /// That problem is over.
+    /// A previously reported problem has been resolved.
     FindingCleared(Finding),
 }
 
@@ -209,7 +209,7 @@ impl Subscription {
         let new = &self.reported;
         let events = &mut self.pending;
 
-        // Things disappear before what contains them, and appear after it.
+        // Order events by dependency: a member is removed before its service, and added after it.
         events.extend(only_in(&old.members, &new.members).map(Event::MemberLeft));
         events.extend(only_in(&old.attachments, &new.attachments).map(Event::Detached));
         events.extend(only_in(&old.services, &new.services).map(Event::ServiceRemoved));
@@ -309,5 +309,5 @@ fn changed_in<'a, K: Ord, V: Clone + PartialEq>(
     new.iter().filter(is_changed).map(|(_, it)| it.clone())
 }
 
-/// How often a subscriber checks what does not notify it: the membership, the catalog and findings.
+/// Poll interval for the sources that have no change notification: membership, the catalog and findings.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

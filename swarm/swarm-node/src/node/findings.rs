@@ -7,19 +7,19 @@ use swarm_io::{files, tick};
 use super::{RawNode, lock};
 use crate::diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
 
-/// The log lags this long behind [`RawNode::findings`].
+/// How often changes to [`RawNode::findings`] are logged and passed to the worker.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Only some checks of the disk write to it.
+/// One in this many disk checks includes a write and an fsync.
 const CHECKS_PER_WRITE: u64 = 3;
-/// A busy disk can need some seconds for an fsync.
+/// A disk is reported as hung after this long. An fsync can take a few seconds on one that is merely busy.
 const HANG_TIME: Duration = Duration::from_secs(5);
-/// The check of the swarm reads all tasks.
+/// Longer than the other intervals, because the swarm check scans every task.
 const SWARM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl RawNode {
-    /// The present problems of this node, each with its remedy; empty on a healthy node. The node
-    /// also logs them when they begin and when they end.
+    /// Returns this node's current problems, each with a suggested fix. The list is empty on a healthy node.
+    /// Findings are also logged when they appear and when they clear.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
@@ -73,8 +73,8 @@ async fn watch_disk(node: RawNode) {
     let set_finding = |finding| *lock(&node.inner.disk_finding) = finding;
     let mut write_times = disk::WriteTimes::default();
 
-    // The checks take turns under a name of their own. So they delay no other file, but the shutdown
-    // waits for the last one before it releases the directory.
+    // Queue the checks under their own path, so that they hold up no other file but shutdown still waits for
+    // the last one before releasing the directory.
     let turn = data_dir.join("disk-check");
 
     for round in 1_u64.. {
@@ -119,7 +119,7 @@ async fn log_swarm_changes(node: RawNode) {
     }
 }
 
-/// Gives the present findings to the worker, which reports them to the managers.
+/// Passes the current findings to the worker, which reports them to the managers.
 fn publish(node: &RawNode) -> Vec<Finding> {
     let findings = node.findings();
     if let Some(node) = node.active() {

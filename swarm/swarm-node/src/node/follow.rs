@@ -1,5 +1,5 @@
-//! Follows what happens to an active node without a call from its program: the managers remove it or
-//! change its role, its host gets a new address, it turns out to be a clone, or one of its tasks panics.
+//! Reacts to external events on an active node: the managers remove it or change its role, the host's address
+//! changes, it turns out to be a clone, or a background task panics.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ enum Occasion {
 }
 
 impl RawNode {
-    /// Makes `node` the current membership, and follows it until it stops.
+    /// Makes `node` the current membership and watches it until it stops.
     pub(super) fn activate(&self, node: ActiveNode) {
         let node = Arc::new(node);
         *lock(&self.inner.data_key) = node.manager.as_ref().map(|it| it.data_key());
@@ -82,7 +82,7 @@ impl RawNode {
                     let error = error.message;
                     tracing::warn!(node = %node.node_id, error, "cannot change the node's role");
 
-                    // The new role is on disk then, but did not start.
+                    // If the node has stopped, the new role was persisted but failed to start.
                     if node.has_stopped() {
                         self.resume_or_retry().await;
                     }
@@ -93,7 +93,7 @@ impl RawNode {
                 self.resume_or_retry().await;
             }
             Occasion::CloneOf(original) => {
-                // It leaves neither gossip nor the Raft group: it would do so in the original's name.
+                // Stop without leaving gossip or the Raft group, since we would be leaving in the original's name.
                 duplicate::save_verdict(data_dir, original).await;
                 node.stop().await;
                 self.remove_leftovers().await;
@@ -108,5 +108,5 @@ impl RawNode {
     }
 }
 
-/// Pause after a change of role has failed.
+/// Delay before retrying a failed role change.
 const ROLE_RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,9 +1,9 @@
-//! Tells the managers of earlier epochs that they were replaced. They may have a quorum among
-//! themselves, and would go on managing the nodes that have missed the change.
+//! Tells managers from older epochs that they have been replaced. They may still have a quorum among
+//! themselves, and would otherwise keep managing any nodes that missed the change.
 //!
-//! The state names the managers that an epoch has replaced. It cannot name those of a rival epoch,
-//! which arises if one backup is restored twice. So each node also shows its epoch in the gossip.
-//! That is only a hint whom to greet: nodes learn epochs from greetings alone.
+//! The cluster state lists the managers that an epoch replaced, but knows nothing of a rival epoch, which
+//! arises when the same backup is restored twice. To find those, each node publishes its epoch in its gossip
+//! metadata. That is only a hint about whom to contact: an epoch is adopted only from a greeting.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -14,9 +14,9 @@ use swarm_state::object::Epoch;
 
 use crate::{rpc::messages::Hello, worker::Worker};
 
-/// Pause between two attempts.
+/// Interval between rounds of greetings.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Members of the gossip can name any number of epochs.
+/// Caps the connections per round, since gossip members can claim any number of epochs.
 const MAX_RIVALS: usize = 8;
 
 /// Runs until the node stops.
@@ -36,7 +36,7 @@ pub(super) async fn inform(worker: &Worker, is_manager: bool) {
             shown = epoch;
         }
 
-        // Workers help only while the managers may be away.
+        // This is the managers' job. A worker steps in only while it has no session, as they may be down.
         if is_manager || !worker.has_session() {
             let mut managers = rival_managers(&gossip, epoch);
             managers.extend(&assignment.replaced_managers);
@@ -56,7 +56,7 @@ fn show(gossip: &Agent, epoch: Epoch) {
     }
 }
 
-/// The managers that have begun the epochs of other members.
+/// Returns the founding manager of each foreign epoch seen in gossip.
 fn rival_managers(gossip: &Agent, own: Epoch) -> BTreeSet<SocketAddr> {
     let members = gossip.members();
     let epochs: BTreeSet<Epoch> = members

@@ -1,4 +1,4 @@
-//! `docker_gwbridge`: the operator's choice of its network, and the tasks on it.
+//! Configures the subnet of `docker_gwbridge` and lists the workloads connected to it.
 
 use std::net::IpAddr;
 
@@ -56,8 +56,8 @@ impl RawNode {
         endpoints
     }
 
-    /// The network of the bridge `docker_gwbridge`, with the bridge's own address. `None` if the
-    /// node is in no swarm and no network was [set](Self::set_gateway_network).
+    /// Returns the address and prefix of `docker_gwbridge`, or `None` if the node is not in a swarm and none
+    /// has been [set](Self::set_gateway_network).
     #[must_use]
     pub fn gateway_network(&self) -> Option<Ipv4Net> {
         if let Some(node) = self.active() {
@@ -66,8 +66,8 @@ impl RawNode {
         *lock(&self.inner.gateway)
     }
 
-    /// Sets the address and network of `docker_gwbridge`, such as `10.11.0.1/16`, for all later
-    /// swarms of this data directory. With `None` the node selects a free network again.
+    /// Sets the address and prefix of `docker_gwbridge`, such as `10.11.0.1/16`, for every swarm this data
+    /// directory is used with from now on. `None` restores automatic selection.
     ///
     /// # Errors
     /// The node is in a swarm, the network is not usable for tasks, or the data directory cannot be
@@ -115,7 +115,7 @@ fn check_address(address: Ipv4Net) -> Result<(), RequestError> {
     )))
 }
 
-/// The operator may name a subnet inside of a network that is only routed.
+/// Rejects overlaps with directly attached networks. An explicit choice may overlap one that is merely routed.
 fn check_is_unused(address: Ipv4Net) -> Result<(), RequestError> {
     let in_use = host::networks_in_use(&dns::host_servers()).map_err(internal)?;
     let subnet = IpNet::V4(address.trunc());

@@ -40,12 +40,11 @@ enum JoinError {
         /// The address of this host.
         local: IpAddr,
     },
-    /// A manager accepts connections, but does not answer in time. The node tries again, at first
-    /// while the caller waits.
+    /// A manager accepted the connection but did not respond in time. The node retries, first while the
+    /// caller waits and then in the background.
     Busy,
     Rejected(RequestError),
-    /// The node got a certificate, but could not start with it. Another attempt would add another
-    /// node to the swarm.
+    /// The node was issued a certificate but failed to start. Retrying would add a second node to the swarm.
     Failed(RequestError),
 }
 
@@ -92,14 +91,14 @@ impl RawNode {
     /// Joins a swarm. If no manager can be reached, returns an error and keeps trying in the background.
     ///
     /// # Errors
-    /// The token is wrong, no manager answers, or the node is already in a swarm or joining one. The
-    /// texts are Docker's.
+    /// Fails with Docker's message if the token is wrong, no manager responds, or the node is already in a
+    /// swarm or joining one.
     pub async fn join_with(&self, request: JoinRequest) -> Result<(), RequestError> {
         self.enter_swarm(async |node| node.join_now(request).await)
             .await
     }
 
-    /// Like [`join_with`](Self::join_with), but first gives up an attempt in the background.
+    /// Like [`join_with`](Self::join_with), but first cancels any join that is pending in the background.
     pub(crate) async fn join_replacing_pending(
         &self,
         request: JoinRequest,
@@ -152,14 +151,13 @@ impl RawNode {
     }
 }
 
-/// Pause between two attempts to join in the background.
+/// Delay between background join attempts.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time for which a caller waits for a busy manager. 20 s, as in Docker.
+/// How long the caller waits for a busy manager, as in Docker.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The key of the new node. All attempts send the same signing request, by which the manager
-/// recognises a node that it has already added.
+/// The joining node's key. Every attempt sends the same CSR, which lets the manager recognize a retry.
 struct NewKey {
     key: NodeKey,
     csr_pem: String,
@@ -186,13 +184,13 @@ async fn join_patiently(
             result => return result,
         }
 
-        // A random pause of up to a second keeps a crowd from returning all at once.
+        // Up to a second of jitter avoids a thundering herd when many nodes join together.
         let [fraction] = clock::random();
         sleep(Duration::from_millis(4) * fraction.into()).await;
     }
 }
 
-/// Makes one attempt. After an error the node is in no swarm.
+/// Makes one join attempt. On error, no membership is left on this host.
 async fn join(
     launch: &Launch,
     request: &JoinRequest,
@@ -228,7 +226,7 @@ async fn join(
     node.map_err(JoinError::Failed)
 }
 
-/// The addresses of `host:port`; the port is optional.
+/// Resolves `host[:port]`.
 async fn manager_addresses(text: &str, default_port: u16) -> Result<Vec<SocketAddr>, RequestError> {
     let (host, port) = advertise::split_port(text);
     match lookup_host((host, port.unwrap_or(default_port))).await {
@@ -263,7 +261,7 @@ impl Enrollment<'_> {
         for addr in managers {
             match self.with(*addr).await {
                 Ok(enrolled) => return Ok(enrolled),
-                // A manager that has rejected the token knows more than one that does not answer.
+                // Keep a definite rejection, which tells the user more than another manager's timeout.
                 Err(_) if failure.as_ref().is_some_and(|it| !it.is_temporary()) => {}
                 Err(error) => failure = Some(error),
             }
@@ -273,10 +271,10 @@ impl Enrollment<'_> {
         Err(failure.unwrap_or_else(|| invalid_argument(text).into()))
     }
 
-    /// The manager adds the node to the swarm when it issues the certificate, so everything that
-    /// can be checked comes before.
+    /// Enrolls with the manager at `addr`. Issuing the certificate adds the node to the swarm, so all other
+    /// checks come first.
     async fn with(&self, addr: SocketAddr) -> Result<Enrolled, JoinError> {
-        // Wrong options are reported also if the manager does not answer.
+        // Resolve the options before dialling, so that mistakes are reported even if the manager is unreachable.
         let first_guess = self.resolve(addr).await?.addresses.control.local;
         let failed = |error| join_error(addr, first_guess, error);
 
@@ -289,7 +287,8 @@ impl Enrollment<'_> {
         let state = self.select_addresses(addr, &location, &ca_pem).await?;
         advertise::check_gossip_port(&state.addresses, self.config.gossip_port).await?;
 
-        // The other networks may not fit into the request. They follow with the first session.
+        // The route lists could exceed the size limit for unauthenticated messages, so they follow in the
+        // first session.
         let mut networks = read_networks(state.worker_config(self.config)).await?;
         networks.attached.clear();
         networks.routed.clear();
@@ -311,8 +310,7 @@ impl Enrollment<'_> {
         })
     }
 
-    /// Selects this node's addresses, and checks them and those of the manager at `addr` with a
-    /// connection between the addresses that both will use.
+    /// Selects this node's addresses, and tests them by connecting to the address that the manager advertises.
     async fn select_addresses(
         &self,
         addr: SocketAddr,
@@ -327,7 +325,7 @@ impl Enrollment<'_> {
         let seen = match enrollment::locate(target(&state.addresses, location), ca_pem).await {
             Ok(location) => location.client,
             Err(error) if error.is_overload() => return Err(JoinError::Busy),
-            // These are the addresses between which a connection has just worked.
+            // This very pair of addresses worked a moment ago, so don't blame the advertised address.
             Err(error) if (location.manager, location.client) == (addr, source) => {
                 return Err(join_error(addr, source, error));
             }
@@ -354,7 +352,7 @@ impl Enrollment<'_> {
     }
 }
 
-/// The advertised address of the manager, from this node's local one.
+/// Targets the manager's advertised address from this node's local control address.
 const fn target(addresses: &NodeAddresses, location: &Location) -> DialTarget {
     DialTarget {
         addr: location.manager,
@@ -362,7 +360,7 @@ const fn target(addresses: &NodeAddresses, location: &Location) -> DialTarget {
     }
 }
 
-/// The gossip and the tunnels of a swarm each use one IP version.
+/// Checks that our addresses match the swarm's IP versions, because neither gossip nor the tunnels can mix them.
 fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(), RequestError> {
     let pairs = [
         (ADVERTISE, addresses.control, location.manager.ip()),
@@ -381,8 +379,9 @@ fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(
     Ok(())
 }
 
-/// A manager cannot answer a node whose address it has itself, or routes to its gateway bridge. So
-/// only the node can name this reason, and only for the default subnets.
+/// Builds the timeout message, with a hint if our address is in one of the swarm's default subnets. A manager
+/// that routes such an address locally cannot reply to us at all, so it has no way to report the conflict
+/// itself.
 fn timeout_text(local: IpAddr) -> String {
     for (subnet, network) in DEFAULT_SUBNETS {
         if IpNet::V4(subnet).contains(&local) {
@@ -413,7 +412,7 @@ const DEFAULT_SUBNETS: [(Ipv4Net, &str); 2] = [
     ),
 ];
 
-/// Docker's kind and text of each error.
+/// Maps an enrollment failure to the error kind and message that Docker uses.
 fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> JoinError {
     if error.is_overload() {
         tracing::info!(%manager, %error, "the manager is busy");

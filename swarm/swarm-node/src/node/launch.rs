@@ -1,4 +1,4 @@
-//! What `init`, `join`, a restart and a change of role all need to bring up a membership.
+//! The startup context shared by `init`, `join`, restarts and role changes.
 
 use swarm_io::{Alarm, blocking};
 use swarm_state::{Change, RequestError, object::HostNetworks, spec::Availability};
@@ -13,13 +13,13 @@ use crate::{
     worker::{HealthChanges, WorkerConfig, network::host_routes},
 };
 
-/// One attempt to start a worker, and a manager with it.
+/// One attempt to start a worker and, if needed, a manager.
 #[derive(Debug)]
 pub(super) struct Launch {
     pub(super) config: NodeConfig,
     pub(super) changes: broadcast::Sender<Change>,
     pub(super) health_changes: HealthChanges,
-    /// Each attempt has its own, so that tasks which end while it is torn down do not fail the node.
+    /// Each attempt has its own alarm, so that tasks exiting during its teardown don't fail the whole node.
     pub(super) alarm: Alarm,
 }
 
@@ -46,7 +46,7 @@ impl RawNode {
     }
 }
 
-/// Returns the networks that the host of a new node uses, with the gateway bridge that it will get.
+/// Returns the networks in use on a new node's host, including its future gateway bridge.
 pub(super) async fn read_networks(config: WorkerConfig) -> Result<HostNetworks, RequestError> {
     let read = blocking(move || {
         let gateway = host_routes::select_gateway(&config);

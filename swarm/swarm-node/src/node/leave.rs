@@ -15,8 +15,9 @@ impl RawNode {
     /// `force`.
     ///
     /// # Errors
-    /// The node is in no swarm, or it is a manager and `force` is not set. The texts are Docker's.
+    /// Fails with Docker's message if the node is not in a swarm, or is a manager and `force` is not set.
     pub async fn leave(&self, force: bool) -> Result<(), RequestError> {
+        // A manager that has just been demoted may leave without `force`, once the demotion has taken effect.
         if !force {
             self.wait_for_role(NodeRole::Worker).await;
         }
@@ -48,7 +49,7 @@ impl RawNode {
 
         delete_membership(data_dir).await;
         if may_have_membership(data_dir).await {
-            // The next start would resume the membership. In this state, `leave` can be repeated.
+            // Don't report success, because the next start would resume the membership. `Rejected` allows a retry.
             let error = internal(format!("cannot delete node.json in {}", data_dir.display()));
             self.set_membership(Membership::Rejected(error.clone()));
             return Err(error);

@@ -1,8 +1,8 @@
 //! Starts and stops a node, and runs the calls that must not be cancelled halfway.
 //!
-//! One task, the supervisor, owns the node's other tasks and the lock of its data directory. A call of
-//! `shutdown`, the drop of the last handle and a panic all just tell it to stop the node. If the tokio
-//! runtime ends first, it drops the supervisor, which frees everything too.
+//! A supervisor task owns all other tasks and the data directory lock. Calling `shutdown`, dropping the last
+//! handle and a panic all just signal the supervisor to stop the node. If the tokio runtime shuts down first,
+//! it drops the supervisor, which releases everything as well.
 
 use std::{
     sync::{Arc, Mutex},
@@ -38,9 +38,8 @@ impl RawNode {
     /// Starts a node. If the data directory belongs to a member of a swarm, the node resumes its
     /// membership.
     ///
-    /// If that fails (a corrupt log or certificate, a port in use), the node starts all the same and
-    /// tries again every second. `local_status` returns the reason, and `leave` with `force` ends the
-    /// membership.
+    /// If resuming fails, for example because of a corrupt log or a port in use, the node starts anyway and
+    /// retries every second. `local_status` reports the reason, and a forced `leave` gives up the membership.
     ///
     /// # Errors
     /// The data directory cannot be used, or another node is using it.
@@ -129,8 +128,8 @@ impl RawNode {
         Ok(transition)
     }
 
-    /// Runs a transition to its end even if the caller gives up, because a half-finished join cannot be
-    /// resumed. Transitions run in the order in which their calls were first polled.
+    /// Runs a transition to completion even if the caller gives up, because a half-finished join cannot be
+    /// resumed. Transitions run in the order in which they were first polled.
     pub(super) async fn transition<T, F>(
         &self,
         work: impl FnOnce(Self) -> F,
@@ -176,8 +175,9 @@ impl RawNode {
         self.inner.calls.has_calls(ENTRIES)
     }
 
-    /// Like [`transition`](Self::transition), for a change of networks, services or peers. Otherwise a removal could overtake a
-    /// cancelled creation, and report success for an object that appears a moment later.
+    /// Like [`transition`](Self::transition), but for changes to networks, services and peers. Without this
+    /// ordering, a removal could overtake a cancelled creation and report success for an object that appears
+    /// a moment later.
     pub(super) async fn change_in_turn<T, F>(
         &self,
         work: impl FnOnce(Self) -> F,

@@ -1,4 +1,4 @@
-//! The states of a node, and what each means for a call that needs another one.
+//! A node's membership states, and the errors for calls made in the wrong one.
 
 use std::sync::Arc;
 
@@ -15,15 +15,15 @@ pub(crate) enum Membership {
     Inactive,
     /// The node is joining in the background. Replacing this state aborts the task.
     Pending(Arc<Task<()>>),
-    /// A join in the background has failed for good, or a `leave` could not delete its files. Either way,
-    /// the node is in no swarm.
+    /// A background join failed permanently, or `leave` could not delete its files. Either way, the node is
+    /// not in a swarm.
     Rejected(RequestError),
     Active(Arc<ActiveNode>),
     /// The node is a manager whose keys are encrypted, and waits for the unlock key.
     Locked,
     /// The node belongs to a swarm but cannot start, and keeps trying.
     Failed(RequestError),
-    /// The node has stopped; with the reason if that was a bug in one of its tasks.
+    /// The node has stopped. Holds the failure if a background task caused that.
     Closed(Option<TaskFailure>),
 }
 

@@ -1,5 +1,5 @@
-//! The life of a node: it starts, joins or resumes a swarm, follows the managers' decisions about it,
-//! leaves and stops.
+//! The node lifecycle: starting, joining or resuming a swarm, reacting to the managers' decisions, leaving
+//! and stopping.
 //!
 //! ```text
 //!   Inactive ── init, join ──▶ Active ── leave, removal ──▶ Inactive
@@ -7,7 +7,7 @@
 //!   start ─▶ Failed, Locked ── resume                any of them ── shutdown, drop, panic ──▶ Closed
 //! ```
 //!
-//! Only one such *transition* runs at a time, and always to its end.
+//! Each arrow is a *transition*. Transitions run one at a time and always to completion.
 
 mod active;
 mod address;
@@ -84,8 +84,8 @@ use crate::{
     worker::{Standby, attachments::CallOrder},
 };
 
-/// A node with all of its internals, and with Docker's requests and error texts. Clones are handles of
-/// the same node, which stops when the last one is dropped.
+/// A low-level node handle that exposes the internals and uses Docker's requests and error messages. Clones
+/// refer to the same node, which stops when the last one is dropped.
 #[derive(Clone, Debug)]
 pub struct RawNode {
     inner: Arc<Inner>,
@@ -102,16 +102,16 @@ struct Inner {
     membership: Mutex<Membership>,
     /// Held during a transition.
     transition: Arc<sync::Mutex<()>>,
-    /// Orders the program's transitions, and its changes of networks, services and peers.
+    /// Serializes the caller's transitions, and separately its changes to networks, services and peers.
     calls: CallOrder,
-    /// Orders the calls for each owner of attachments.
+    /// Serializes attachment calls per owner.
     attachment_calls: CallOrder,
-    /// The changes of the replicated state. The channel outlasts the manager that sends them.
+    /// Changes to the replicated state. Kept here so that subscriptions survive a restart of the manager.
     changes: broadcast::Sender<Change>,
     health_changes: crate::worker::HealthChanges,
     /// Runs while the membership is `Locked` or `Failed`.
     standby: Mutex<Option<Standby>>,
-    /// The key of the manager's files, once it is known. A locked manager needs it to start again.
+    /// The data key, cached so that an autolocked manager can restart in-process without being unlocked again.
     data_key: Mutex<Option<DataKey>>,
     /// The operator's choice for the gateway bridge, as it is saved in the data directory.
     gateway: Mutex<Option<Ipv4Net>>,

@@ -1,4 +1,4 @@
-//! The tasks of this node, also on a worker.
+//! Access to this node's own tasks, which works on workers too.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::{
     worker::tasks::launch_spec::container_labels,
 };
 
-/// A task whose program this node has started.
+/// A task that this node has started.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct OwnTask {
@@ -28,12 +28,12 @@ pub struct OwnTask {
     pub container: ContainerStatus,
     /// The labels of its container, with Docker's `com.docker.swarm.*`.
     pub labels: Labels,
-    /// Whether it runs without the node's container engine, which then does not know it.
+    /// Whether the task runs outside the container engine, which therefore doesn't list it.
     pub is_process: bool,
 }
 
 impl RawNode {
-    /// The running tasks of this node. A manager also knows the ended ones in the task history.
+    /// Returns this node's running tasks. On a manager, finished tasks from the task history are included.
     #[must_use]
     pub fn own_tasks(&self) -> Vec<OwnTask> {
         let Some(node) = self.active() else {
@@ -85,24 +85,23 @@ impl RawNode {
         })
     }
 
-    /// Waits until the program of one of the [`own_tasks`](Self::own_tasks) has ended.
+    /// Waits for one of the [`own_tasks`](Self::own_tasks) to exit.
     pub async fn wait_for_own_task(&self, task: TaskId) {
         if let Some(runtime) = &self.inner.config.runtime {
             runtime.wait(task.as_str()).await;
         }
     }
 
-    /// Sends a signal to the program of one of the [`own_tasks`](Self::own_tasks), kills it after
-    /// `grace`, and waits for its end. The task is not drained first, and its restart policy
-    /// applies.
+    /// Sends `signal` to one of the [`own_tasks`](Self::own_tasks), kills it after `grace`, and waits for it
+    /// to exit. The task is not drained first, and its restart policy applies.
     pub async fn stop_own_task(&self, task: TaskId, signal: &str, grace: Duration) {
         if let Some(runtime) = &self.inner.config.runtime {
             runtime.stop(task.as_str(), signal, grace).await;
         }
     }
 
-    /// Replaces a task of this node whose program has exited by a new one on this node, unless its
-    /// restart policy has already replaced it. Returns when the new task exists.
+    /// Replaces an exited task with a new one on this node, unless its restart policy has already done so.
+    /// Returns once the new task exists.
     ///
     /// # Errors
     /// No leader answers, the task has been removed, or this node may no longer run it.
@@ -110,8 +109,8 @@ impl RawNode {
         let answer = self.on_worker(move |worker| {
             let leader = worker.leader();
             timeout(START_AGAIN_TIMEOUT, async move {
-                // The end of the task takes a moment to reach the managers. A leader of an older
-                // version closes the session instead of answering, so that is not repeated.
+                // Retry, because the task's exit takes a moment to reach the managers. Don't retry if the
+                // session closes, since that is how an older leader reacts to this request.
                 loop {
                     let session = leader.session().await;
                     match session.ask(Request::StartAgain(task)).await {
@@ -146,6 +145,6 @@ fn with_service(state: &State, task: &Task) -> AssignedTask {
     }
 }
 
-/// Includes the time for which a task waits until the other nodes have drained it.
+/// Long enough to cover the time that the old task spends draining.
 const START_AGAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const START_AGAIN_INTERVAL: Duration = Duration::from_millis(200);

@@ -80,7 +80,7 @@ impl RawNode {
             };
             node.propose(update).await?;
 
-            // A following `leave` waits for this node's demotion only if it has heard of it.
+            // If we demoted ourselves, a subsequent `leave` can only wait for that once it is in our assignment.
             node.wait_for_assignment(|it| it.node != id || it.desired_role == role.to_spec())
                 .await;
             Ok(())
@@ -102,7 +102,7 @@ impl RawNode {
                 Ok(_) | Err(_) => {}
             }
 
-            // `peers` reads the assignment.
+            // Make sure that `peers`, which reads the assignment, no longer lists the node.
             node.wait_for_assignment(|it| it.nodes.iter().all(|node| node.id != id))
                 .await;
             Ok(())
@@ -120,7 +120,7 @@ impl RawNode {
         let _ = timeout(ASSIGNMENT_TIMEOUT, changed).await;
     }
 
-    /// A worker must not queue for its turn: that could end in "try again", which would never help.
+    /// Fails early on a worker. Queueing first could time out with "try again", which would never help.
     async fn require_manager_role(&self) -> Result<(), RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         match self.require_active()?.manager {

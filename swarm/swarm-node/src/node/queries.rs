@@ -1,4 +1,4 @@
-//! Queries of a [`RawNode`] beside the replicated state.
+//! [`RawNode`] queries for local status, networks, logs and change notifications.
 
 use std::sync::Arc;
 
@@ -40,15 +40,15 @@ impl RawNode {
         self.inner.config.runtime.as_ref()?.engine()
     }
 
-    /// How the containers of this node resolve names unless they have settings of their own.
+    /// Returns the name resolution settings for containers that don't specify their own.
     ///
     /// # Errors
-    /// The container engine does not work.
+    /// The container engine is not working.
     pub async fn name_defaults(&self) -> Result<NameDefaults, RuntimeError> {
         self.inner.config.name_defaults().await
     }
 
-    /// Subscribes to the changes of the health of this node's tasks.
+    /// Subscribes to health changes of this node's tasks.
     #[must_use]
     pub fn health_changes(&self) -> broadcast::Receiver<HealthChange> {
         self.inner.health_changes.subscribe()
@@ -106,14 +106,14 @@ impl RawNode {
             .unwrap_or_default()
     }
 
-    /// The networks that this node takes part in. Workers know them too.
+    /// Returns the networks that this node takes part in. Works on workers too.
     #[must_use]
     pub fn networks(&self) -> Vec<AssignedNetwork> {
         let Some(assignment) = self.assignment() else {
             return Vec::new();
         };
 
-        // Without a leader, workloads run on reservations.
+        // Hide networks in which we only hold reservations, unless a workload was started on one without a leader.
         let attachments = self.attachments();
         let has_attachment = |id| attachments.iter().any(|it| it.status().network_id == id);
 
@@ -123,15 +123,15 @@ impl RawNode {
         used.cloned().collect()
     }
 
-    /// What the managers have told this node last: its tasks, networks and secrets. `None` outside
-    /// of a swarm.
+    /// Returns the latest assignment from the managers, with this node's tasks, networks and secrets. `None`
+    /// outside a swarm.
     #[must_use]
     pub fn assignment(&self) -> Option<Arc<Assignment>> {
         self.active()?.worker.assignment()
     }
 
-    /// Differences between the desired networking state and the kernel that could not be removed;
-    /// empty on a healthy node.
+    /// Returns the parts of the desired network state that could not be applied to the kernel. Empty on a
+    /// healthy node.
     #[must_use]
     pub fn data_plane_failures(&self) -> Vec<DataPlaneFailure> {
         let Some(node) = self.active() else {
@@ -140,7 +140,7 @@ impl RawNode {
         node.worker.network().failures()
     }
 
-    /// The output of tasks on any node. It has a gap for the tasks of each node that does not answer.
+    /// Streams the output of tasks on any node. Tasks on nodes that don't respond are reported as a gap.
     ///
     /// # Errors
     /// This node is not a manager.
@@ -162,7 +162,7 @@ impl RawNode {
     ) -> Result<(), RequestError> {
         let mut changes = self.changes();
         while !self.read(&mut condition)? {
-            // An error means that changes were missed. The next look at the state includes them.
+            // Lagging behind is harmless, because the condition is evaluated on the current state.
             let _ = changes.recv().await;
         }
         Ok(())
@@ -203,7 +203,7 @@ fn peers_of(node: &ActiveNode, network: NetworkId) -> Option<Vec<NetworkPeer>> {
         return None;
     }
 
-    // The gossip says who takes part. The addresses come from the managers.
+    // Gossip tells us who takes part, but addresses are only taken from the managers.
     let network = overlay_gossip::NetworkId::new(network.as_str()).ok()?;
     let mut peers = Vec::new();
     for name in gossip.peers(&network) {

@@ -16,8 +16,8 @@ use super::{
 use crate::clock;
 
 impl RawNode {
-    /// Resumes the stored membership. If that fails, it keeps trying in the background, because the
-    /// cause often passes: the previous daemon may still have the port, for example.
+    /// Resumes the stored membership, retrying in the background on failure. The cause is often transient,
+    /// such as the previous daemon still holding the port.
     pub(super) async fn resume_or_retry(&self) {
         let is_retrying = matches!(self.membership(), Membership::Failed(_));
         if !self.resume().await && !is_retrying {
@@ -70,7 +70,7 @@ impl RawNode {
         matches!(self.membership(), Membership::Failed(known) if known.message == reason)
     }
 
-    /// Starts the node from its data directory; `None` if it is in no swarm.
+    /// Starts the node from its data directory. Returns `None` if it is not in a swarm.
     async fn start_stored(&self) -> Result<Option<ActiveNode>, ResumeError> {
         let launch = self.launch();
         let data_dir = &launch.config.data_dir;
@@ -106,6 +106,7 @@ impl RawNode {
 
         let manager = managing::resume(&launch, &credentials, &mut state, data_key).await?;
 
+        // The standby network and the worker manage the same kernel state, so only one may run at a time.
         self.stop_standby().await;
         let node = ActiveNode::start(&launch, credentials, &state, manager).await?;
         Ok(Some(node))

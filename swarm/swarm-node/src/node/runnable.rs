@@ -6,8 +6,8 @@ use super::RawNode;
 use crate::runtime::{LaunchSpec, RuntimeError};
 
 impl RawNode {
-    /// Why no node of the swarm can run such tasks at present, with the remedy; `None` if one may.
-    /// Nodes without a container engine are assumed to have the same runtime as this manager.
+    /// Explains why no node can currently run such a task and how to fix that, or returns `None` if one
+    /// might. Nodes without a container engine are assumed to have the same runtime as this manager.
     #[must_use]
     pub fn why_not_runnable(&self, spec: &TaskSpec) -> Option<String> {
         if spec.has_generic_resources() {

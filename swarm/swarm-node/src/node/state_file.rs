@@ -26,24 +26,23 @@ use crate::{
     },
 };
 
-/// Contents of `node.json`. The file is written when the node has joined, or before it asks for a
-/// vote in the Raft group: if it exists, the node continues its membership.
+/// The contents of `node.json`, whose presence makes a node resume its membership at startup. It is written
+/// once the node has joined or, on a manager, before it asks to become a Raft voter.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct StateFile {
     /// The version that used the data directory last.
     #[serde(default = "InstalledVersion::unstated")]
     pub(super) installed: InstalledVersion,
     pub(super) addresses: NodeAddresses,
-    /// The interface that had the local address of the control plane when the node joined. If the
-    /// host loses the address, the node takes the interface's new one.
+    /// The interface that held the local control address when the node joined. If the address disappears, the
+    /// node switches to this interface's new one.
     pub(super) interface: String,
     /// The same for the data path.
     pub(super) data_path_interface: String,
-    /// The advertised address before its last change. If the node still runs there, this host is
-    /// a copy.
+    /// The previous advertised address. If the node is still running there, this host is a clone.
     #[serde(default)]
     pub(super) moved_from: Option<IpAddr>,
-    /// Whether this daemon has run at that address.
+    /// Whether this very process ran at `moved_from`, which rules out a clone.
     #[serde(skip)]
     pub(super) has_moved_running: bool,
     /// Networks that the swarm used when the node joined. The gateway bridge avoids them.
@@ -58,7 +57,7 @@ pub(super) struct StateFile {
 }
 
 impl StateFile {
-    /// Returns `None` if the node is in no swarm.
+    /// Returns `None` if the node is not in a swarm.
     pub(super) async fn load(data_dir: &Path) -> Result<Option<Self>, RequestError> {
         let state: Option<Self> = files::load(&path(data_dir)).await.map_err(internal)?;
         if let Some(state) = &state {
@@ -69,7 +68,7 @@ impl StateFile {
         Ok(state)
     }
 
-    /// The file of a node that is known to be in a swarm.
+    /// Like `load`, but a missing file is an error.
     pub(super) async fn load_existing(data_dir: &Path) -> Result<Self, RequestError> {
         let state = Self::load(data_dir).await?;
         state.ok_or_else(|| internal("node.json is missing in the data directory"))
@@ -184,7 +183,7 @@ pub(super) fn identity_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("certificates")
 }
 
-/// Only a state file that is known to be missing proves that the node is in no swarm.
+/// Returns false only if the state file is definitely missing. A read error proves nothing.
 pub(super) async fn may_have_membership(data_dir: &Path) -> bool {
     let stored = files::with(&path(data_dir), files::sync::read).await;
     !matches!(stored, Ok(None))
@@ -205,7 +204,7 @@ pub(super) async fn delete_incomplete(data_dir: &Path) -> Result<(), RequestErro
 
 /// Deletes everything that belongs to a membership: state file, assignment, Raft log and certificate.
 pub(super) async fn delete_membership(data_dir: &Path) {
-    // The state file goes first, so that a crash leaves a node that is in no swarm.
+    // Delete the state file first, so that a crash halfway leaves a non-member rather than a broken member.
     files::with(data_dir, |data_dir| {
         let _ = files::sync::remove(&path(data_dir));
         let _ = files::sync::remove(&data_dir.join("assignment.json"));

@@ -14,7 +14,7 @@ use crate::rpc::ListenerStats;
 pub struct NodeStats {
     /// `None` on a worker.
     pub manager: Option<ManagerStats>,
-    /// `None` until the node has the keys of the gossip.
+    /// `None` until the node has received the gossip keys.
     pub gossip: Option<GossipStats>,
     /// DNS queries and dropped packets.
     pub data_plane: DataPlaneStats,
@@ -29,21 +29,21 @@ pub struct NodeStats {
 pub struct ManagerStats {
     /// The Raft group as this manager sees it.
     pub raft: overlay_raft::Status,
-    /// How long it waits for its disk.
+    /// The disk latency of the Raft log.
     pub raft_health: overlay_raft::Health,
-    /// Its elections and snapshots.
+    /// Election and snapshot counters.
     pub raft_counters: overlay_raft::Stats,
-    /// The connections to its port 2377.
+    /// Connections to the manager port.
     pub connections: ListenerStats,
 }
 
-/// The gossip in [`NodeStats`].
+/// The gossip part of [`NodeStats`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GossipStats {
     /// The number of members by state: `alive`, `suspect`, `dead` and `left`.
     pub members: BTreeMap<&'static str, usize>,
-    /// Its datagrams and probes.
+    /// Datagram and probe counters.
     pub counters: overlay_gossip::Stats,
 }
 

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use swarm_state::{ClusterId, NodeId};
 
-/// Whether the node is in a swarm; the names are those of `docker info`.
+/// The node's swarm state, as shown by `docker info`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum LocalState {
-    /// In no swarm.
+    /// Not in a swarm.
     Inactive,
     /// Joining.
     Pending,
@@ -37,7 +37,7 @@ pub struct LocalStatus {
     /// Whether it is a manager, so that [`RawNode::read`](crate::node::RawNode::read) and
     /// [`RawNode::propose`](crate::node::RawNode::propose) work.
     pub is_manager: bool,
-    /// The swarm's managers as far as known, `(id, address:port)`.
+    /// The known managers, as `(id, address:port)`.
     pub managers: Vec<(NodeId, String)>,
 }
 

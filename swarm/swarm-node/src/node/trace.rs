@@ -1,4 +1,4 @@
-//! Examines one connection or one workload on request.
+//! On-demand inspection of a single connection or workload.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ impl RawNode {
     /// see connections without data, or datagrams of white space. Each of its five rounds takes at most 4 s.
     ///
     /// # Errors
-    /// The request is invalid, or its source does not exist. This node is not a manager, or there
-    /// is no leader. A connection that fails is no error.
+    /// The request is invalid, its source does not exist, this node is not a manager, or there is no leader.
+    /// A failing connection is reported in the trace, not as an error.
     pub async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         if self.active().is_some_and(|node| node.manager.is_none()) {
@@ -28,12 +28,11 @@ impl RawNode {
         manager.trace(&request).await
     }
 
-    /// The network of a workload of this node, which a program can
-    /// [enter](WorkloadNetwork::enter). `term` is the name or the id of a task or an attachment, a
-    /// prefix of the id, or a service. It needs no leader.
+    /// Returns a local workload's network so that a process can [enter](WorkloadNetwork::enter) it. `term` is
+    /// a service, or the name, id or id prefix of a task or attachment. No leader is needed.
     ///
     /// # Errors
-    /// `NotFound` if this node has no such workload; the text names the nodes that have one.
+    /// `NotFound` if there is no such workload on this node. The message lists the nodes that have one.
     pub fn workload_network(&self, term: &str) -> Result<WorkloadNetwork, RequestError> {
         let node = self.active().ok_or_else(not_in_swarm)?;
         if let Some(network) = node.worker.workload_network(term) {

@@ -27,14 +27,14 @@ use crate::security::{CertRole, PeerIdentity};
 pub struct Connection {
     frames: Frames,
     peer: Option<PeerIdentity>,
-    /// The peer's certificates, its own one first.
+    /// The peer's certificate chain, leaf first.
     certificates: Vec<CertificateDer<'static>>,
     remote: SocketAddr,
     /// Limits the number of peers without a certificate; see [`Listener`](super::Listener).
     permit: Option<OwnedSemaphorePermit>,
-    /// The configuration that has accepted the peer; `None` if this end has dialled.
+    /// The TLS configuration that verified the peer. `None` on an outbound connection.
     accepted_with: Option<Arc<ServerConfig>>,
-    /// What the peer has said about itself, if it has dialled.
+    /// The peer's greeting, on an inbound connection.
     pub(crate) greeting: Option<Greeting>,
 }
 
@@ -73,7 +73,7 @@ impl Connection {
     /// [`Frames::MAX_UNAUTHENTICATED_LEN`].
     ///
     /// # Errors
-    /// No connection within `timeout`, or the server has another protocol.
+    /// No connection within `timeout`, or the server speaks a different protocol.
     pub async fn dial_unverified(addr: SocketAddr, timeout: Duration) -> Result<Self, DialError> {
         let config = client_config_without_verification().map_err(|error| DialError::Tls {
             addr,
@@ -102,7 +102,7 @@ impl Connection {
         self.peer.as_ref()
     }
 
-    /// The peer's certificates, its own one first.
+    /// Returns the peer's certificate chain, leaf first.
     pub(crate) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
         self.certificates.clone()
     }
@@ -166,7 +166,7 @@ impl Connection {
         (self.frames.reader, self.frames.writer)
     }
 
-    /// `None` if the peer has another protocol.
+    /// Returns `None` if ALPN did not select our protocol.
     pub(super) fn from_stream(stream: TlsStream<TcpStream>, remote: SocketAddr) -> Option<Self> {
         let (_, state) = stream.get_ref();
         if state.alpn_protocol() != Some(ALPN) {
@@ -186,7 +186,7 @@ impl Connection {
         })
     }
 
-    /// The configuration that has accepted the peer; `None` if this end has dialled.
+    /// Returns the TLS configuration that verified the peer, or `None` on an outbound connection.
     pub(crate) fn accepted_with(&self) -> Option<&Arc<ServerConfig>> {
         self.accepted_with.as_ref()
     }
@@ -211,8 +211,8 @@ pub(super) fn set_tcp_options(tcp: &TcpStream) -> io::Result<()> {
 /// The connection fails when sent bytes stay unacknowledged for this long.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a connection could not be established. The texts are those of Go's `net` package, which
-/// users of Docker know.
+/// Why a connection could not be established. The messages follow Go's `net` package, so that they look
+/// familiar to Docker users.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -229,7 +229,7 @@ pub enum DialError {
     /// The handshake failed; `source` contains a [`rustls::Error`] if TLS is the reason.
     #[error("authentication handshake with {addr} failed: {source}")]
     Tls { addr: SocketAddr, source: io::Error },
-    /// The server has TLS, but another application protocol.
+    /// The server speaks TLS, but a different application protocol.
     #[error("{addr} is not a manager: it does not support the application protocol overlay-mgr/1")]
     Protocol { addr: SocketAddr },
     /// The handshake has succeeded, but the manager has not answered the first frame.
@@ -241,7 +241,7 @@ pub enum DialError {
     /// The server is a manager of an earlier epoch.
     #[error("{addr} is a former manager: the swarm was continued without it")]
     FormerManager { addr: SocketAddr },
-    /// The server reaches a manager with this node's identity at another address.
+    /// This node looks like a clone: the server can reach a manager with our identity at another address.
     #[error("{addr} knows another manager with the identity of this one")]
     Duplicate { addr: SocketAddr },
     /// The server does not accept this node's version.
@@ -280,7 +280,7 @@ async fn handshake(
     Ok(stream.into())
 }
 
-/// The error text of Go's `net` package; the system's text for other errors.
+/// Formats common errors as Go's `net` package does.
 fn go_text(error: &io::Error) -> String {
     let known = [
         (io::ErrorKind::ConnectionRefused, "connection refused"),

@@ -11,8 +11,8 @@ use super::questions::{Answer, Question};
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ControlRequest {
-    /// Adds the sender to the Raft group, with an id that was never used before. An earlier member
-    /// of the same node is removed. With the id of a member, changes its address.
+    /// Adds the sender to the Raft group under a fresh id, replacing any earlier member for the same node. If
+    /// `raft_id` is already a member, this updates its address instead.
     JoinRaft {
         node: NodeId,
         raft_id: u64,
@@ -34,6 +34,6 @@ pub(crate) enum ControlReply {
     Rejected(RequestError),
     NotLeader,
     Done,
-    /// Of those nodes that have answered in time.
+    /// The answers of the nodes that responded in time.
     Answers(BTreeMap<NodeId, Answer>),
 }

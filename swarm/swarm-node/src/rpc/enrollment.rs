@@ -1,5 +1,5 @@
-//! Certificate enrollment: how a node gets its first certificate with a join token, and later ones
-//! with the present certificate.
+//! Certificate enrollment. A node authenticates with a join token to obtain its first certificate, and with
+//! its current certificate to renew it.
 //!
 //! ```text
 //!   node                                      manager
@@ -49,11 +49,11 @@ pub async fn fetch_root_ca(addr: SocketAddr, token: &JoinToken) -> Result<String
     Ok(ca_pem)
 }
 
-/// Asks a manager for its addresses, and for the one with which this node arrives. `ca_pem` comes
+/// Asks a manager for its own addresses and for the source address it sees us connect from. `ca_pem` comes
 /// from [`fetch_root_ca`].
 ///
 /// # Errors
-/// The manager cannot be reached, or has no certificate of this root.
+/// The manager is unreachable, or its certificate was not issued by this root.
 pub async fn locate(
     manager: impl Into<DialTarget>,
     ca_pem: &str,
@@ -89,8 +89,8 @@ pub async fn request_certificate(
     checked_identity(reply, key, None)
 }
 
-/// Requests a certificate for the new `key` from the manager at `addr`, authenticated by the
-/// present `identity`. The new certificate has the role that the cluster's state has for the node.
+/// Requests a certificate for the new `key` from the manager at `addr`, authenticating with the current
+/// `identity`. The new certificate carries the role recorded in the cluster state.
 ///
 /// # Errors
 /// The manager cannot be reached or refuses, or the certificate does not belong to this node.
@@ -119,12 +119,12 @@ pub(crate) async fn receive_renewed(
     checked_identity(reply, key, Some(identity))
 }
 
-/// Why a node got no certificate.
+/// Why enrollment failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EnrollmentError {
-    /// The manager's root certificate is not the one of the join token: the manager belongs to
-    /// another cluster, or the connection was intercepted.
+    /// The manager's root certificate does not match the join token, so either the manager belongs to a
+    /// different cluster or the connection was intercepted.
     #[error("remote CA does not match fingerprint. Expected: {expected}")]
     WrongCluster {
         /// The digest in the token.
@@ -138,13 +138,13 @@ pub enum EnrollmentError {
     Refused {
         /// The manager's reason.
         reason: String,
-        /// The same with its kind, if the manager has sent that.
+        /// The structured error, if the manager sent one.
         cause: Option<swarm_state::RequestError>,
     },
-    /// The manager's certificate does not belong to this node's key.
+    /// The issued certificate does not match this node's key.
     #[error("the manager issued an unusable certificate: {0}")]
     Unusable(#[source] IdentityError),
-    /// The certificate names another node or cluster than the reply or the present certificate.
+    /// The issued certificate is for a different node or cluster than the reply or our current certificate.
     #[error(
         "the manager issued a certificate for node {node_id} of cluster {cluster_id} \
          to another node"
@@ -161,7 +161,7 @@ pub enum EnrollmentError {
     /// The connection failed before the reply arrived.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The root certificate or the present identity cannot be used.
+    /// The root certificate or the current identity is unusable.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The key cannot sign a request.
@@ -170,8 +170,8 @@ pub enum EnrollmentError {
 }
 
 impl EnrollmentError {
-    /// Whether the manager's host has accepted the connection, and the manager has then dropped it or
-    /// left it waiting. That is how overload looks, and a later attempt can succeed.
+    /// Whether the TCP connection succeeded but was then dropped or left waiting. That is what an overloaded
+    /// manager looks like, so it is worth retrying.
     pub(crate) fn is_overload(&self) -> bool {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof};
 

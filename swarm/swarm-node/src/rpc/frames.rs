@@ -31,9 +31,9 @@ use tokio_rustls::TlsStream;
 /// is not.
 #[derive(Debug)]
 pub struct Frames<S = TlsStream<TcpStream>> {
-    /// The direction from the peer.
+    /// The receiving half.
     pub reader: FrameReader<S>,
-    /// The direction to the peer.
+    /// The sending half.
     pub writer: FrameWriter<S>,
 }
 
@@ -61,7 +61,7 @@ pub enum FrameError {
     /// The peer closed the connection, or its process exited.
     #[error("connection closed by the peer")]
     Closed,
-    /// The peer has sent a longer frame or message than it may.
+    /// A frame or message exceeded the size limit for this peer.
     #[error("message longer than {limit} bytes")]
     TooLong {
         /// The limit that it has exceeded.
@@ -142,6 +142,7 @@ impl<S: AsyncRead> FrameReader<S> {
             return decode(&message);
         }
 
+        // Decoding a large message would stall the runtime, so do it on a blocking thread.
         self.complete = Some(message.clone());
         let mut decoding = pin!(blocking(move || decode(&message)));
         loop {
@@ -262,7 +263,8 @@ impl<S: AsyncWrite> FrameWriter<S> {
                 return Ok(());
             }
 
-            // While the socket accepts everything, encryption alone could occupy this thread.
+            // If the socket never pushes back, none of the awaits yield and encryption would monopolize this
+            // thread.
             tokio::task::yield_now().await;
         }
     }
@@ -352,7 +354,7 @@ const MAX_FRAME_LEN: usize = 64 << 10;
 const MIN_READ_LEN: usize = 4 << 10;
 /// The timeout for sending one frame.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// As often as the heartbeats of a session.
+/// Progress reports stand in for session heartbeats, so they use the same interval.
 const PROGRESS_INTERVAL: Duration = HEARTBEAT_INTERVAL;
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) struct Welcome {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Refusal {
-    /// It belongs to an earlier epoch.
+    /// The manager belongs to an older epoch.
     Replaced,
     /// A manager with the client's identity answers at another address.
     Duplicate,

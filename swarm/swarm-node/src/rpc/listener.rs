@@ -32,15 +32,14 @@ pub struct Accepted {
 
 /// Accepts connections; rejects and counts unauthorised ones.
 ///
-/// At most 64 handshakes run at a time, of them 32 with the same address, each for at most 5 s
-/// including the first frame. A new one replaces the oldest: clients that send nothing cannot keep
-/// others from connecting. At most 64 connections of peers without a certificate are open at a
-/// time; more are closed.
+/// At most 64 handshakes run at a time, and at most 32 per source address. Each has 5 s to finish and send
+/// its first frame. At the limit, a new handshake evicts the oldest, so idle clients cannot lock others out.
+/// Peers without a certificate are limited to 64 open connections in total.
 #[derive(Debug)]
 pub struct Listener {
     tcp: TcpListener,
     handshakes: JoinSet<Result<Accepted, RejectedPeer>>,
-    /// The handshakes that run, the oldest first.
+    /// Handshakes in progress, oldest first.
     pending: VecDeque<PendingHandshake>,
     unauthenticated: Arc<Semaphore>,
     handle: ListenerHandle,
@@ -66,7 +65,7 @@ impl Listener {
     /// Listens on `addr`; port 0 lets the system choose.
     ///
     /// # Errors
-    /// The host does not have the address, or it is in use.
+    /// The address is not local, or is already in use.
     pub async fn bind(addr: SocketAddr, config: Arc<ServerConfig>) -> io::Result<Self> {
         let tcp = TcpListener::bind(addr).await?;
         let (sender, config) = watch::channel(config);
@@ -88,7 +87,7 @@ impl Listener {
     /// The address that clients dial.
     ///
     /// # Errors
-    /// The system does not know it, which does not happen to a listening socket.
+    /// Passes on any error from `getsockname`.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.tcp.local_addr()
     }
@@ -114,7 +113,7 @@ impl Listener {
                             self.handle.counters.accept_failed.add();
                             tracing::warn!(%error, "cannot accept a connection");
 
-                            // Probably out of file descriptors. Others will be closed soon.
+                            // We are probably out of file descriptors, so back off rather than spin.
                             sleep(ACCEPT_RETRY_INTERVAL).await;
                         }
                     }
@@ -142,7 +141,7 @@ impl Listener {
         });
     }
 
-    /// Aborts the oldest handshake if there are too many, with this address or altogether.
+    /// Evicts the oldest handshake if the per-address or the overall limit has been reached.
     fn make_room(&mut self, ip: IpAddr) {
         self.pending
             .retain(|handshake| !handshake.task.is_finished());
@@ -193,7 +192,7 @@ impl Listener {
     }
 
     fn log_rejected(&mut self, RejectedPeer { remote, error }: &RejectedPeer) {
-        // A node drops its connections at any point when it stops or changes its role.
+        // Not worth a warning, since nodes drop their connections whenever they stop or change role.
         if error.is_closed_by_peer() {
             tracing::debug!(%remote, %error, "a peer closed its connection during the handshake");
             return;
@@ -317,6 +316,8 @@ async fn handshake(
     unauthenticated: Arc<Semaphore>,
 ) -> Result<Accepted, AcceptError> {
     set_tcp_options(&stream).map_err(AcceptError::Handshake)?;
+
+    // Port probes close without sending anything, and should not count as failed handshakes.
     if !matches!(stream.peek(&mut [0]).await, Ok(1)) {
         return Err(AcceptError::Unused);
     }
@@ -334,7 +335,8 @@ async fn handshake(
     hello.authorise(connection.peer())?;
     connection.greeting = greeting;
 
-    // The TLS verifier accepts a certificate of any age, so that its node can renew it.
+    // The TLS verifier ignores the validity period so that expired certificates can be renewed. Enforce it
+    // here for everything else.
     let is_invalid = connection
         .peer()
         .is_some_and(|peer| !peer.is_valid_at(clock::system_now()));
@@ -363,7 +365,7 @@ struct Counters {
 }
 
 impl Counters {
-    /// `None` for a check whether the port is open, as nodes and load balancers make it.
+    /// Returns the counter for `error`. Port probes from nodes and load balancers are not counted.
     fn of(&self, error: &AcceptError) -> Option<&Counter> {
         Some(match error {
             AcceptError::Unused => return None,

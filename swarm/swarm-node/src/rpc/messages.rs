@@ -20,36 +20,35 @@ use crate::security::{CertRole, PeerIdentity, RoleError};
 pub enum Hello {
     /// Requests the root certificate of the cluster. Answered by [`RootCaReply`].
     RootCa,
-    /// Asks what a new node must know to select its addresses. Answered by [`Location`].
+    /// Requests the information that a joining node needs to select its addresses. Answered by [`Location`].
     Locate,
     /// Requests a first certificate with a join token. Answered by [`IssueReply`].
     IssueCertificate(IssueRequest),
     /// Requests a certificate for a new key. Answered by [`IssueReply`].
     RenewCertificate(RenewRequest),
-    /// Raft messages follow.
+    /// Carries Raft messages.
     Raft,
-    /// A worker's session follows.
+    /// Carries a worker's session.
     Session,
-    /// The same from a worker that does not reach the leader: a follower relays the session.
+    /// Carries the session of a worker that cannot reach the leader, for a follower to relay.
     RelayedSession,
-    /// A session follows that another manager relays.
+    /// Carries a worker's session that the sending manager is relaying.
     SessionOf {
         /// The worker, whose certificate that manager has verified.
         node: NodeId,
     },
-    /// Requests follow that another manager forwards to the leader.
+    /// Carries another manager's request to the leader.
     Control,
-    /// Requests of another manager for the output of tasks follow.
+    /// Carries another manager's requests for task logs.
     Logs,
-    /// Nothing follows: the nodes only compare their epochs.
+    /// Only exchanges epochs, then closes.
     Greet,
-    /// Nothing follows: the sender is a copy of its node, and has stopped.
+    /// Reports that the sender is a clone and has stopped, then closes.
     Duplicate,
 }
 
 impl Hello {
-    /// The role that the peer's certificate must have at least; `None` if no certificate is
-    /// required.
+    /// Returns the minimum role for this kind of connection, or `None` if no certificate is required.
     pub fn required_role(&self) -> Option<CertRole> {
         match self {
             Self::RootCa | Self::Locate | Self::IssueCertificate(_) => None,
@@ -106,8 +105,7 @@ impl fmt::Debug for IssueRequest {
     }
 }
 
-/// A node's request for its next certificate. The present certificate, shown in the handshake,
-/// identifies the node.
+/// A renewal request. The node is identified by the certificate that it presented in the TLS handshake.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct RenewRequest {
     /// Certificate signing request for the node's new key.
@@ -117,7 +115,7 @@ pub struct RenewRequest {
 /// Answer to [`Hello::RootCa`].
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct RootCaReply {
-    /// The root certificate, byte for byte the text that the digest in join tokens is made of.
+    /// The root certificate. Join tokens contain the digest of exactly these bytes.
     pub ca_pem: String,
 }
 
@@ -128,10 +126,9 @@ pub struct Location {
     pub manager: SocketAddr,
     /// The address that the manager advertises for its tunnels.
     pub data_path: IpAddr,
-    /// The source address with which the connection has arrived.
+    /// The client's source address as the manager sees it.
     pub client: IpAddr,
-    /// The default subnets of the gateway bridge that overlap with a network or the address of a
-    /// node.
+    /// The candidate gateway bridge subnets that overlap a swarm network or a node's address.
     pub used_gateways: Vec<IpNet>,
 }
 
@@ -143,11 +140,11 @@ pub enum IssueReply {
     Issued(Issued),
     /// The node was removed from the cluster.
     Removed,
-    /// The manager issues no certificate.
+    /// The manager rejected the request.
     Refused {
         /// The reason, for the user.
         reason: String,
-        /// The same with its kind, which tells a joining node whether to try again.
+        /// The structured error, whose kind tells a joining node whether to retry.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<swarm_state::RequestError>,
     },

@@ -26,12 +26,12 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// Bounds what a node of a swarm with this number of nodes has sent.
+    /// Limits the size of an answer to what is plausible in a swarm of `nodes` nodes.
     pub(crate) fn sanitize(&mut self, nodes: usize) {
         match self {
             Self::Report(report) => report.sanitize(nodes),
             Self::Connections(list) => list.truncate(Connections::MAX_PER_HOST),
-            // A trace makes each text printable when it quotes it, and stores nothing.
+            // Trace results are not stored, and their strings are cleaned where they are quoted.
             Self::Trace(_) => {}
         }
     }

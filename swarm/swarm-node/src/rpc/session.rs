@@ -1,5 +1,4 @@
-//! Messages of a session: the connection over which a worker reports to the leader and gets its
-//! assignment.
+//! The session protocol, over which a worker reports to the leader and receives its assignment.
 
 use std::net::IpAddr;
 
@@ -45,9 +44,9 @@ pub(crate) enum WorkerMessage {
         /// The host's own networks; `None` before they were read for the first time.
         routes: Option<HostNetworks>,
     },
-    /// The host's own networks, complete; sent when they change.
+    /// The full list of the host's own networks, sent whenever it changes.
     Routes(HostNetworks),
-    /// The node's findings, for its status; empty when they have ended. Sent when they change.
+    /// The node's findings as a status message, sent whenever they change. Empty once they have cleared.
     Findings(String),
     /// The node no longer uses any address that was released up to this release sequence.
     Released {
@@ -55,10 +54,10 @@ pub(crate) enum WorkerMessage {
     },
     /// Task states: all of them at the start of a session, then those that changed.
     Statuses(Vec<TaskStatusUpdate>),
-    /// Answered by [`LeaderMessage::Response`], before the next one is sent.
+    /// Answered by [`LeaderMessage::Response`]. Only one request is outstanding at a time.
     Request(Request),
     Heartbeat,
-    /// The daemon stops and will start again; its tasks keep running.
+    /// The daemon is about to restart, and its tasks will keep running.
     Restarting,
     /// Answers [`LeaderMessage::Logs`].
     Logs(LogBatch),
@@ -98,13 +97,13 @@ impl WorkerMessage {
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LeaderMessage {
-    /// This manager does not lead; `leader` is the leader's address if known.
+    /// This manager is not the leader. Includes the leader's address, if known.
     Redirect {
         leader: Option<String>,
     },
-    /// The node is registered. The first message of the leader in a session.
+    /// Acknowledges [`WorkerMessage::Register`].
     Registered {
-        /// The time of the cluster. It does not go back when another manager leads.
+        /// The cluster time, which does not go backwards when the leader changes.
         time: Timestamp,
     },
     /// The complete assignment of the node.
@@ -114,7 +113,7 @@ pub(crate) enum LeaderMessage {
     /// Answers [`WorkerMessage::Request`].
     Response(Result<Response, RequestError>),
     Heartbeat,
-    /// Concerns a request for the output of tasks.
+    /// Starts, continues or stops a log stream.
     Logs(LogRequest),
     /// Answered by [`WorkerMessage::Answer`].
     Question {
@@ -123,48 +122,48 @@ pub(crate) enum LeaderMessage {
     },
     /// The node was removed from the swarm.
     Removed,
-    /// The node may still run at another address. The worker has to ask again.
+    /// The leader cannot tell yet whether the node is still running at another address. The worker must retry.
     Undecided,
-    /// The node runs at another address, too, and that host keeps the identity.
+    /// The worker is a clone: the node is also running at `original`, which keeps the identity.
     Duplicate {
         original: IpAddr,
     },
 }
 
-/// A question or a wish of a worker.
+/// A request from a worker to the leader.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
-    /// By name or id.
+    /// Looks up an attachable network by name or id.
     FindNetwork(String),
-    /// By name or id.
+    /// Looks up an attachable service by name or id.
     FindService(String),
-    /// Which networks and services accept attachments, unless the state is still at the index `known`?
+    /// Lists the attachable networks and services, unless the state is still at index `known`.
     Catalog { known: Option<u64> },
-    /// Which of these images does no service need? At most [`MAX_IMAGES_PER_REQUEST`].
+    /// Asks which of up to [`MAX_IMAGES_PER_REQUEST`] images are not needed by any service.
     FindObsoleteImages(Vec<String>),
-    /// Which of these tasks do not exist any more? At most [`MAX_TASKS_PER_REQUEST`].
+    /// Asks which of up to [`MAX_TASKS_PER_REQUEST`] tasks no longer exist.
     FindDeletedTasks(Vec<TaskId>),
-    /// What does the leader's clock show?
+    /// Reads the leader's clock.
     Time,
-    /// Concerns the worker's own node. Answered by [`Response::Refused`].
+    /// Removes and creates attachments on the sender's node. Answered by [`Response::Refused`].
     UpdateAttachments {
         detach: Vec<TaskId>,
         attach: Vec<AttachRequest>,
     },
-    /// Concerns the worker's own node, and is sent only if its assignment allows reservations.
-    /// Answered by an empty [`Response::Refused`].
+    /// Reserves addresses for the sender's node. Sent only if its assignment allows reservations, and
+    /// answered by an empty [`Response::Refused`].
     Reserve {
         dormant: Vec<TaskId>,
         spares: Vec<(TaskId, NetworkId)>,
     },
-    /// Like [`Self::Reserve`], it is sent only if the assignment allows reservations, which shows that
-    /// all managers know it. Answered by an empty [`Response::Refused`].
+    /// Reports host ports and readiness. Sent only if the assignment allows reservations, which implies that
+    /// all managers understand it. Answered by an empty [`Response::Refused`].
     ReportAttachments(Vec<(TaskId, AttachmentReport)>),
-    /// Asks for a successor of an ended task of the worker's own node. Answered by
-    /// [`Response::Tasks`], with the new task if one was needed.
+    /// Asks to replace one of the sender's exited tasks. Answered by [`Response::Tasks`], with the new task
+    /// if one was needed.
     StartAgain(TaskId),
-    /// What do all nodes observe?
+    /// Collects a report from every node.
     Diagnose,
 }
 
@@ -174,7 +173,7 @@ pub(crate) enum Response {
     Network(Network),
     Service(Service),
     Catalog(Option<Catalog>),
-    /// With the name of the leader.
+    /// The leader's wall-clock time and its name.
     Time {
         time: Timestamp,
         leader: String,

@@ -13,8 +13,8 @@ use swarm_state::{ClusterId, NodeId};
 use super::identity::{self, CertRole};
 use super::token::CaDigest;
 
-/// The certificate authority of a cluster: an ECDSA P-256 key and its self-signed certificate,
-/// named `swarm-ca` as SwarmKit's. `Debug` omits the key.
+/// A cluster's certificate authority: an ECDSA P-256 key and a self-signed certificate, named `swarm-ca` as
+/// in SwarmKit. `Debug` omits the key.
 ///
 /// ```
 /// use std::time::SystemTime;
@@ -43,7 +43,7 @@ impl RootCa {
     /// Generates a root that is valid for 20 years.
     ///
     /// # Errors
-    /// The operating system has no random numbers, or `now` is not in the years 1970 to 9999.
+    /// The system's random number generator failed, or `now` is outside the years 1970 to 9999.
     pub fn generate(now: SystemTime) -> Result<Self, CaError> {
         let key = generate_key()?;
         let params = root_params(now)?;
@@ -54,12 +54,11 @@ impl RootCa {
         })
     }
 
-    /// Reads a root from two PEM texts. The certificate's text is not changed, so that its digest
-    /// stays the same.
+    /// Loads a CA from its PEM certificate and key. The certificate is kept byte for byte, because join
+    /// tokens contain its digest.
     ///
     /// # Errors
-    /// A text cannot be parsed, the certificate is not an authority's, or the key does not belong
-    /// to it.
+    /// Either input is malformed, the certificate is not a CA certificate, or the key does not match it.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, CaError> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| CaError::Key)?;
         let certificate =
@@ -96,8 +95,7 @@ impl RootCa {
         CaDigest::of(&self.cert_pem)
     }
 
-    /// Issues a certificate for the key of another authority, so that nodes which trust only this
-    /// one accept certificates of the other one.
+    /// Cross-signs `successor`, so that nodes that trust only this CA accept the certificates it issues.
     ///
     /// # Errors
     /// `now` is not in the years 1970 to 9999, or the cryptographic library failed.
@@ -205,14 +203,14 @@ impl NodeCertificate {
 /// The validity period of a certificate, both ends included.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Validity {
-    /// Start.
+    /// The start of the period.
     pub not_before: SystemTime,
-    /// End.
+    /// The end of the period.
     pub not_after: SystemTime,
 }
 
 impl Validity {
-    /// From one hour before `now`, for nodes whose clocks are behind, until `lifetime` after `now`.
+    /// Returns a period that ends `lifetime` after `now`. It is backdated by an hour to allow for clock skew.
     pub fn new(now: SystemTime, lifetime: Duration) -> Self {
         let not_before = now.checked_sub(MAX_CLOCK_SKEW).unwrap_or(UNIX_EPOCH);
         let not_after = now.checked_add(lifetime).unwrap_or(now);
@@ -222,7 +220,7 @@ impl Validity {
         }
     }
 
-    /// The validity of a node's certificate: 90 days, as SwarmKit.
+    /// Returns the default validity of a node certificate: 90 days, as in SwarmKit.
     pub fn for_node(now: SystemTime) -> Self {
         Self::new(now, NODE_LIFETIME)
     }
@@ -243,19 +241,19 @@ impl Validity {
     }
 }
 
-/// A node's private key. It never leaves the node: the authority gets a signing request.
+/// A node's private key. It never leaves the node, which sends the CA only a signing request.
 pub struct NodeKey(KeyPair);
 
 impl NodeKey {
     /// Generates a P-256 key.
     ///
     /// # Errors
-    /// The operating system has no random numbers.
+    /// The system's random number generator failed.
     pub fn generate() -> Result<Self, CaError> {
         generate_key().map(Self)
     }
 
-    /// A certificate signing request in PEM, without a subject: the authority decides it.
+    /// Returns a PEM certificate signing request. The subject is left empty because the CA sets it.
     ///
     /// # Errors
     /// The request cannot be signed.
@@ -294,7 +292,7 @@ pub enum CaError {
     /// The root's key belongs to another certificate.
     #[error("the root key does not belong to the root certificate")]
     KeyMismatch,
-    /// The certificate given as the root's is not that of an authority.
+    /// The supplied root certificate is not a CA certificate.
     #[error("the root certificate is not that of a certificate authority")]
     NotAnAuthority,
     /// The request is too long.
@@ -306,7 +304,7 @@ pub enum CaError {
     /// The request's key is not an ECDSA P-256 key.
     #[error("bad certificate request: the key is not ECDSA P-256")]
     CsrKey,
-    /// A time outside of 1970..=9999.
+    /// The validity period is outside the years 1970 to 9999.
     #[error("the validity is outside of the years 1970 to 9999")]
     Validity,
     /// The cryptographic library failed.
@@ -342,11 +340,11 @@ fn is_authority(certificate: &[u8]) -> bool {
 }
 
 const CA_NAME: &str = "swarm-ca";
-/// Nodes whose clock is behind by up to this time accept new certificates. As SwarmKit.
+/// How far certificates are backdated so that nodes with slow clocks accept them, as in SwarmKit.
 pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
-/// 20 years, as SwarmKit.
+/// 20 years, as in SwarmKit.
 const ROOT_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
-/// 90 days, as SwarmKit.
+/// 90 days, as in SwarmKit.
 const NODE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 const MAX_CSR_LEN: usize = 16 * 1024;
 /// Length of an uncompressed point: the tag and two coordinates.

@@ -1,4 +1,4 @@
-//! What a node certificate says, and the certificate a node shows.
+//! This node's own identity, and peer identities parsed from certificates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -77,8 +77,7 @@ impl PeerIdentity {
     /// Reads the subject of a node certificate in DER.
     ///
     /// # Errors
-    /// The bytes are not a certificate, or it is an authority's, or its subject does not name a
-    /// node.
+    /// The input is not a certificate, is a CA certificate, or has a subject that does not identify a node.
     pub fn from_der(certificate: &[u8]) -> Result<Self, IdentityError> {
         let (_, certificate) =
             X509Certificate::from_der(certificate).map_err(|_| IdentityError::NotACertificate)?;
@@ -120,8 +119,7 @@ impl PeerIdentity {
         })
     }
 
-    /// Time until the certificate expires; zero when it has, and while it is not valid yet, because
-    /// the issuer's clock was ahead.
+    /// Returns the time until the certificate expires, or zero if it has expired or is not yet valid.
     pub fn remaining(&self, now: SystemTime) -> Duration {
         if now < self.not_before {
             return Duration::ZERO;
@@ -129,19 +127,19 @@ impl PeerIdentity {
         self.not_after.duration_since(now).unwrap_or_default()
     }
 
-    /// Whether the certificate's validity has begun and not ended.
+    /// Whether `now` is within the validity period.
     pub fn is_valid_at(&self, now: SystemTime) -> bool {
         !self.remaining(now).is_zero()
     }
 
-    /// The time from the beginning of the certificate's validity to its end.
+    /// Returns the length of the validity period.
     pub fn lifetime(&self) -> Duration {
         self.not_after
             .duration_since(self.not_before)
             .unwrap_or_default()
     }
 
-    /// The time to renew the certificate: after 50 % to 80 % of its validity, as SwarmKit.
+    /// Returns when to renew the certificate: 50% to 80% of the way through its lifetime, as in SwarmKit.
     ///
     /// `random` selects the point, so that the nodes of a cluster do not renew at the same time.
     pub fn renewal_time(&self, random: u32) -> SystemTime {
@@ -192,12 +190,12 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// Creates an identity from three PEM texts and checks that they belong together.
+    /// Creates an identity from PEM strings, checking that the key matches the certificate.
     ///
     /// An expired certificate is accepted here; peers reject it.
     ///
     /// # Errors
-    /// One of the texts cannot be read, or the key is not the certificate's.
+    /// An input is malformed, or the key does not match the certificate.
     pub fn new(
         ca_pem: impl Into<String>,
         cert_pem: impl Into<String>,
@@ -246,7 +244,7 @@ impl NodeIdentity {
         &self.subject
     }
 
-    /// The same identity, which trusts another root certificate.
+    /// Returns a copy that trusts a different root certificate.
     ///
     /// # Errors
     /// The root certificate cannot be read.
@@ -260,7 +258,7 @@ impl NodeIdentity {
 
     /// The trusted root, and the authority that has issued the certificate.
     pub fn tls_info(&self) -> TlsInfo {
-        // The certificate of the issuer follows the node's if the issuer was new to the nodes.
+        // After a root rotation, the issuer's cross-signed certificate comes second in the chain.
         let issuer = CertificateDer::pem_slice_iter(self.cert_pem.as_bytes())
             .flatten()
             .nth(1);
@@ -289,10 +287,10 @@ pub enum IdentityError {
     /// The root certificate cannot be read.
     #[error("the root certificate cannot be read")]
     Root,
-    /// A valid certificate, but not one of a node.
+    /// The certificate is well-formed, but is not a node certificate.
     #[error("not a node certificate: {field} is missing, repeated or unknown")]
     Subject {
-        /// The wrong part of the certificate.
+        /// The offending field.
         field: &'static str,
     },
     /// The private key cannot be read.
@@ -306,8 +304,8 @@ pub enum IdentityError {
     },
 }
 
-/// A trusted root and the authority that issues certificates to nodes, both in PEM, in the format
-/// of the Docker API. Issuers that cannot be read have empty fields.
+/// Describes a PEM trust root and issuer in Docker API format. If the issuer is malformed, its fields are
+/// left empty.
 pub fn tls_info(trust_root: &str, issuer: &str) -> TlsInfo {
     tls_info_of(trust_root, first_certificate(issuer).ok())
 }
@@ -338,8 +336,7 @@ pub(super) fn public_key(certificate: &[u8]) -> Result<Vec<u8>, IdentityError> {
     Ok(certificate.public_key().subject_public_key.data.to_vec())
 }
 
-/// The value of an attribute that occurs exactly once. A repeated one could be read differently by
-/// other programs.
+/// Parses a subject attribute, rejecting duplicates because other parsers might pick a different one.
 fn single_attribute<'a, T: FromStr, I>(
     subject: &'a X509Name<'a>,
     field: &'static str,

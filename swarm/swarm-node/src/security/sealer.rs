@@ -14,19 +14,19 @@ use crate::clock;
 ///   key    = HMAC-SHA256(data key, purpose | salt)
 /// ```
 ///
-/// Each sealer draws its own salt, and so has its own key, for which the counter is a nonce that
-/// never repeats.
+/// Each sealer picks a random salt and therefore has its own key, so the counter can restart at zero without
+/// ever reusing a nonce.
 pub(crate) struct Sealer {
     data_key: hmac::Key,
     purpose: &'static str,
     salt: [u8; SALT_LEN],
     counter: u64,
-    /// The keys of all salts that were seen.
+    /// Derived keys, cached by salt.
     keys: BTreeMap<[u8; SALT_LEN], LessSafeKey>,
 }
 
 impl Sealer {
-    /// `purpose` separates the keys of different files.
+    /// `purpose` provides domain separation between different kinds of file.
     pub(crate) fn new(data_key: &[u8; 32], purpose: &'static str) -> Self {
         let data_key = hmac::Key::new(hmac::HMAC_SHA256, data_key);
         Self {

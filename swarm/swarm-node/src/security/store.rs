@@ -6,7 +6,7 @@
 //! | `swarm-node.crt` | the node's certificate | 0644 |
 //! | `swarm-node.key` | the node's private key, encrypted on managers of a locked swarm | 0600 |
 //!
-//! The functions block on the disk. They are called rarely.
+//! All functions block on disk I/O.
 
 use std::fs;
 use std::io;
@@ -21,8 +21,8 @@ use super::identity::{IdentityError, NodeIdentity};
 
 /// Writes the identity, and returns when it is on disk.
 ///
-/// After a crash in between, [`load`] returns either the old identity or the new one: the new key
-/// is on disk before the certificate is replaced, and `load` completes the change.
+/// This is crash-safe: [`load`] returns either the old identity or the new one, because the new key is
+/// written before the certificate is replaced and `load` finishes an interrupted change.
 ///
 /// # Errors
 /// The directory cannot be created or written.
@@ -30,7 +30,7 @@ pub fn save(dir: &Path, identity: &NodeIdentity) -> Result<(), StoreError> {
     write(dir, identity, identity.key_pem())
 }
 
-/// The same, with an encrypted private key.
+/// Like [`save`], but encrypts the private key.
 pub(crate) fn save_locked(
     dir: &Path,
     identity: &NodeIdentity,
@@ -40,7 +40,7 @@ pub(crate) fn save_locked(
 }
 
 fn write(dir: &Path, identity: &NodeIdentity, key: &str) -> Result<(), StoreError> {
-    // A change of the node's role, another unlock key and a new certificate can coincide.
+    // Serialize writers, because a role change, an unlock key rotation and a renewal can all coincide.
     static WRITER: Mutex<()> = Mutex::new(());
     let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
 
@@ -67,7 +67,7 @@ pub fn load(dir: &Path) -> Result<Option<NodeIdentity>, StoreError> {
     load_locked(dir, None)
 }
 
-/// The same, if the private key may be encrypted.
+/// Like [`load`], but decrypts the private key if necessary.
 pub(crate) fn load_locked(
     dir: &Path,
     key: Option<&DataKey>,

@@ -34,11 +34,11 @@ use super::identity::{NodeIdentity, PeerIdentity};
 /// The application protocol, which both ends must support.
 pub const ALPN: &[u8] = b"overlay-mgr/1";
 
-/// The DNS name of every manager in its certificate. Workers do not have it.
+/// A DNS name that only manager certificates contain, so verifying it also checks the server's role.
 pub const SERVER_NAME: &str = "swarm-manager";
 
-/// The configuration of a manager's port. A client needs no certificate, but if it has one, it must
-/// be of this cluster.
+/// Builds the configuration for the manager port. Client certificates are optional, but must belong to this
+/// cluster.
 ///
 /// # Errors
 /// The identity's certificates or key cannot be used.
@@ -63,7 +63,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, TlsEr
     Ok(Arc::new(config))
 }
 
-/// The configuration of a node with a certificate. It accepts managers of its own cluster.
+/// Builds a member's client configuration, which accepts only managers of the same cluster.
 ///
 /// # Errors
 /// The identity's certificates or key cannot be used.
@@ -83,8 +83,8 @@ pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, TlsEr
     Ok(finish_client(config))
 }
 
-/// The configuration of a node that joins: it has no certificate, but the root certificate that its
-/// token confirms.
+/// Builds the client configuration for a joining node, which has verified the root against its token but has
+/// no certificate yet.
 ///
 /// # Errors
 /// `ca_pem` contains no usable certificate.
@@ -133,8 +133,7 @@ pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
     Ok(())
 }
 
-/// Whether a peer's certificates, which were accepted earlier, are also accepted by a node with the
-/// given root. It does not matter whether they have expired since.
+/// Whether a previously accepted certificate chain verifies against the given root, ignoring expiry.
 pub(crate) fn is_issued_below(ca_pem: &str, certificates: &[CertificateDer<'_>]) -> bool {
     let Ok(verifier) = client_verifier(ca_pem) else {
         return false;
@@ -207,8 +206,8 @@ macro_rules! verify_signatures {
     };
 }
 
-/// Accepts the certificate of a client if the root has signed it and it names this cluster. If it
-/// is not valid now, the [`Listener`](crate::rpc::Listener) allows only to request the next one.
+/// Accepts client certificates that chain to the root and belong to this cluster, regardless of their
+/// validity period. The [`Listener`](crate::rpc::Listener) restricts out-of-date ones to renewal.
 #[derive(Debug)]
 struct ClusterClientVerifier {
     webpki: Arc<dyn ClientCertVerifier>,
@@ -241,8 +240,7 @@ impl ClientCertVerifier for ClusterClientVerifier {
     }
 }
 
-/// Accepts the certificate of a server if the root has signed it, it is valid now and for the name,
-/// and it names this cluster.
+/// Performs the usual server verification, and also checks the cluster id.
 #[derive(Debug)]
 struct ClusterServerVerifier {
     webpki: Arc<WebPkiServerVerifier>,
@@ -268,7 +266,7 @@ impl ServerCertVerifier for ClusterServerVerifier {
     }
 }
 
-/// Accepts any certificate of a server that has its private key.
+/// Accepts any server certificate. The handshake signature is still checked.
 #[derive(Debug)]
 struct AnyServerVerifier;
 

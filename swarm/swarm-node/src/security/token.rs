@@ -31,8 +31,8 @@ impl fmt::Display for CaDigest {
     }
 }
 
-/// The right to join a cluster in one role: the digest of the cluster's root certificate, and the
-/// secret of the role.
+/// A token that lets a node join a cluster in one role. It consists of the root certificate's digest and that
+/// role's secret.
 ///
 /// The text format is Docker's: `SWMTKN-1-`, 50 base 36 digits of the digest, `-`, 25 base 36
 /// digits of the secret. Version 2 tokens without the FIPS flag (`SWMTKN-2-0-…`) are accepted and
@@ -70,7 +70,7 @@ impl JoinToken {
 
     /// Compares two tokens in constant time.
     pub fn matches(&self, other: &Self) -> bool {
-        // `&`, not `&&`: both parts are always compared.
+        // Use `&` rather than `&&`, since short-circuiting would leak which part differs.
         let is_equal = self.digest.0.ct_eq(&other.digest.0) & self.secret.ct_eq(&other.secret);
         is_equal.into()
     }
@@ -119,8 +119,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// The text is not a join token. The message is Docker's and does not contain the text, because
-/// that may be a secret.
+/// The error from parsing an invalid join token. It uses Docker's message and omits the input, which may be secret.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("invalid join token")]
 pub struct TokenError;
@@ -165,11 +164,11 @@ fn from_base36<const N: usize>(text: &str) -> Result<[u8; N], TokenError> {
 }
 
 const PREFIX: &str = "SWMTKN";
-/// Digits of 36^50 > 2^256.
+/// Base-36 digits needed for 256 bits: 36^50 > 2^256.
 const DIGEST_LEN: usize = 50;
-/// Digits of 36^25 > 2^128.
+/// Base-36 digits needed for 128 bits: 36^25 > 2^128.
 const SECRET_LEN: usize = 25;
-/// Longer texts are rejected before they are parsed.
+/// Longer input is rejected without being parsed.
 const MAX_TOKEN_LEN: usize = 100;
 
 #[cfg(test)]

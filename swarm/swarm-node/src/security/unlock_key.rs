@@ -67,8 +67,7 @@ impl FromStr for UnlockKey {
     }
 }
 
-/// The text is not an unlock key. The message is Docker's and does not contain the text, because
-/// that may be a secret.
+/// The error from parsing an invalid unlock key. It uses Docker's message and omits the input, which may be secret.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("invalid key string")]
 pub struct UnlockKeyError;

@@ -15,13 +15,13 @@ pub(super) struct ClusterView {
     pub(super) saved_assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// `None` before the first assignment.
     pub(super) gossip: watch::Sender<Option<Agent>>,
-    /// The nodes whose daemons the gossip does not reach, by what their hosts answer.
+    /// Nodes whose daemons gossip cannot reach, grouped by how their hosts respond.
     pub(super) absent: watch::Sender<AbsentMembers>,
     /// Changes whenever a leader has registered this node.
     pub(super) session_started: watch::Sender<()>,
     /// Whether the managers have removed the node from the swarm.
     pub(super) removed: watch::Sender<bool>,
-    /// The address of the original, when the leader has found this host to be a copy.
+    /// The original's address, if the leader has found this host to be a clone.
     pub(super) original: watch::Sender<Option<IpAddr>>,
 }
 

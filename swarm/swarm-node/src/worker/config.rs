@@ -18,8 +18,8 @@ pub(crate) struct WorkerConfig {
 }
 
 impl WorkerConfig {
-    /// Whether the managers have made this assignment for this host. If it was saved at another
-    /// address, the original may still use it: the node starts no task and publishes nothing.
+    /// Whether this assignment was made for this host's address. If not, we may be a clone whose original is
+    /// still using it, so the node must not start tasks or publish anything.
     pub(super) fn owns(&self, assignment: &Assignment) -> bool {
         assignment.is_for(self.addresses.control.advertised)
     }

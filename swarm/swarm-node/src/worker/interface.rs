@@ -1,4 +1,4 @@
-//! What the node can ask of its worker, apart from stopping it.
+//! The accessors through which the node uses its worker.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -65,13 +65,13 @@ impl Worker {
         self.cluster.removed.send_replace(true);
     }
 
-    /// The address of the original, once the leader has found this host to be a copy.
+    /// Watches for the original's address, which is set if the leader finds this host to be a clone.
     pub(crate) fn watch_original(&self) -> watch::Receiver<Option<IpAddr>> {
         self.cluster.original.subscribe()
     }
 }
 
-/// The way to the managers.
+/// Communication with the managers.
 impl Worker {
     pub(crate) fn leader(&self) -> LeaderRequests {
         self.leader.clone()
@@ -122,7 +122,7 @@ impl Worker {
         &self.network.data_plane
     }
 
-    /// Another network of the host that overlaps with the gateway bridge.
+    /// Reports a host network that overlaps the gateway bridge.
     pub(crate) fn gateway_finding(&self) -> Option<Finding> {
         gateway::examine(self.reports.host_routes.borrow().as_ref()?)
     }

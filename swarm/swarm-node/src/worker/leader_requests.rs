@@ -1,11 +1,11 @@
-//! Requests to the leader. They use the session, one after the other.
+//! Sends requests to the leader over the session, one at a time.
 
 use swarm_state::RequestError;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::rpc::session::{Request, Response, WorkerMessage};
 
-/// The queue of the present session.
+/// The current session's request queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderRequests(watch::Sender<Option<LeaderSession>>);
 
@@ -36,7 +36,8 @@ impl LeaderRequests {
         self.0.borrow().as_ref().is_some_and(LeaderSession::is_open)
     }
 
-    /// Sends the requests through a session, until that ends.
+    /// Forwards queued requests until the session ends. Responses carry no id, so each is awaited before the
+    /// next request.
     pub(super) async fn serve(
         &self,
         messages: mpsc::Sender<WorkerMessage>,
@@ -62,7 +63,7 @@ impl LeaderRequests {
 }
 
 impl LeaderSession {
-    /// `None` if the session has ended before the answer. The request may have had its effect.
+    /// Returns `None` if the session ends before the response. The request may still have taken effect.
     pub(crate) async fn ask(&self, request: Request) -> Option<Result<Response, RequestError>> {
         let (reply, response) = oneshot::channel();
         self.0.send(Queued { request, reply }).await.ok()?;

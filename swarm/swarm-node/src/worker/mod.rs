@@ -60,7 +60,7 @@ use crate::{
     },
 };
 
-/// A running worker. Dropping it ends its background tasks, its gossip and its data plane.
+/// A running worker. Dropping it stops its background tasks, gossip agent and data plane.
 ///
 /// The background tasks never see this struct. Each receives the handles that it reads and writes.
 pub(crate) struct Worker {
@@ -81,15 +81,15 @@ pub(crate) async fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Ass
     saved::load(data_dir, node).await.ok()?
 }
 
-/// Whether the last assignment of this node names other managers; `None` if there is no assignment
-/// with managers.
+/// Whether the saved assignment lists any manager besides this node, or `None` if it is missing or lists no
+/// managers.
 pub(crate) async fn knows_other_managers(data_dir: &Path, node: NodeId) -> Option<bool> {
     let managers = load_assignment(data_dir, node).await?.managers;
     (!managers.is_empty()).then(|| managers.iter().any(|(id, _)| *id != node))
 }
 
-/// Starts a worker. It continues with the assignment, the workloads and the kernel state of an earlier
-/// daemon. A background task that fails raises `alarm`.
+/// Starts a worker, taking over the previous daemon's assignment, workloads and kernel state. If a background
+/// task fails, it raises `alarm`.
 pub(crate) async fn start(
     mut config: WorkerConfig,
     credentials: Credentials,
@@ -105,7 +105,8 @@ pub(crate) async fn start(
         None
     });
 
-    // After a reboot the gateway bridge is created again, and the swarm may have grown.
+    // The gateway bridge is recreated after a reboot, and must also avoid networks that the swarm has added
+    // since we joined.
     let saved = saved.map(Arc::new);
     if let Some(saved) = &saved {
         config
@@ -127,6 +128,7 @@ pub(crate) async fn start(
             no_runtime::reject_tasks(worker.cluster.clone(), Arc::clone(&worker.reports));
         worker.group.spawn_loop("task rejection", rejections);
     }
+
     worker.spawn_network();
     worker.spawn_session(is_new_node);
 
@@ -165,8 +167,7 @@ impl Worker {
         }
     }
 
-    /// Stops the worker and its tasks, and removes everything of the swarm from the kernel and the
-    /// data directory.
+    /// Stops the worker and its tasks, and removes their state from the kernel and the data directory.
     pub(crate) async fn remove(&self) {
         self.group.stop().await;
         self.network.data_plane.stop().await;
@@ -233,7 +234,7 @@ impl Worker {
         }
     }
 
-    /// Starts the gossip, and the loops that save, report and check the node's network.
+    /// Starts gossip and the loops that save, report and check the node's network.
     fn spawn_network(&self) {
         let Self {
             group,
@@ -317,8 +318,8 @@ impl Drop for Worker {
     fn drop(&mut self) {
         self.group.abort();
 
-        // The manager, or work on a blocking thread, may still have handles of these two. The first
-        // poll sends the request to stop, and nobody needs the answer.
+        // Stop these two explicitly, because the manager or a blocking thread may still hold handles to them.
+        // One poll is enough to send the stop request.
         if let Some(agent) = self.cluster.gossip() {
             agent.shutdown().now_or_never();
         }

@@ -7,7 +7,7 @@ use swarm_state::TaskId;
 use super::{cluster::ClusterView, network::NodeNetwork, tasks};
 use crate::diagnosis::trace::runner::NameFiles;
 
-/// Returns the files of a task or an attachment. It blocks.
+/// Returns the files for a task or an attachment. Does blocking I/O.
 pub(super) fn name_files(cluster: &ClusterView, network: &NodeNetwork, id: TaskId) -> NameFiles {
     if let Some(mut files) = tasks::name_files(cluster, network, id) {
         files.hosts.insert_str(0, LOCALHOST);

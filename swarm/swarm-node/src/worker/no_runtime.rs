@@ -1,7 +1,7 @@
-//! What a node without a runtime does with tasks.
+//! Rejects tasks on a node that has no runtime.
 //!
-//! The scheduler assigns it none. But the node may have had a runtime before its restart, and it does
-//! not rely on the managers to keep programs off its host.
+//! The scheduler shouldn't assign it any, but the node may have had a runtime before it restarted, and it
+//! does not rely on the managers to keep code off its host.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -14,7 +14,7 @@ use swarm_state::{
 use super::{cluster::ClusterView, reports::Reports};
 use crate::clock;
 
-/// Warns if a former runtime has left tasks, which this node can neither connect nor stop.
+/// Warns about tasks left by a previous runtime, which this node can neither connect nor stop.
 pub(super) async fn warn_about_former_tasks(data_dir: &Path) {
     for dir in ["tasks", "containers"].map(|name| data_dir.join(name)) {
         if files::list(&dir).await.is_ok_and(|paths| !paths.is_empty()) {

@@ -1,4 +1,4 @@
-//! Takes over the network and the workloads of an earlier daemon.
+//! Takes over the network and workloads of the previous daemon.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{
     tasks,
 };
 
-/// A paused data plane that knows everything that the earlier daemon left running.
+/// A paused data plane that has been told about everything the previous daemon left running.
 pub(super) struct Recovered {
     pub(super) network: Arc<NodeNetwork>,
     pub(super) attachments: Vec<Arc<Entry>>,
@@ -40,8 +40,7 @@ pub(super) async fn recover(
 ) -> Result<Recovered, StartError> {
     let data_dir = &config.node.data_dir;
 
-    // The data plane disconnects the workloads that it does not know, so it starts only when all of
-    // them have been found.
+    // Find all workloads before starting the data plane, because it disconnects any that it isn't told about.
     let attachments = attachments::find(&Records::new(data_dir), saved.cloned()).await?;
     let tasks = tasks::Adopted::find(&config.node, saved.cloned()).await?;
 
@@ -65,7 +64,7 @@ pub(super) async fn recover(
         return Err(error.into());
     }
 
-    // Without an assignment, DNS would answer that no name exists.
+    // Without an assignment, keep queries waiting rather than answer that their names don't exist.
     if saved.is_some() {
         saved_endpoints::restore(data_dir, &network).await;
     }

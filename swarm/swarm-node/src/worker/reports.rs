@@ -14,10 +14,9 @@ use tokio::{
 /// The node's reports. The session sends each change.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// States of the local tasks, until the managers know their end.
+    /// The statuses of local tasks, kept until the managers know that they have finished.
     pub(super) tasks: watch::Sender<BTreeMap<TaskId, TaskStatus>>,
-    /// The networks that the host reaches by itself; `None` before they are read for the first
-    /// time.
+    /// The networks that the host has its own routes to. `None` until they have been read.
     pub(super) host_routes: watch::Sender<Option<HostNetworks>>,
     /// The node uses no address that was released up to this release sequence.
     pub(super) release_seq: watch::Sender<u64>,
@@ -33,10 +32,10 @@ pub(super) struct RestartNotice {
     sent: Notify,
 }
 
-/// Time for the notice, in case there is no session.
+/// Bounds the wait for the notice, which is never sent if there is no session.
 const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
-/// Time for which a worker that stops waits for programs that are starting. Many starts at once
-/// take several seconds on a busy host.
+/// How long a stopping worker waits for tasks that are starting. A batch of them can take several seconds on
+/// a busy host.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Reports {
@@ -58,8 +57,8 @@ impl Reports {
         tasks
     }
 
-    /// Waits until no program is about to start. The next daemon could not tell whether such a
-    /// task has run, and would let it fail.
+    /// Waits for in-progress task starts. The next daemon could not tell whether such a task had run, and
+    /// would mark it as failed.
     pub(super) async fn wait_for_starts(&self) {
         let mut tasks = self.tasks.subscribe();
         let have_started = tasks.wait_for(|tasks| !tasks.values().any(is_about_to_start));

@@ -21,8 +21,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The last assignment of this node, with which it continues while no manager is reachable. An
-/// assignment of another membership is ignored.
+/// Loads the saved assignment, which the node runs on until it reaches a manager. One that was saved under a
+/// different node id is ignored.
 ///
 /// # Errors
 /// The file exists but cannot be loaded, so the kernel may have networks that the node does not know.
@@ -31,13 +31,13 @@ pub(super) async fn load(data_dir: &Path, node: NodeId) -> Result<Option<Assignm
     Ok(saved.filter(|assignment| assignment.node == node))
 }
 
-/// The same for a locked node, which cannot read its own id.
+/// Like [`load`], but without the id check, because a locked node cannot read its own id.
 pub(super) async fn load_any(data_dir: &Path) -> Result<Option<Assignment>, LoadError> {
     files::load(&assignment_file(data_dir)).await
 }
 
-/// Saves each new assignment, without delaying its use. Changes that affect only services and other
-/// nodes are collected for a while: they are frequent, and the list can be long.
+/// Saves each new assignment in the background. Changes that only affect services and other nodes are
+/// batched, because they are frequent and the file can be large.
 pub(super) async fn run(data_dir: PathBuf, cluster: ClusterView) {
     let mut assignments = cluster.assignment.subscribe();
 
@@ -64,8 +64,9 @@ pub(super) async fn run(data_dir: PathBuf, cluster: ClusterView) {
     }
 }
 
-/// The time for which changes are collected after a write of this duration. After a crash the next
-/// daemon answers DNS queries from these files, so it is short; but writing takes little of the time.
+/// Returns how long to batch changes after a write that took `write`. The delay is kept short because the
+/// next daemon answers DNS from these files after a crash, but grows so that writing takes only a small share
+/// of the time.
 pub(super) fn pause_after(write: Duration, assignment: Option<&Assignment>) -> Duration {
     let for_swarm = batch_interval(assignment.map_or(0, |it| it.nodes.len())) * 4;
     (write * 50).clamp(MIN_PAUSE, MAX_PAUSE).max(for_swarm)
@@ -91,8 +92,8 @@ pub(super) async fn save(data_dir: &Path, cluster: &ClusterView) -> bool {
     written.is_ok()
 }
 
-/// Empties the file unless it has all workloads of the `current` assignment, because the next daemon
-/// would disconnect the others. With a file that it cannot load, it leaves the kernel as it is.
+/// After a failed write, truncates the old file if it lacks any of the `current` workloads. The next daemon
+/// would disconnect the missing ones, whereas an unparsable file makes it leave the kernel alone.
 fn invalidate_if_incomplete(file: &Path, current: &Assignment) {
     let saved = files::sync::load::<Assignment>(file).ok().flatten();
     let has_task = |id| saved.as_ref().is_some_and(|it| it.task(id).is_some());
@@ -103,7 +104,7 @@ fn invalidate_if_incomplete(file: &Path, current: &Assignment) {
         return;
     }
 
-    // This needs neither free space nor a file descriptor.
+    // `truncate` works even if the write failed for lack of disk space or file descriptors.
     match truncate(file, 0) {
         Ok(()) | Err(Errno::ENOENT) => {}
         Err(error) => {
@@ -116,8 +117,8 @@ fn write_assignment(file: &Path, assignment: &Assignment) -> io::Result<()> {
     let draft = file.with_extension("draft");
     files::sync::create(&draft, &serde_json::to_vec(assignment)?, 0o600)?;
 
-    // The new name need not be on disk yet: after a power cut, the former assignment is good
-    // enough, because it starts no task.
+    // The rename needs no fsync. Getting the previous assignment back after a power failure is harmless,
+    // because a saved assignment never starts tasks.
     fs::rename(&draft, file)
 }
 
@@ -125,8 +126,8 @@ pub(super) async fn delete(data_dir: &Path) {
     let _ = files::remove(&assignment_file(data_dir)).await;
 }
 
-/// The generation of this run in the gossip: greater than all earlier ones, also if the clock was
-/// set back. Otherwise other nodes would prefer the records of an earlier run.
+/// Returns a gossip generation greater than any before, even if the clock has been set back. Otherwise peers
+/// would prefer the records of an earlier run.
 pub(super) async fn next_generation(data_dir: &Path, now: Timestamp) -> u64 {
     files::with(&data_dir.join("generation"), move |path| {
         advance_generation(path, now)
@@ -142,7 +143,7 @@ fn advance_generation(path: &Path, now: Timestamp) -> u64 {
     });
     let generation = now.as_millis().max(last.unwrap_or(0).saturating_add(1));
 
-    // Overwritten in place, which needs no free space.
+    // Overwrite in place with a fixed width, so that this works on a full disk.
     let saved = File::options()
         .write(true)
         .create(true)

@@ -1,8 +1,7 @@
-//! The network of a node whose worker cannot start, because the node is locked or its manager does
-//! not start.
+//! Keeps the network running while the worker cannot start, because the node is locked or its manager has failed.
 //!
-//! Its tasks and attachments still run, and other nodes send them traffic. So DNS and encrypted
-//! networks continue with what the last worker has saved. Nothing changes until a worker runs.
+//! The node's tasks and attachments are still running and receiving traffic, so DNS and encrypted networks
+//! are served from the last saved state. That state stays frozen until a worker starts.
 
 use std::{fmt, sync::Arc};
 
@@ -26,7 +25,7 @@ impl Standby {
         Some(Self(recovered.network))
     }
 
-    /// Leaves its sockets to the next data plane.
+    /// Stops the data plane, handing its sockets over to the next one.
     pub(crate) async fn stop(self) {
         self.0.data_plane.stop().await;
     }

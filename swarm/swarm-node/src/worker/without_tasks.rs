@@ -1,6 +1,6 @@
-//! Takes the place of the folder `tasks` in a build without that feature, where no node has a runtime.
+//! Replaces the `tasks` module when that feature is off.
 //!
-//! The types here have no values, so the rest of the worker needs no `cfg` to leave tasks out.
+//! The types are uninhabited, so the rest of the worker compiles without any `cfg` attributes.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -23,7 +23,7 @@ pub(super) enum Adopted {}
 pub(super) enum Tasks {}
 pub(super) type AdoptError = Infallible;
 
-/// The exception: every node has one, but nothing is sent through it.
+/// The one inhabited type, because every node holds one. Nothing is ever sent through it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HealthChanges(());
 

@@ -12,8 +12,7 @@ use crate::diagnosis::{
 };
 
 impl Worker {
-    /// The network of the workload with this name or id, or of one with this service or owner.
-    /// `None` if this node has none.
+    /// Finds a local workload by name, id, service or owner, and describes its network.
     pub(crate) fn workload_network(
         &self,
         term: &str,
@@ -43,7 +42,7 @@ impl Worker {
         }))
     }
 
-    /// The addresses of the other nodes that have such a workload in a network of this node.
+    /// Returns the addresses of peers that run a matching workload in a network shared with this node.
     pub(crate) fn peers_with_workload(&self, term: &str) -> Vec<String> {
         self.network.data_plane.read(|state| {
             let service = state.services().find(|(_, it)| it.name == term);
@@ -61,7 +60,7 @@ impl Worker {
         })
     }
 
-    /// Its id and name, and whether it uses the host's network.
+    /// Returns a matching workload's id and name, and whether it uses host networking.
     fn find_workload(&self, term: &str) -> Option<(TaskId, String, bool)> {
         let mut tasks = self.assigned_tasks();
         tasks.retain(|it| {
@@ -71,7 +70,8 @@ impl Worker {
             )
         });
 
-        // During an update, a task that is about to stop has the same name as its successor.
+        // During an update, the outgoing task has the same name as its replacement, so prefer the one that
+        // should run.
         let found = tasks
             .into_iter()
             .filter(|it| it.service_name == term || is_named(term, &it.task.name, it.task.id))
@@ -81,7 +81,8 @@ impl Worker {
             return Some((assigned.task.id, assigned.task.name, is_on_host));
         }
 
-        // The assignment also has stopped attachments, and lacks those that started without a leader.
+        // Search the local table, because the assignment includes stopped attachments and lacks any started
+        // without a leader.
         let attachments = attachments::statuses(&self.attachments);
         let found = attachments.into_iter().find(|it| {
             let is_member = it.options.service.as_deref() == Some(term);

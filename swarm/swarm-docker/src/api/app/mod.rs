@@ -27,7 +27,7 @@ pub(crate) struct AppState {
     pub(crate) containers: Arc<Records>,
     /// Spawns tasks that end with the server.
     pub(crate) tasks: Spawner,
-    /// Start of this server.
+    /// When this server started.
     pub(crate) started: Timestamp,
 }
 
@@ -66,13 +66,12 @@ impl AppState {
         Ok(self.node.propose(operation).await?)
     }
 
-    /// ID of this node; `None` outside of a swarm.
+    /// Returns this node's ID, or `None` outside a swarm.
     pub(crate) fn own_node_id(&self) -> Option<NodeId> {
         self.node.local_status().node_id
     }
 
-    /// ID of an object that exists on this node only. It depends on the name and the node's data
-    /// directory.
+    /// Derives a stable ID for a node-local object from its name and the data directory.
     pub(crate) fn local_id(&self, name: &str) -> String {
         let data_dir = self.node.config().data_dir.as_os_str();
         sha256_hex(&[data_dir.as_encoded_bytes(), name.as_bytes()])

@@ -1,6 +1,6 @@
-//! Requests to detach that clients have left while the daemon was down or did not answer.
+//! Detach requests that clients leave on disk when the daemon is down or unresponsive.
 //!
-//! A note is a symbolic link with any name in the directory `SOCKET.detach`. Its target is the text
+//! Each *note* is a symlink in the directory `SOCKET.detach`. Its name is arbitrary and its target is
 //! `NETWORK/OWNER`.
 
 use std::os::unix::fs::MetadataExt as _;
@@ -16,7 +16,8 @@ use tokio::sync::Mutex;
 #[derive(Debug, Default)]
 pub(crate) struct DetachNotes {
     socket: Option<PathBuf>,
-    /// Held while notes are executed, so that none is executed again after a later request.
+    /// Held while processing notes, so that a concurrent run cannot replay one after the workload has been
+    /// attached again.
     lock: Mutex<()>,
 }
 
@@ -28,7 +29,7 @@ impl DetachNotes {
         }
     }
 
-    /// Executes and removes all notes. A note that fails stays for the next call.
+    /// Processes and deletes all notes. Any that fail are kept for the next call.
     pub(crate) async fn execute(&self, node: &RawNode) {
         let Some(socket) = &self.socket else { return };
         let _lock = self.lock.lock().await;
@@ -45,7 +46,7 @@ impl DetachNotes {
         }
     }
 
-    /// Never returns. A client may write its note just after the daemon has started or thawed.
+    /// Polls for notes forever, because a client may write one just after the daemon has started or been unfrozen.
     pub(crate) async fn execute_regularly(&self, node: &RawNode) {
         loop {
             self.execute(node).await;
@@ -59,7 +60,7 @@ fn list(socket: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
     let mut directory = socket.as_os_str().to_owned();
     directory.push(".detach");
 
-    // The socket may be in a directory such as /tmp, where any user can create this one.
+    // Check the owner and mode: if the socket is somewhere like /tmp, any user could have created this directory.
     let metadata = fs::symlink_metadata(&directory)?;
     let is_trusted = metadata.is_dir()
         && metadata.mode() & 0o022 == 0
@@ -73,7 +74,7 @@ fn list(socket: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
         let path = entry?.path();
         match fs::read_link(&path) {
             Ok(target) => notes.push((path, target)),
-            // It is not a link, so it requests nothing and is only removed.
+            // Not a symlink. Return it with an empty target so that it is just deleted.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 notes.push((path, PathBuf::new()))
             }
@@ -85,7 +86,7 @@ fn list(socket: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
 }
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// More than a node has attachments.
+/// Bounds the directory scan, well above the number of attachments that a node can have.
 const MAX_NOTES: usize = 100_000;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What the node remembers about a container: `<data dir>/attached/<key>/record.json`.
+//! Persistent records of containers in overlay networks, stored in `<data dir>/attached/<key>/record.json`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,26 +21,26 @@ use crate::api::json::Fields as _;
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub(crate) struct Record {
-    /// The name of its directory. It exists before the container does.
+    /// The record's directory name. The container ID won't do, because the record may be created first.
     pub(crate) key: String,
-    /// The container's ID, which is the owner of its attachments; empty until it is created.
+    /// The container's ID, which is also the owner of its attachments. Empty until the container is created.
     pub(crate) container: String,
-    /// Its overlay networks, in the order in which they were added.
+    /// The container's overlay networks, in the order they were added.
     pub(crate) endpoints: Vec<Endpoint>,
-    /// Whether the engine creates the namespace of its pause container. Otherwise we do.
+    /// Whether the pause container's namespace is created by the engine rather than by us.
     pub(crate) has_engine_namespace: bool,
-    /// The engine's networks that its pause container is in, by name.
+    /// The engine networks that the pause container is in, by name.
     pub(crate) engine_endpoints: BTreeMap<String, EngineEndpoint>,
-    /// Its requested `NetworkMode`, if that is one of the engine's networks.
+    /// The requested `NetworkMode`, if it is an engine network.
     pub(crate) engine_mode: Option<String>,
-    /// The settings that we have taken out of the request to create it, at their places there.
-    /// `None` if the namespace belongs to the engine.
+    /// The settings that we removed from the create request, at their original JSON paths. `None` if the
+    /// container has no pause container.
     pub(crate) settings: Option<Value>,
-    /// Its published ports during the present run.
+    /// The ports published for the current run.
     pub(crate) ports: Vec<HostPort>,
-    /// Whether it may have attachments or a running pause container.
+    /// Whether attachments or a running pause container may exist.
     pub(crate) is_up: bool,
-    /// The engine's `resolv.conf`, while ours replaces it.
+    /// The engine's original `resolv.conf`, saved while ours is in place.
     pub(crate) replaced_resolv_conf: Option<String>,
 }
 
@@ -82,7 +82,7 @@ struct Entry {
     lock: Arc<Mutex<()>>,
 }
 
-/// The exclusive right to change a record and its container's network.
+/// An exclusive lock on a record and its container's networking.
 pub(crate) struct Locked<'a> {
     pub(crate) record: Record,
     records: &'a Records,
@@ -94,7 +94,7 @@ impl Record {
         self.settings.is_some()
     }
 
-    /// One of its [`settings`](Self::settings).
+    /// Looks up a JSON pointer in the saved [`settings`](Self::settings).
     pub(crate) fn setting(&self, place: &str) -> &Value {
         self.settings.as_ref().unwrap_or(&Value::Null).at(place)
     }
@@ -128,10 +128,10 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// Sets the MAC address, unless it is the one that comes with an address of the network.
+    /// Sets the MAC address, unless it is one that we derive from an IP address in this network.
     ///
-    /// Tools that create a container again send the MAC address of its predecessor. The new
-    /// container cannot have that without the predecessor's IP address, and gets its own instead.
+    /// Tools that recreate a container send the old container's MAC address. That is tied to the old IP
+    /// address, so the new container is given its own instead.
     pub(crate) fn request_mac(&mut self, text: &str) -> Result<(), ApiError> {
         let mac = parse_optional::<MacAddr>(text, "MAC address")?;
         self.mac = mac.filter(|mac| !self.is_derived(*mac));
@@ -152,8 +152,8 @@ impl Endpoint {
 }
 
 impl EngineEndpoint {
-    /// Keeps the client's choices of Docker's `EndpointSettings`. The other fields describe a
-    /// predecessor, if they come from the answer to `inspect`.
+    /// Keeps only the configurable fields of `EndpointSettings`. The rest, if copied from `inspect` output,
+    /// describe the old container.
     pub(crate) fn parse(settings: &Value) -> Self {
         let mut request = json!({});
         for field in ["Aliases", "DriverOpts", "GwPriority", "IPAMConfig", "Links"] {
@@ -184,7 +184,7 @@ pub(crate) fn chosen_mac(settings: &Value) -> Option<&str> {
 }
 
 impl Records {
-    /// It is empty until [`load`](Self::load) has been called.
+    /// Creates an empty set. Call [`load`](Self::load) to fill it.
     pub(crate) fn new(data_dir: &Path) -> Self {
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Self {
@@ -244,8 +244,8 @@ impl Records {
     }
 
     fn add_loaded(&self, key: String, record: Option<Record>) {
-        // A directory without a record is left over from an interrupted creation or removal. This
-        // record has no container, so the watcher removes the pause container and the files.
+        // A directory without a record is left over from an interrupted create or remove. Give it a
+        // placeholder with no container, so that the watcher cleans up its pause container and files.
         let mut record = record.unwrap_or_else(|| Record {
             settings: Some(Value::Null),
             ..Record::default()
@@ -284,11 +284,12 @@ impl Records {
         self.dir.join(&record.key)
     }
 
-    /// `None` if the record does not exist any more.
+    /// Locks a record, or returns `None` if it no longer exists.
     pub(crate) async fn lock(&self, key: &str) -> Option<Locked<'_>> {
         let lock = Arc::clone(&self.entries.borrow().get(key)?.lock);
         let guard = lock.lock_owned().await;
 
+        // Look it up again, since the previous lock holder may have changed or deleted it.
         let record = self.entries.borrow().get(key)?.record.clone();
         Some(Locked {
             record,
@@ -297,10 +298,10 @@ impl Records {
         })
     }
 
-    /// Locks the record with the key of this one, which is added if there is none.
+    /// Locks the existing record with the same key, or inserts and locks `record`.
     pub(crate) async fn lock_or_add(&self, record: Record) -> Locked<'_> {
         loop {
-            // The lock comes first, so that nobody else finds the record before it is complete.
+            // Lock before inserting, so that no one else can act on the record until it is complete.
             let lock = Arc::<Mutex<()>>::default();
             let guard = Arc::clone(&lock).lock_owned().await;
             let is_added = self.entries.send_if_modified(|entries| {

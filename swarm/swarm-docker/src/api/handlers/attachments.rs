@@ -1,5 +1,5 @@
-//! Handlers below `/attachments`: namespaces and virtual machines of this node in attachable
-//! networks. They are extensions of the Engine API, and work on workers too.
+//! Handlers for `/attachments`, which connect this node's namespaces and virtual machines to attachable
+//! networks. They are our extension to the Engine API, and work on workers too.
 
 use std::time::Duration;
 
@@ -29,13 +29,13 @@ pub(crate) async fn attach(
     State(app): State<AppState>,
     Body(options): Body<AttachOptions>,
 ) -> Result<Json<AttachmentStatus>, ApiError> {
-    // An older note would otherwise remove the new attachment.
+    // Process pending detach notes first, or an old one could remove the new attachment.
     app.detach_notes.execute(&app.node).await;
     let attachment = app.node.attach(options).await?;
     Ok(Json(attachment.status().clone()))
 }
 
-/// `DELETE /attachments?owner=…&network=…`. It is no error if the attachment does not exist.
+/// `DELETE /attachments?owner=…&network=…`. Succeeds even if the attachment does not exist.
 pub(crate) async fn detach(
     State(app): State<AppState>,
     params: Params,
@@ -45,7 +45,7 @@ pub(crate) async fn detach(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `GET /attachments/check?owner=…&network=…`: the attachment, if its network is complete.
+/// `GET /attachments/check?owner=…&network=…`: returns the attachment if its network is fully configured.
 pub(crate) async fn check(
     State(app): State<AppState>,
     params: Params,
@@ -92,7 +92,7 @@ pub(crate) async fn expose(
     Ok(Json(attachment.status().clone()))
 }
 
-/// `DELETE /attachments/host/{network}`. It is no error if the network is not exposed.
+/// `DELETE /attachments/host/{network}`. Succeeds even if the network is not exposed.
 pub(crate) async fn unexpose(
     State(app): State<AppState>,
     Path(network): Path<String>,
@@ -122,7 +122,7 @@ pub(crate) async fn ensure_network(
 ) -> Result<Json<Network>, ApiError> {
     check_not_predefined(&options.name)?;
 
-    // The plugins retry after 503, which a worker would answer forever.
+    // `NotManager` maps to 503, which the plugins retry, but on a worker no retry can succeed.
     let network = app.node.ensure_network(options).await.map_err(|mut error| {
         if error.kind == RequestErrorKind::NotManager {
             error.kind = RequestErrorKind::PermissionDenied;

@@ -1,5 +1,4 @@
-//! Backup and restoration of the swarm. Extensions: Docker's operators copy a directory of the
-//! stopped daemon.
+//! Backup and restore. These are API extensions; with Docker, you stop the daemon and copy a directory.
 
 use axum::Json;
 use axum::extract::{Request, State};
@@ -11,8 +10,8 @@ use crate::api::extract::{Params, read_body};
 
 /// `POST /swarm/backup`: the swarm's state with all secrets and keys.
 ///
-/// It changes nothing, but is not a GET, because socket proxies that grant read-only access allow
-/// requests by their method.
+/// This is a POST even though it changes nothing, because socket proxies that grant read-only access filter
+/// by method and would let a GET leak every secret.
 pub(crate) async fn backup(
     State(app): State<AppState>,
 ) -> Result<([(HeaderName, &'static str); 1], Vec<u8>), ApiError> {
@@ -20,15 +19,16 @@ pub(crate) async fn backup(
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], backup))
 }
 
-/// `POST /swarm/restore`: continues the swarm of the backup in the body. The parameter
-/// `advertiseAddr` is an address or interface of this node. The answer is the node's ID.
+/// `POST /swarm/restore`: restores the backup in the request body and returns the node's ID. The
+/// `advertiseAddr` parameter is a local address or interface.
 pub(crate) async fn restore(
     State(app): State<AppState>,
     params: Params,
     request: Request,
 ) -> Result<Json<String>, ApiError> {
     let (parts, body) = request.into_parts();
-    // A backup grows with the cluster, and whoever may restore one controls this host anyway.
+    // There is no size limit: backups grow with the cluster, and anyone who can restore one controls this
+    // host anyway.
     let backup = read_body(&parts, body, usize::MAX).await?;
 
     let advertise_addr = params.text("advertiseAddr").to_owned();

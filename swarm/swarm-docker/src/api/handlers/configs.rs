@@ -1,4 +1,4 @@
-//! Handlers below `/configs`.
+//! Handlers for `/configs`.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -31,7 +31,7 @@ pub(crate) async fn list(
     Ok(Json(configs))
 }
 
-/// `docker config inspect`. The answer contains the data.
+/// `docker config inspect`. The response includes the data.
 pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,

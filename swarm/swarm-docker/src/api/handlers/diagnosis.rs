@@ -1,4 +1,4 @@
-//! Handlers below `/diagnosis`. They are extensions of the Engine API.
+//! Handlers for `/diagnosis`, our extension to the Engine API.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -12,10 +12,10 @@ use crate::api::error::ApiError;
 use crate::api::extract::RawBody;
 use crate::api::view::state_name;
 
-/// The answer to `GET /diagnosis/node`.
+/// The response to `GET /diagnosis/node`.
 #[derive(Debug, Serialize)]
 pub(crate) struct NodeReportView {
-    /// As `LocalNodeState` in `docker info`, which waits for a leader.
+    /// The `LocalNodeState` of `docker info`, repeated here because that request waits for a leader.
     state: &'static str,
     #[serde(flatten)]
     report: NodeReport,
@@ -26,7 +26,7 @@ pub(crate) async fn swarm(State(app): State<AppState>) -> Result<Json<Diagnosis>
     Ok(Json(app.node.diagnose().await?))
 }
 
-/// What this node observes. It answers without a leader, too.
+/// Returns this node's own observations, even without a leader.
 pub(crate) async fn node(State(app): State<AppState>) -> Json<NodeReportView> {
     Json(NodeReportView {
         state: state_name(app.node.local_status().state),
@@ -39,17 +39,17 @@ pub(crate) async fn map(State(app): State<AppState>) -> Result<Json<ConnectionMa
     Ok(Json(app.node.map().await?))
 }
 
-/// Follows a connection. One that fails is an answer like any other.
+/// Traces a connection. A failing connection is a normal result, not an HTTP error.
 pub(crate) async fn trace(
     State(app): State<AppState>,
     RawBody(body): RawBody,
 ) -> Result<Json<Trace>, ApiError> {
-    // `Body` would change the names of the fields to the spelling of the Engine API.
+    // Don't use `Body`, which would rewrite the field names to the Engine API's capitalization.
     let request: TraceRequest = serde_json::from_slice(&body)?;
     Ok(Json(app.node.trace(request).await?))
 }
 
-/// What a program of this host needs to enter the network of a workload.
+/// Returns what a local process needs in order to enter a workload's network.
 pub(crate) async fn workload(
     State(app): State<AppState>,
     Path(name): Path<String>,

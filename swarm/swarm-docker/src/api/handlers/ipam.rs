@@ -1,5 +1,4 @@
-//! Handlers below `/ipam`: the state of the address allocation. They are extensions of the Engine
-//! API.
+//! Handlers for `/ipam`, our API extension for inspecting address allocation.
 
 use std::net::IpAddr;
 

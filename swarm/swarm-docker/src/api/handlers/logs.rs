@@ -61,7 +61,7 @@ pub(crate) async fn task_logs(
     Ok(respond(logs, format))
 }
 
-/// `docker logs` of a process of this node. With `follow` it ends with the process.
+/// `docker logs` for a local task that is a plain process. In follow mode, the stream ends when the process exits.
 pub(crate) async fn own_task_logs(
     app: &AppState,
     task: &Task,
@@ -131,7 +131,7 @@ async fn follow(
             followed.add(tasks, options);
         }
 
-        // `--tail` only limits the output from before the request.
+        // `--tail` only applies to existing output, so tasks that start later are streamed in full.
         options.tail = None;
 
         loop {
@@ -167,7 +167,7 @@ fn started_tasks(node: &RawNode, service: ServiceId) -> Option<Vec<TaskId>> {
 struct FollowedTasks {
     node: RawNode,
     tasks: BTreeMap<TaskId, Followed>,
-    /// Each item comes with the number of its request.
+    /// Items are tagged with the id of the request that produced them.
     requests: SelectAll<BoxStream<'static, (u64, LogItem)>>,
     last_request: u64,
 }
@@ -176,17 +176,17 @@ struct Followed {
     /// The request that currently delivers this task's output.
     request: u64,
     requested_at_ns: u64,
-    /// The time of its last line.
+    /// The timestamp of the last line received, from which a broken stream resumes.
     read_until: u64,
-    /// The number of requests in a row that have failed immediately.
+    /// The number of consecutive requests that failed quickly.
     failures: u32,
 }
 
 impl FollowedTasks {
     /// Starts following these tasks, all in one request.
     fn add(&mut self, tasks: Vec<TaskId>, options: LogOptions) {
-        // A request that breaks before the task's first line resumes here. With `--tail 0` it must
-        // not repeat earlier output.
+        // Choose where to resume if the request breaks before the first line. With `--tail 0`, that must not
+        // replay earlier output.
         let now_ns = clock::now_ns();
         let read_until = if options.tail == Some(0) {
             now_ns
@@ -206,7 +206,8 @@ impl FollowedTasks {
         }
     }
 
-    /// Sends a request after `delay`, and returns its number. However it ends, its last item is a gap.
+    /// Sends a request after `delay` and returns its id. The stream always ends with a gap, which triggers a
+    /// resume.
     fn request(&mut self, tasks: Vec<TaskId>, options: LogOptions, delay: Duration) -> u64 {
         let end = LogItem::Gap {
             tasks: tasks.clone(),
@@ -243,8 +244,8 @@ impl FollowedTasks {
         }
     }
 
-    /// Requests the rest of a task's output. Returns a notice for the client if that keeps failing;
-    /// an error would end the stream, although the node may return.
+    /// Requests the rest of a task's output. If that keeps failing, returns a warning line for the client. A
+    /// real error would end the stream, even though the node may come back.
     fn resume(
         &mut self,
         failed_request: u64,
@@ -252,11 +253,13 @@ impl FollowedTasks {
         reason: &str,
         options: LogOptions,
     ) -> Option<TaskLine> {
-        // An earlier gap of the same request may have moved this task to another one already.
+        // An earlier gap in the same request may already have moved this task to a new one.
         if self.tasks.get(&task)?.request != failed_request {
             return None;
         }
         let mut followed = self.tasks.remove(&task)?;
+
+        // Stop following a task that has been deleted.
         self.node.read(|state| state.task(task).map(drop)).ok()??;
 
         let now_ns = clock::now_ns();
@@ -292,7 +295,8 @@ fn gap_notice(node: &RawNode, task: TaskId, reason: &str) -> Option<TaskLine> {
     })
 }
 
-/// The lines that `producer` sends. It runs as part of the stream, so it ends when the client is gone.
+/// Turns `producer` into a stream of lines. It is polled as part of the stream, so it stops when the client
+/// disconnects.
 fn produce<F: Future + Send + 'static>(
     producer: impl FnOnce(mpsc::Sender<TaskLine>) -> F,
 ) -> BoxStream<'static, LogItem> {
@@ -354,13 +358,12 @@ fn options(params: &Params) -> Result<LogOptions, ApiError> {
     })
 }
 
-/// Format of the lines in the answer.
+/// How log lines are formatted in the response.
 #[derive(Debug)]
 struct LogFormat {
     details: bool,
     timestamps: bool,
-    /// Whether a header in front of each line names its stream. Docker omits it for tasks with a
-    /// terminal.
+    /// Whether each line has a header that identifies its stream. Docker omits it for tasks with a TTY.
     multiplexed: bool,
     service: ServiceId,
 }
@@ -376,7 +379,7 @@ impl LogFormat {
     }
 }
 
-/// The lines, and after them the gaps: clients stop reading at an error.
+/// Encodes the lines. Gaps are saved for the end, because clients stop reading at the first error.
 fn frames(items: impl Stream<Item = LogItem>, format: LogFormat) -> impl Stream<Item = Bytes> {
     let mut gaps = Vec::new();
     let with_end = items.map(Some).chain(stream::iter([None]));
@@ -444,7 +447,7 @@ fn describe_gap(tasks: &[TaskId], reason: &str) -> String {
     format!("{reason} (tasks {})", named.join(" "))
 }
 
-/// The header has eight bytes: number of the stream, three zeros, length.
+/// Prepends Docker's 8-byte header: the stream number, three zero bytes, and the big-endian length.
 fn multiplexed(stream: u8, mut text: Vec<u8>) -> Bytes {
     let len = u32::try_from(text.len()).unwrap_or(u32::MAX); // tasks have shorter lines
     let mut framed = Vec::with_capacity(text.len().saturating_add(8));
@@ -456,16 +459,16 @@ fn multiplexed(stream: u8, mut text: Vec<u8>) -> Bytes {
 
 /// Pause before lost output is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// After so many attempts, the client is told that the output of a task is missing.
+/// The number of consecutive failures after which the client is warned of missing output.
 const REPORTED_FAILURES: u32 = 5;
-/// A request that has lasted so long has worked: it is more than the timeouts for an answer.
+/// A request that lasts this long has outlived all response timeouts, so it must have been working.
 const WORKING_REQUEST_TIME: Duration = Duration::from_secs(30);
 const MAX_NAMED_TASKS: usize = 10;
-/// The number of the stream for errors of the daemon.
+/// The stream number for daemon errors.
 const SYSTEM_ERROR: u8 = 3;
-/// Time for a reader to notice the last lines of a process.
+/// Grace period for reading a process's final lines after it exits.
 const LAST_LINES_DELAY: Duration = Duration::from_millis(500);
-/// Lines that wait for a slow client before the tasks' streams are paused.
+/// The number of lines buffered for a slow client before backpressure pauses the tasks' streams.
 const FOLLOW_BUFFER_LINES: usize = 256;
 const MULTIPLEXED: &str = "application/vnd.docker.multiplexed-stream";
 const RAW: &str = "application/vnd.docker.raw-stream";

@@ -1,4 +1,4 @@
-//! Handlers below `/nodes`.
+//! Handlers for `/nodes`.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -77,7 +77,7 @@ pub(crate) async fn remove(
     Ok(StatusCode::OK)
 }
 
-/// Finds a node by ID, host name or the beginning of its ID; `self` is this node.
+/// Finds a node by ID, hostname or ID prefix. The term `self` means this node.
 pub(crate) fn find(app: &AppState, term: &str) -> Result<NodeId, ApiError> {
     match app.own_node_id() {
         Some(own_id) if term == "self" => app.read(|_| own_id),

@@ -1,4 +1,4 @@
-//! Handlers below `/secrets`.
+//! Handlers for `/secrets`.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -30,7 +30,7 @@ pub(crate) async fn list(
     Ok(Json(secrets))
 }
 
-/// `docker secret inspect`. The answer does not contain the data.
+/// `docker secret inspect`. The response omits the data.
 pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,
@@ -59,7 +59,7 @@ pub(crate) async fn update(
     let version = params.version("secret")?;
     let secret = app.find(|state| state.find_secret(&term).cloned())?;
 
-    // Clients do not know a secret's data, so empty data means no change.
+    // Clients cannot read a secret's data back, so empty data means "unchanged".
     let changes_data = (!spec.data.is_empty() && spec.data != secret.spec.data)
         || (is_template(&spec.extra) && !is_template(&secret.spec.extra));
     if changes_data || spec.name != secret.spec.name {
@@ -85,8 +85,8 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The error for an update of more than the labels of a secret or config. It begins with Docker's
-/// text. Users mostly get it from `docker stack deploy`, after they have edited a file.
+/// The error for changing anything but the labels of a secret or config. It extends Docker's message with
+/// advice for the usual cause: running `docker stack deploy` after editing a file.
 pub(crate) fn immutable_error(kind: &str, name: &str, changes_data: bool) -> ApiError {
     let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
     if !changes_data {

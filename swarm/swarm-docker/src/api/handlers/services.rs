@@ -1,4 +1,4 @@
-//! Handlers below `/services`.
+//! Handlers for `/services`.
 
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -168,7 +168,7 @@ fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
     rejection.or_else(|| ignored_options_warning(template))
 }
 
-/// Options that a container would have, and that do not keep a built-in image from running.
+/// Warns about container options that a built-in image ignores but can still run with.
 fn ignored_options_warning(template: &TaskSpec) -> Option<String> {
     let container = template.container_spec.as_ref()?;
     let log_driver = template.extra.get("LogDriver");
@@ -202,7 +202,7 @@ fn registry_auth(headers: &HeaderMap) -> Result<Option<RegistryAuth>, ApiError> 
     }
 }
 
-/// The credentials that an update without new ones keeps.
+/// Returns the stored credentials to keep if an update supplies none.
 fn stored_registry_auth(service: &Service, from: &str) -> Result<Option<RegistryAuth>, ApiError> {
     let spec = match from {
         "" | "spec" => &service.spec,
@@ -212,10 +212,10 @@ fn stored_registry_auth(service: &Service, from: &str) -> Result<Option<Registry
     Ok(spec.registry_auth.clone())
 }
 
-/// The tokens of cloud registries have a few KiB.
+/// Generous, since cloud registry tokens run to a few KiB.
 const MAX_REGISTRY_AUTH_LEN: usize = 64 << 10;
 
-/// The warning of the managers, followed by those about the specification.
+/// Combines the managers' warning with our own warnings about the spec.
 fn warnings(
     reply: Reply,
     rejection: Option<String>,
@@ -240,7 +240,7 @@ fn normalise(app: &AppState, spec: ServiceSpec) -> Result<ServiceSpec, ApiError>
     Ok(spec)
 }
 
-/// The answer to a request that created a service, secret or config.
+/// The response to creating a service, secret or config.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CreateResponse {
@@ -259,7 +259,7 @@ impl CreateResponse {
     }
 }
 
-/// The answer to [`update`].
+/// The response from [`update`].
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct UpdateResponse {

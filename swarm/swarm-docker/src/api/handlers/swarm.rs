@@ -1,4 +1,4 @@
-//! Handlers below `/swarm`.
+//! Handlers for `/swarm`.
 
 use axum::Json;
 use axum::extract::State;
@@ -18,7 +18,7 @@ use crate::api::extract::{Body, Params, Spec};
 use crate::api::schema::Specification;
 use crate::api::view::SwarmView;
 
-/// `docker swarm init`. The answer is this node's ID.
+/// `docker swarm init`. Returns this node's ID.
 pub(crate) async fn init(
     State(app): State<AppState>,
     headers: HeaderMap,
@@ -30,7 +30,7 @@ pub(crate) async fn init(
     }
 }
 
-/// Removes the advice that the `docker` command appends to this error itself.
+/// Strips the advice that the Docker CLI appends on its own, so that users don't see it twice.
 fn without_repeated_advice(mut error: ApiError, headers: &HeaderMap) -> ApiError {
     let agent = headers.get(header::USER_AGENT);
     if agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"))
@@ -104,7 +104,7 @@ pub(crate) async fn update(
         spec.encryption_config.auto_lock_managers = true;
     }
 
-    // The rotation would fail after the rest of the request has taken effect.
+    // Check this up front. Otherwise the rotation would fail after the update had already been committed.
     if rotates_unlock_key && !spec.encryption_config.auto_lock_managers {
         let text = "managers are not locked: there is no unlock key";
         return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text).into());
@@ -117,7 +117,7 @@ pub(crate) async fn update(
     })
     .await?;
 
-    // After the update, because the same request may turn on autolock.
+    // Rotate after the update, because the same request may have enabled autolock.
     if rotates_unlock_key {
         app.propose(Operation::RotateUnlockKey {}).await?;
     }
@@ -304,7 +304,7 @@ pub(crate) struct JoinBody {
     availability: String,
 }
 
-/// The answer to [`unlock_key`] and the body of [`unlock`].
+/// The response from [`unlock_key`] and the request body for [`unlock`].
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct UnlockKeyBody {
@@ -318,7 +318,7 @@ pub(crate) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>
     Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// 1 h, as Docker.
+/// One hour, as in Docker.
 const MIN_CERTIFICATE_EXPIRY: Nanos = Nanos::from_secs(3600);
 
 const OWN_CA: &str = "--ca-cert and --ca-key are not supported: the swarm creates its certificate authority itself. Use \"docker swarm ca --rotate\" without them";

@@ -1,4 +1,4 @@
-//! Handlers below `/tasks`.
+//! Handlers for `/tasks`.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -42,12 +42,12 @@ pub(crate) async fn inspect(
     Ok(Json(view))
 }
 
-/// The filters of a task list, with IDs instead of names.
+/// Task list filters, with service and node names resolved to IDs.
 struct TaskFilter {
     filters: Filters,
-    /// Empty: tasks of all services.
+    /// If empty, all services match.
     services: Vec<ServiceId>,
-    /// Empty: tasks on all nodes.
+    /// If empty, all nodes match.
     nodes: Vec<NodeId>,
     up_to_date: Option<bool>,
 }
@@ -95,9 +95,9 @@ impl TaskFilter {
             && up_to_date.is_none_or(|up_to_date| state.is_up_to_date(task) == up_to_date)
     }
 
-    /// The attachments that are members of the selected services, or of any service if only nodes
-    /// are selected. Clients that wait for an update filter by `_up-to-date` and count the tasks,
-    /// so they get none.
+    /// Lists attachments as pseudo-tasks of the selected services, or of all services if only nodes are
+    /// selected. They are left out under the `_up-to-date` filter, which clients use to count tasks while
+    /// waiting for an update.
     fn members(&self, state: &SwarmState) -> Vec<TaskView> {
         let mut services = self.services.clone();
         if services.is_empty() && !self.nodes.is_empty() {

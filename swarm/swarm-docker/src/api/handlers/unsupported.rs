@@ -1,5 +1,4 @@
-//! Handlers for what needs a container engine, on a node without one: lists are empty, other requests
-//! get an error.
+//! Fallback handlers for a node without a container engine: lists are empty and most other requests fail.
 
 use std::time::Duration;
 
@@ -14,8 +13,8 @@ use serde_json::{Value, json};
 
 use crate::api::error::{ApiError, truncated};
 
-/// Reads the request's body before it is answered. A client that is still sending when the
-/// connection is closed does not read the answer.
+/// Consumes the request body before responding. A client that is still sending when the connection closes
+/// would never see the response.
 pub(crate) async fn drain_body(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     drain(body).await;
@@ -41,14 +40,15 @@ pub(crate) async fn volume_list() -> Json<Value> {
     Json(json!({"Volumes": [], "Warnings": null}))
 }
 
-/// `docker image prune`, `volume prune` and `builder prune`. Each reads its own list.
+/// `docker image prune`, `volume prune` and `builder prune`. One response serves all three, as each reads
+/// only its own field.
 pub(crate) async fn prune() -> Json<Value> {
     Json(
         json!({"ImagesDeleted": [], "VolumesDeleted": [], "CachesDeleted": [], "SpaceReclaimed": 0}),
     )
 }
 
-/// Requests below `/images`.
+/// Handles everything under `/images`.
 pub(crate) async fn image(method: Method, Path(rest): Path<String>) -> ApiError {
     match rest.strip_suffix("/json") {
         Some(name) if method == Method::GET => {
@@ -58,7 +58,7 @@ pub(crate) async fn image(method: Method, Path(rest): Path<String>) -> ApiError 
     }
 }
 
-/// Requests below `/volumes`.
+/// Handles everything under `/volumes`.
 pub(crate) async fn volume(method: Method, Path(rest): Path<String>) -> ApiError {
     if method == Method::GET || method == Method::DELETE {
         return ApiError::not_found(format!("get {}: no such volume", truncated(&rest)));
@@ -66,7 +66,7 @@ pub(crate) async fn volume(method: Method, Path(rest): Path<String>) -> ApiError
     ApiError::unimplemented(NO_ENGINE)
 }
 
-/// Requests below `/plugins`.
+/// Handles everything under `/plugins`.
 pub(crate) async fn plugin(method: Method, Path(rest): Path<String>) -> ApiError {
     match rest.strip_suffix("/json") {
         Some(name) if method == Method::GET => {
@@ -88,5 +88,5 @@ pub(crate) async fn page_not_found() -> ApiError {
 
 const NO_ENGINE: &str = "this node has no container engine. Install Docker or Podman and restart the \
     daemon, or use `docker service create` with a built-in image";
-/// Timeout for reading the body of a request that gets an error.
+/// How long to spend discarding the body of a request that is going to fail.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);

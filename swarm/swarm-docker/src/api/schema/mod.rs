@@ -1,8 +1,8 @@
-//! Which fields the API has, and since which version.
+//! The API's fields and the versions that introduced them.
 //!
-//! Clients update an object by sending all of it back, without the fields that they do not know.
-//! That must not count as a change. So fields that the API does not have are never stored, and
-//! fields that are newer than a client keep their values.
+//! Clients update an object by sending all of it back, minus any fields they don't know about. To keep that
+//! from looking like a change, we never store fields that the API doesn't define, and we preserve fields that
+//! are newer than the client.
 
 mod types;
 mod unsupported;
@@ -21,9 +21,9 @@ use crate::api::version::ApiVersion;
 
 pub(crate) use unsupported::refuse_unsupported;
 
-/// A request body that is stored.
+/// A request body that is stored in the cluster state.
 pub(crate) trait Specification: DeserializeOwned {
-    /// Its name in [`types::TYPES`].
+    /// The type's name in [`types::TYPES`].
     const TYPE: &str;
 }
 
@@ -84,8 +84,7 @@ pub(crate) fn remove_unknown_fields(value: &mut Value, type_name: &str) {
     }
 }
 
-/// Completes the specification of an update with those fields of the `current` one that the
-/// client's version of the API does not have.
+/// Fills in `update` with the fields of `current` that the client's API version is too old to know about.
 pub(crate) fn with_newer_fields(
     update: &ServiceSpec,
     current: &ServiceSpec,
@@ -100,7 +99,7 @@ pub(crate) fn with_newer_fields(
 
 fn copy_newer_fields(update: &mut Value, current: &Value, type_name: &str, client: ApiVersion) {
     match (update, current) {
-        // Only mounts have newer fields in a list. A mount is identified by its target.
+        // Mounts are the only list items with newer fields, so pair the items up by their target.
         (Value::Array(items), Value::Array(current_items)) => {
             for item in items {
                 let target = item.get("Target");
@@ -130,7 +129,7 @@ fn copy_newer_fields(update: &mut Value, current: &Value, type_name: &str, clien
 #[derive(Debug)]
 struct Field {
     name: &'static str,
-    /// `None` if its value is not examined.
+    /// The field's object type, or `None` if its value is opaque.
     type_name: Option<&'static str>,
     since: Option<ApiVersion>,
 }
@@ -152,7 +151,7 @@ fn fields_of(type_name: &str) -> &'static [Field] {
     OBJECTS.get(type_name).map_or(&[], Vec::as_slice)
 }
 
-/// The fields by the name of their object.
+/// The parsed schema, keyed by type name.
 static OBJECTS: LazyLock<BTreeMap<&str, Vec<Field>>> = LazyLock::new(|| {
     let objects = types::TYPES.split(';').filter_map(|paragraph| {
         let mut words = paragraph.split_whitespace();

@@ -1,9 +1,9 @@
 //! The objects in request bodies, as in Docker's `api/types`.
 
-/// One object per paragraph: its name, then its fields.
+/// The schema, as semicolon-separated entries: a type name followed by its fields.
 ///
-/// `Field:Type` is an object of that type, or a list of such objects. The values of other fields
-/// are not examined. `@1.46` names the version of the API that added a field of a service.
+/// `Field:Type` is an object or a list of objects of that type; other fields are opaque. A suffix such as
+/// `@1.46` gives the API version that added a service field.
 pub(super) const TYPES: &str = "
     ServiceSpec  Name Labels TaskTemplate:TaskSpec Mode:ServiceMode UpdateConfig:UpdateConfig
         RollbackConfig:UpdateConfig@1.28 Networks:NetworkTarget EndpointSpec:EndpointSpec;

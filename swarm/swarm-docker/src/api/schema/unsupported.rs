@@ -1,16 +1,16 @@
-//! The fields of the API that would have no effect. A request that sets one is refused.
+//! Rejects API fields that we don't implement, rather than silently ignoring them.
 
 use serde_json::Value;
 
 use super::fields_of;
 use crate::api::error::ApiError;
 
-/// A field that clients may send only if it is empty, or has a value that describes what we do.
+/// A field that must either be empty or have a value that matches our fixed behaviour.
 struct Unsupported {
     type_name: &'static str,
     /// A JSON pointer into objects of that type.
     path: &'static str,
-    /// In JSON.
+    /// The permitted values, as JSON.
     accepted: &'static [&'static str],
     advice: &'static str,
 }
@@ -90,7 +90,7 @@ const UNSUPPORTED: &[Unsupported] = &[
     rule("ConfigSpec", "/Templating/Options", &[], TEMPLATE_DRIVER),
 ];
 
-/// The handler decides which of them fits the driver.
+/// All scopes pass here. The handler checks the scope against the driver.
 const SCOPES: &[&str] = &[r#""swarm""#, r#""local""#, r#""global""#];
 const GOLANG: &[&str] = &[r#""golang""#];
 

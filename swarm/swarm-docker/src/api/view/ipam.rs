@@ -61,10 +61,10 @@ pub struct ExplanationView {
     /// Creation time of the holder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
-    /// Latest end of the quarantine. It ends earlier if all nodes have acknowledged the release.
+    /// When the quarantine expires. It ends sooner if all nodes acknowledge the release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
-    /// The whole description as text.
+    /// A human-readable summary.
     pub text: String,
 }
 
@@ -72,7 +72,7 @@ pub struct ExplanationView {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AddressStateView {
-    /// In no network.
+    /// Not in any network.
     Outside,
     /// The network, broadcast or anycast address of a subnet.
     Unassignable,
@@ -82,7 +82,7 @@ pub enum AddressStateView {
 }
 
 impl NetworkStatusView {
-    /// Reads the state of this manager.
+    /// Computes a network's address usage at `now`.
     pub fn new(state: &State, network: NetworkId, now: Timestamp) -> Self {
         let usage = state.network_usage_at(network, now);
         let subnets = usage.iter().map(|subnet| {
@@ -100,13 +100,13 @@ impl NetworkStatusView {
     }
 }
 
-/// Large IPv6 subnets have more addresses than fit; Docker shows the same maximum.
+/// Clamps to `u64`, as Docker does, because large IPv6 subnets overflow it.
 fn saturating(number: u128) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 
 impl AuditView {
-    /// Checks the state of this manager.
+    /// Audits the allocations in `state`.
     pub fn new(state: &State) -> Self {
         let networks = state.networks().values();
         let published = state
@@ -127,7 +127,7 @@ impl AuditView {
 }
 
 impl ExplanationView {
-    /// Reads the state of this manager.
+    /// Looks up how `address` is being used.
     pub fn new(state: &State, address: IpAddr) -> Self {
         let explanation = state.ipam().explain(address);
         let mut view = Self::without_text(state, address, &explanation.state);
@@ -231,7 +231,7 @@ impl ExplanationView {
         }
     }
 
-    /// `out_of_range`: the address is free, but not in the range for dynamic allocation.
+    /// Builds the summary. `out_of_range` marks a free address outside the dynamic allocation range.
     fn sentence(&self, out_of_range: bool) -> String {
         let Self {
             address,
@@ -300,7 +300,7 @@ fn holder(state: &State, owner: &Owner) -> (String, Option<Timestamp>) {
     }
 }
 
-/// Tasks and attachments have the same kind of owner.
+/// Resolves an `Owner::Task`, which may be a task, a reservation or an attachment.
 fn task_holder(state: &State, id: &OwnerKey) -> Option<(String, Option<Timestamp>)> {
     let id = id.to_string().parse().ok()?;
     if let Some(task) = state.task(id) {

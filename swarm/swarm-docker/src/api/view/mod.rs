@@ -1,5 +1,5 @@
-//! The JSON objects of the API, computed from the state without I/O. They have the same fields as
-//! those of Docker.
+//! The API's JSON response objects. They have the same fields as Docker's and are computed from the state
+//! without I/O.
 //!
 //! Docker's Go client parses addresses, prefixes and MAC addresses, and fails on the whole response
 //! if one is invalid. So these fields have address types here, never `String`.

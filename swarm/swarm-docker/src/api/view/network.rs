@@ -72,7 +72,7 @@ pub struct SubnetView {
     pub auxiliary_addresses: BTreeMap<String, IpAddr>,
 }
 
-/// The configuration-only network that another network uses. Always empty: there are none.
+/// The configuration-only network that a network is based on. Always empty, because we don't support those.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ConfigFromView {
@@ -93,7 +93,7 @@ pub struct ContainerView {
     pub ipv6_address: Option<IpNet>,
 }
 
-/// A node of the network.
+/// A node that takes part in the network.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct PeerView {
@@ -247,7 +247,8 @@ impl NetworkView {
         }
     }
 
-    /// No other command lists the attachments of other nodes, so those of all nodes are shown.
+    /// Adds the attachments of all nodes. Unlike tasks, remote ones are included because no other command
+    /// lists them.
     fn add_attachments<'a>(
         &mut self,
         network: NetworkId,
@@ -270,7 +271,7 @@ impl NetworkView {
         }
     }
 
-    /// The node's own endpoint has the names of Docker's load balancer sandbox.
+    /// Adds the node's own endpoint, under the names that Docker gives its load balancer sandbox.
     fn add_node(&mut self, network: NetworkId, addresses: &BTreeMap<NetworkId, Vec<IpNet>>) {
         let Some(attachment) = node_attachment(addresses, network) else {
             return;
@@ -323,7 +324,8 @@ pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
     views.collect()
 }
 
-/// The managers have refused invalid requests, so a value that does not parse is an empty one.
+/// Merges a requested subnet with its allocation. The request has been validated, so only empty fields fail
+/// to parse.
 fn requested(request: &IpamConfig, subnet: &Subnet) -> SubnetView {
     // A request such as `0.0.0.0/20` only sets the prefix length.
     let net = request.subnet.parse::<IpNet>().ok();

@@ -44,7 +44,7 @@ pub struct ManagerStatusView {
 }
 
 impl NodeView {
-    /// `health` has the managers that this one knows.
+    /// Builds the view. `health` is the local manager's view of all managers.
     pub fn new(node: &Node, health: &BTreeMap<NodeId, ManagerHealth>) -> Self {
         let manager_status = node.manager.as_ref().map(|manager| {
             let health = health.get(&node.id);

@@ -62,7 +62,7 @@ pub struct UpdateStatusView {
     pub message: String,
 }
 
-/// Numbers of tasks. Present for requests with `?status=true`.
+/// Task counts, included for requests with `?status=true`.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ServiceStatusView {
@@ -75,7 +75,7 @@ pub struct ServiceStatusView {
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct JobStatusView {
-    /// The job's tasks have the same number.
+    /// Matches the `JobIteration` of this execution's tasks.
     pub job_iteration: VersionView,
     pub last_execution: Timestamp,
 }
@@ -119,7 +119,7 @@ impl ServiceView {
         }
     }
 
-    /// Adds the numbers of tasks. Attachments that are members count as tasks.
+    /// Adds the task counts, treating member attachments as tasks.
     #[must_use]
     pub fn with_status(mut self, state: &State, service: &Service) -> Self {
         let counts = state.replica_counts(service);
@@ -172,8 +172,8 @@ fn insert_update_defaults(config: &mut Option<UpdateConfig>) {
 
 /// Adds the values that Docker adds to every specification.
 ///
-/// Docker's Go client dereferences the numbers in the mode and the files of secrets and configs
-/// without a check, so they must be present.
+/// Docker's Go client dereferences the mode's counts and the `File` of secrets and configs without a nil
+/// check, so they must be present.
 fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     spec.registry_auth = None;
@@ -202,14 +202,14 @@ fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// Old clients put the networks beside the task template. New clients do not know that field, so
-/// their next update would remove the networks.
+/// Moves the deprecated top-level `Networks` into the task template. Newer clients don't know the old field,
+/// so their next update would otherwise drop the networks.
 pub(crate) fn move_networks_into_template(spec: &mut ServiceSpec) {
     spec.task_template.networks = spec.task_networks().to_vec();
     spec.networks.clear();
 }
 
-/// Clients such as Traefik compare these values without knowing Docker's defaults.
+/// Fills in the defaults, because clients such as Traefik compare these values literally.
 fn with_endpoint_defaults(mut spec: EndpointSpec) -> EndpointSpec {
     spec.mode.get_or_insert_default();
     spec.ports = with_port_defaults(spec.ports);

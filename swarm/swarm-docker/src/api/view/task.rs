@@ -122,8 +122,8 @@ impl TaskView {
         }
     }
 
-    /// Shows an attachment that is a member of a service as a task without an image. The label
-    /// `attachment` has its name. While it receives no connections, it is pending with the reason.
+    /// Presents a member attachment as a task with no image, with its name in the `attachment` label. While
+    /// it is out of rotation, it is shown as pending with the reason as its error.
     pub fn of_member(state: &State, service: &Service, member: &Attachment) -> Self {
         let obstacle = state.member_obstacle(member);
         let task_state = obstacle.map_or(TaskState::Running, |_| TaskState::Pending);
@@ -131,7 +131,7 @@ impl TaskView {
         Self {
             meta: MetaView::new(&member.id, member.meta),
             labels: Labels::from([("attachment".to_owned(), member.name.clone())]),
-            // Docker's client reads the image without a check.
+            // The Docker CLI reads the image without a nil check.
             spec: TaskSpec {
                 container_spec: Some(ContainerSpec::default()),
                 ..TaskSpec::default()
@@ -154,7 +154,7 @@ impl TaskView {
     }
 }
 
-/// As in Docker, a task on a node has this object also without a container. Ansible relies on it.
+/// As in Docker, an assigned task has this object even before it has a container. Ansible relies on that.
 fn container_status(task: &Task) -> Option<ContainerStatusView> {
     let Some(container) = &task.status.container else {
         return task.node_id.map(|_| ContainerStatusView::default());
@@ -180,7 +180,7 @@ fn attachment_views<'a>(
     views.collect()
 }
 
-/// The desired state in Docker's words: tasks of jobs should complete.
+/// Returns the desired state as Docker reports it, which is `complete` rather than `running` for jobs.
 fn desired_state(task: &Task) -> TaskState {
     let is_complete = task.status.state == TaskState::Complete;
     if task.job_iteration.is_some() && (is_complete || task.should_run()) {

@@ -84,8 +84,8 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
     all
 }
 
-/// The same on a worker. It does not know the states of other nodes' tasks, and lists all that have
-/// not ended.
+/// Like [`services`], but for a worker, which doesn't know the states of remote tasks and so lists all
+/// unfinished ones.
 pub(crate) fn assigned_services(
     assignment: &Assignment,
     network: NetworkId,

@@ -21,7 +21,7 @@ use crate::engine::{
     lookup::Container,
 };
 
-/// Answers `/networks/{term}/connect` and `disconnect` for a network that is not the engine's.
+/// Handles `/networks/{term}/connect` and `disconnect` for an overlay network.
 pub(crate) async fn change_network(
     app: &AppState,
     term: &str,
@@ -47,7 +47,7 @@ pub(crate) async fn change_network(
     }
 }
 
-/// Answers `/networks/{term}/connect` and `disconnect` for a network of the engine.
+/// Handles `/networks/{term}/connect` and `disconnect` for an engine network.
 pub(crate) async fn change_engine_network(
     app: &AppState,
     engine: &Engine,
@@ -72,7 +72,8 @@ pub(crate) async fn change_engine_network(
     };
 
     if !locked.record.has_pause() {
-        // Scripts repeat `connect` and ignore the error, which must not interrupt the overlay networks.
+        // Detach the overlay networks only if this is a new connection. Scripts often repeat `connect` and
+        // ignore the error, and that must not interrupt traffic.
         if action == "connect" {
             let network = engine_networks::name(engine, term).await?;
             let joined = details.at("/NetworkSettings/Networks");
@@ -129,7 +130,7 @@ async fn connect_pause(
     joined.and(reconciled)
 }
 
-/// The overlay network with this name or ID, also on a worker. `None` if the term is for the engine.
+/// Looks up an overlay network by name or ID, even on a worker. Returns `None` if the engine should handle `term`.
 pub(super) async fn overlay_network(
     app: &AppState,
     term: &str,
@@ -171,7 +172,7 @@ async fn connect(
     let mut locked = app.containers.lock_or_add(record).await;
     let before = locked.record.endpoints.clone();
 
-    // As in Docker, the settings of a stopped container are replaced.
+    // As in Docker, reconnecting a stopped container replaces its settings.
     match locked
         .record
         .endpoints
@@ -183,6 +184,8 @@ async fn connect(
         None => locked.record.endpoints.push(endpoint),
     }
     locked.save().await?;
+
+    // Roll back on failure, or the watcher would keep retrying a connection that we reported as failed.
     let connected = reconcile(app, engine, &mut locked).await;
     if connected.is_err() {
         locked.record.endpoints = before;
@@ -192,7 +195,7 @@ async fn connect(
     connected
 }
 
-/// Checks that a container which was created without overlay networks can get one.
+/// Creates the record for a container that was created without overlay networks, if its network mode allows them.
 fn record_without_pause(details: &Value) -> Result<Record, ApiError> {
     let mode = details.text("/HostConfig/NetworkMode");
     if mode == "host" || mode.contains(':') {

@@ -1,5 +1,6 @@
-//! `POST /containers/create`. A container for overlay networks gets the namespace of a pause
-//! container, and we take over the settings that the engine refuses for it.
+//! `POST /containers/create`. A container in overlay networks shares a pause container's namespace. The
+//! engine rejects most network settings in that mode, so we take them out of the request and apply them
+//! ourselves.
 
 use std::net::IpAddr;
 
@@ -41,8 +42,8 @@ pub(crate) async fn create(
     Ok((StatusCode::CREATED, Json(created)).into_response())
 }
 
-/// A record with the requested networks, that of `NetworkMode` first. `None` if no overlay network is
-/// among them.
+/// Builds a record of the requested networks, starting with the one in `NetworkMode`. Returns `None` if none
+/// is an overlay.
 async fn requested_networks(
     app: &AppState,
     engine: &Engine,
@@ -72,6 +73,7 @@ async fn requested_networks(
         return Ok(None);
     }
 
+    // Validate the policy labels now, so that a mistake fails the create rather than the start.
     lifecycle::access_policy(body)?;
 
     let mut record = Record {
@@ -94,7 +96,8 @@ async fn requested_networks(
         record.engine_mode = Some(engine_networks::name(engine, mode).await?);
     }
 
-    // Compose repeats the links of a service in each network. The engine provides them.
+    // Compose repeats a service's links for each network. If an engine network provides them, drop them from
+    // the overlays instead of failing.
     let mut with_links = record.engine_endpoints.values();
     let has_engine_links = with_links.any(|it| it.request.is_set("/Links"));
     for (network, settings) in overlays {
@@ -110,7 +113,7 @@ async fn requested_networks(
             settings.set(&["Links"], Value::Null);
         }
 
-        // One request may have its name, and another one its ID.
+        // Deduplicate, since the same network may be given once by name and once by ID.
         if record
             .endpoints
             .iter()
@@ -142,8 +145,9 @@ fn request_mac(record: &mut Record, mac: &str) -> Result<(), ApiError> {
 
 /// Creates a container in the engine's networks.
 ///
-/// Since API 1.44, clients send several networks and their MAC addresses here. An older Docker
-/// would refuse the former and ignore the latter.
+/// Since API 1.44, clients can request several networks and per-network MAC addresses here. Older Docker
+/// versions reject the former and ignore the latter, so we create with one network and connect the rest
+/// afterwards.
 async fn create_plain(engine: &Engine, parts: Parts, mut body: Value) -> Result<Value, ApiError> {
     let mut later = serde_json::Map::new();
     if engine.is_older_than(1, 44) && !engine.is_podman() && body.entries(ENDPOINTS).count() > 0 {
@@ -193,7 +197,7 @@ async fn create_attached(
     record.key = format!("{:012x}", rand::random::<u64>() >> 16);
     record.settings = Some(take_settings(&mut body)?);
 
-    // The task finishes the work if the client goes away. Otherwise we would not learn the ID.
+    // Run in a separate task, so that we still record the container's ID if the client disconnects.
     let tasks = &app.tasks;
     let app = app.clone();
     let engine = engine.clone();
@@ -220,8 +224,9 @@ async fn create_with_pause(
     let dir = locked.dir();
     files::write_own(&dir, &locked.record, &[], &[], &NameDefaults::default()).await?;
 
-    // Docker gives a container the host name of the pause container, which by default is the
-    // container's short ID. So there the pause container comes second, and is referred to by name.
+    // Docker gives a container its pause container's hostname, which should default to the container's own
+    // short ID. With Docker we therefore refer to the pause container by name and create it later, once the
+    // ID is known.
     let pause = pause::of(app, &locked.record).name();
     if engine.is_podman() {
         pause::create(app, engine, &locked.record).await?;
@@ -252,7 +257,7 @@ async fn create_with_pause(
     Ok(created)
 }
 
-/// The steps that need the ID of the container.
+/// Performs the steps that need the container's ID.
 async fn complete(
     app: &AppState,
     engine: &Engine,
@@ -293,7 +298,7 @@ async fn join_engine_networks(
     locked.save().await
 }
 
-/// Takes the settings of the network out of the request, and checks them.
+/// Removes the network settings from the request and validates them.
 fn take_settings(body: &mut Value) -> Result<Value, ApiError> {
     let mut settings = json!({"HostConfig": {"Binds": body.at("/HostConfig/Binds")}});
     settings.set(&["Domainname"], body.at("/Domainname").clone());

@@ -18,7 +18,7 @@ use crate::api::error::ApiError;
 use crate::api::json::Fields as _;
 use crate::engine::{Engine, encoded};
 
-/// The name that a network of the engine has in the answer to `inspect` of a container.
+/// Resolves `term` to the name under which the engine lists the network when a container is inspected.
 pub(super) async fn name(engine: &Engine, term: &str) -> Result<String, ApiError> {
     // Podman has no networks with these names.
     if matches!(term, "host" | "none") {
@@ -39,7 +39,7 @@ pub(super) fn exclusive_mode(mode: &str) -> ApiError {
     ))
 }
 
-/// Fails if the pause container has a namespace of ours, to which the engine adds no interface.
+/// Fails if we created the pause container's namespace, because the engine won't add interfaces to it.
 pub(super) fn check_possible(record: &Record, network: &str) -> Result<(), ApiError> {
     if record.has_engine_namespace {
         return Ok(());
@@ -93,8 +93,8 @@ pub(super) async fn join_outdated(
     Ok(())
 }
 
-/// Takes the pause container out of a network, if it is in it. Also takes it out of `none`, which
-/// Docker does not combine with other networks.
+/// Disconnects the pause container from `network` if it is connected, and from `none`, which Docker won't
+/// combine with other networks.
 pub(super) async fn disconnect_pause(
     engine: &Engine,
     pause: &str,
@@ -112,7 +112,7 @@ pub(super) async fn disconnect_pause(
     Ok(())
 }
 
-/// Copies the addresses of the pause container into the record, from which clients get them.
+/// Copies the pause container's addresses into the record, so that they can be shown as the container's own.
 pub(super) async fn refresh(
     app: &AppState,
     engine: &Engine,
@@ -157,7 +157,7 @@ pub(super) fn dns_servers(engine: &Engine, record: &Record, details: &Value) -> 
     Vec::from_iter(networks.next().map(|_| DOCKER_DNS.into()))
 }
 
-/// The host address to which one of the container's bridge networks limits ports that name none.
+/// Returns the default bind address for published ports, if one of the container's bridge networks sets one.
 pub(super) async fn default_host_addr(
     engine: &Engine,
     record: &Record,
@@ -174,8 +174,8 @@ pub(super) async fn default_host_addr(
     Ok(None)
 }
 
-/// Removes a default route into an internal network, which older versions of Docker add. It leads
-/// nowhere, and would keep the container from getting the way out of its overlay networks.
+/// Removes the default route that older Docker versions add for an internal network. It goes nowhere, and
+/// would prevent the container from using our gateway.
 pub(super) async fn remove_dead_ends(
     engine: &Engine,
     record: &Record,

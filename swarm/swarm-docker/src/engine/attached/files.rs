@@ -1,5 +1,5 @@
-//! The files `resolv.conf`, `hosts` and `hostname` of a container. They are bind mounts, so they are
-//! changed in place.
+//! Writes a container's `resolv.conf`, `hosts` and `hostname`. They are bind-mounted, so they must be
+//! modified in place rather than replaced by a rename.
 
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
@@ -16,7 +16,7 @@ use crate::api::app::records::{Record, cannot_write};
 use crate::api::error::ApiError;
 use crate::api::json::Fields as _;
 
-/// Writes the files that a container with a pause container gets from us.
+/// Writes all three files for a container that has a pause container.
 pub(super) async fn write_own(
     dir: &Path,
     record: &Record,
@@ -26,7 +26,7 @@ pub(super) async fn write_own(
 ) -> Result<(), ApiError> {
     let mut resolv_conf = resolv_conf(record, attachments, defaults);
 
-    // Without an overlay network there is no server of ours that would ask the engine's.
+    // Without an attachment, our DNS server isn't there to forward to the engine's, so list those directly.
     if attachments.is_empty() {
         for addr in engine_dns {
             let _ = writeln!(resolv_conf, "nameserver {addr}");
@@ -36,7 +36,7 @@ pub(super) async fn write_own(
     let hostname = format!("{}\n", record.setting("/Hostname").text(""));
     let contents = [resolv_conf, hosts(record, attachments, defaults), hostname];
     let written = files::with(dir, |dir| {
-        // Containers of version 0.2 have the files directly in their directory.
+        // Containers created by version 0.2 have the files directly in the record's directory.
         let mut dir = dir.to_owned();
         if !dir.join("hosts").exists() {
             dir = EtcDir::new(&dir).path();
@@ -53,7 +53,7 @@ pub(super) async fn write_own(
     written.await.map_err(cannot_write)
 }
 
-/// Lets the container find its ID in the sources of its mounts.
+/// Puts the container's ID into the files' path, because applications look for their own ID in their mount sources.
 pub(super) async fn name_after(dir: &Path, container: &str) -> Result<(), ApiError> {
     let container = container.to_owned();
     let moved = files::with(dir, move |dir| EtcDir::new(dir).name_after(&container));
@@ -186,4 +186,5 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
     content
 }
 
+/// The first line of a `resolv.conf` that we have rewritten, so that we never mistake it for the engine's original.
 const MARKER: &str = "# The DNS servers of the overlay networks";

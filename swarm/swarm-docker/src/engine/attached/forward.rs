@@ -1,4 +1,4 @@
-//! The requests of clients that start, stop or remove a container with overlay networks.
+//! Wraps the requests that start, stop or remove a container in overlay networks.
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -14,7 +14,7 @@ use crate::api::json::Fields as _;
 use crate::engine::Engine;
 use crate::engine::kind::is_running;
 
-/// Forwards a request for a container that has a record. `details` is the answer to `inspect`.
+/// Forwards a request for a container that has a record. `details` is its `inspect` output.
 pub(crate) async fn forward(
     app: &AppState,
     engine: &Engine,
@@ -38,7 +38,7 @@ pub(crate) async fn forward(
         return engine.forward(request).await;
     }
 
-    // A container that has just ended may still have the address or the port.
+    // Clean up before a start, because a container that has just exited may still hold the address or port.
     let mut locked = None;
     if is_start {
         catch_up(app).await;
@@ -49,7 +49,7 @@ pub(crate) async fn forward(
         && locked.record.has_pause()
         && let Err(error) = prepare_start(app, engine, locked, details).await
     {
-        // As in Docker. `docker run --rm` waits for this.
+        // Auto-remove after a failed start, as Docker does. `docker run --rm` waits for the removal.
         if details.at("/HostConfig/AutoRemove") == true && !is_running(details) {
             let _ = engine.remove_container(&record.container).await;
         }
@@ -71,7 +71,7 @@ pub(crate) async fn forward(
         locked = app.containers.lock(&record.key).await;
     }
     if let Some(locked) = &mut locked {
-        // A stopped container must not count as interrupted.
+        // A deliberate stop must not look like an interruption, or we would start the container again.
         locked.record.is_up &= action != "stop" || response.is_err();
         let _ = reconcile(app, engine, locked).await;
     }

@@ -1,4 +1,4 @@
-//! A container has its attachments while it runs, and nothing is left when it is removed.
+//! Keeps a container's attachments in step with its state: present while it runs, and gone once it stops.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use crate::api::json::Fields as _;
 use crate::engine::Engine;
 use crate::engine::kind::{is_running, name_of};
 
-/// Gives a container the network that its state requires.
+/// Brings a container's networking in line with its current state in the engine.
 pub(super) async fn reconcile(
     app: &AppState,
     engine: &Engine,
@@ -52,8 +52,8 @@ pub(super) fn attachments(app: &AppState, record: &Record) -> Vec<Attachment> {
 
 /// The path of the network namespace of a running container.
 ///
-/// The engine's process IDs may belong to another PID namespace, as in the demo. The container's ID
-/// is in the paths of its mounts.
+/// The engine's PIDs may be from a different PID namespace, as in the demo, so we confirm that the process is
+/// the container by looking for its ID in its mounts.
 pub(super) fn namespace_of(details: &Value) -> Option<PathBuf> {
     let pid = details.at("/State/Pid").as_u64().filter(|pid| *pid > 0)?;
     let mounts = fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
@@ -116,7 +116,7 @@ pub(super) async fn start_pause(
     Ok(())
 }
 
-/// Makes the attachments and files of a container that has a namespace agree with its record.
+/// Updates the attachments and `/etc` files of a container whose namespace exists, to match its record.
 async fn connect(
     app: &AppState,
     engine: &Engine,
@@ -132,7 +132,8 @@ async fn connect(
     let record = &mut locked.record;
     engine_networks::refresh(app, engine, record).await?;
 
-    // Docker publishes no ports for a container that has no network of its own with a way out.
+    // Docker doesn't publish ports unless the container is in one of its own non-internal networks, so we do
+    // it instead.
     if !record.has_pause() {
         if ports::are_published_by_engine(details) {
             record.ports.clear();
@@ -161,10 +162,12 @@ async fn connect(
             attachment.detach().await?;
         }
     }
+
     engine_networks::remove_dead_ends(engine, record, details, &namespace).await?;
     let mut engine_dns = engine_networks::dns_servers(engine, record, details);
 
-    // Internal networks resolve no outside names, but the default bridge still is a way out.
+    // Internal networks don't resolve external names, but the container can still reach the outside through
+    // the default bridge, so keep using the engine's resolvers.
     let is_internal = record.endpoints.iter().all(|it| it.network.internal);
     if engine_dns.is_empty() && is_internal && !record.has_pause() {
         engine_dns = files::engine_dns_servers(record, details).await;
@@ -205,9 +208,9 @@ async fn connect(
     Ok(())
 }
 
-/// Removes our interfaces and DNS servers before the engine adds a network to a running container.
-/// The engine does not look at what the namespace has, and fails if the name of its interface or the
-/// default route is taken. The next [`reconcile`] attaches the container with the same addresses.
+/// Removes our interfaces and DNS servers before the engine adds a network to a running container. The engine
+/// doesn't check what is already in the namespace, and fails if its interface name or the default route is
+/// taken. The next [`reconcile`] reattaches the container with the same addresses.
 pub(super) async fn make_way_for_engine(
     app: &AppState,
     record: &mut Record,
@@ -217,7 +220,7 @@ pub(super) async fn make_way_for_engine(
     detach_all(app, record).await
 }
 
-/// The policy in the labels of a container's configuration.
+/// Parses the access policy from a container config's labels.
 pub(super) fn access_policy(config: &Value) -> Result<AccessPolicy, ApiError> {
     let labels = config.entries("/Labels");
     let labels = labels.map(|(key, value)| (key.clone(), value.text("").to_owned()));
@@ -238,7 +241,7 @@ fn options(
     options.addresses.clone_from(&endpoint.addresses);
     options.mac = endpoint.mac;
 
-    // As in Docker, DNS also knows the short ID and the host name.
+    // As in Docker, the short ID and the hostname resolve too.
     let settings = record.settings.as_ref().unwrap_or(details);
     let hostname = settings
         .get("Hostname")
@@ -256,7 +259,7 @@ fn options(
     let servers = settings.texts("/HostConfig/Dns");
     options.dns_servers = servers.filter_map(|addr| addr.parse().ok()).collect();
 
-    // Ports belong to one attachment, if possible to one with a way out.
+    // Publish the ports through a single attachment, preferring a non-internal network.
     let with_ports = record.endpoints.iter().min_by_key(|it| it.network.internal);
     if with_ports == Some(endpoint) {
         options.host_ports.clone_from(&record.ports);
@@ -264,14 +267,14 @@ fn options(
     options
 }
 
-/// Whether Podman is between two runs of a container, or has prepared its process for the start.
+/// Whether Podman is about to restart the container, or has initialized it but not yet started it.
 async fn may_start_soon(engine: &Engine, details: &Value) -> Result<bool, ApiError> {
     let has_policy = !matches!(details.text(RESTART_POLICY), "" | "no");
     if !engine.is_podman() || !has_policy {
         return Ok(engine.is_podman() && details.is_set("/State/Pid"));
     }
 
-    // Only its own API tells `stopped`, before it has applied the policy, from `exited`.
+    // Only the libpod API distinguishes `stopped` (restart policy not applied yet) from `exited`.
     let path = format!("/v4.0.0/libpod/containers/{}/json", details.text("/Id"));
     let own = engine.get(&path).await?;
     Ok(matches!(
@@ -280,8 +283,8 @@ async fn may_start_soon(engine: &Engine, details: &Value) -> Result<bool, ApiErr
     ))
 }
 
-/// Whether a restart of the host or of the engine has ended a container that should always run. The
-/// engine cannot start it again, because it has no namespace.
+/// Whether a host or engine restart killed a container that should always run. The engine cannot restart it
+/// itself, because the pause container that held its namespace is gone too.
 async fn was_interrupted(app: &AppState, record: &Record, details: &Value) -> bool {
     let policy = details.text(RESTART_POLICY);
     let has_run = !details.text("/State/StartedAt").starts_with("0001");
@@ -296,7 +299,8 @@ async fn start_again(
     details: &Value,
 ) -> Result<(), ApiError> {
     if let Err(error) = prepare_start(app, engine, locked, details).await {
-        // It still counts as interrupted, so this is repeated, for example when there is a leader.
+        // Stop the pause container so that this still counts as interrupted and is retried, for example once
+        // there is a leader.
         pause::stop(app, engine, &locked.record).await?;
         return Err(error);
     }
@@ -311,7 +315,7 @@ async fn disconnect(
     locked: &mut Locked<'_>,
     details: &Value,
 ) -> Result<(), ApiError> {
-    // Otherwise a crash after the end of the pause container would look like an interruption.
+    // Save this before stopping the pause container, or a crash in between would look like an interruption.
     locked.record.is_up = false;
     locked.record.ports.clear();
     files::restore_dns_servers(&mut locked.record, details).await;

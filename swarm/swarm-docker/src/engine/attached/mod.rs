@@ -1,18 +1,18 @@
-//! Containers of `docker run` and Compose in attachable overlay networks.
+//! Connects `docker run` and Compose containers to attachable overlay networks.
 //!
-//! The engine does not know these networks. There are two ways into them:
+//! The engine knows nothing about these networks, so there are two ways for a container to join one:
 //!
 //! | command | namespace | connected |
 //! |---|---|---|
 //! | `docker run --network NET` | that of a [pause] container | before the program starts |
 //! | `docker network connect` of a container that was created without overlay networks | its own | at once; at a later start before its [first DNS lookup](resolver_gate) |
 //!
-//! Each such container has a [`Record`](crate::api::app::records::Record) in the data directory. [`lifecycle`] makes the attachments
-//! agree with the record and with the container's state. It runs for our clients' requests, and
-//! [`mod@watch`] runs it for whatever else has happened.
+//! Each such container has a [`Record`](crate::api::app::records::Record) in the data directory, and
+//! [`lifecycle`] reconciles its attachments with that record and the container's state. Client requests
+//! trigger this directly, and [`mod@watch`] catches everything else.
 //!
-//! In both cases the container can be in [networks of the engine](engine_networks) too. Our DNS
-//! server then asks the engine's for the names that it does not have.
+//! Either way, the container can also be in [the engine's networks](engine_networks). Our DNS server then
+//! forwards unknown names to the engine's.
 
 mod connect;
 mod create;

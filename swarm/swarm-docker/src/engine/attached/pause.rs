@@ -1,4 +1,4 @@
-//! The pause container that holds the namespace of a container.
+//! Manages the pause container that holds a container's network namespace.
 
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -30,7 +30,8 @@ pub(super) async fn create(
         .await;
     let id = created.map_err(|error| failed(&error))?;
 
-    // Podman cannot connect a container that was created without a network.
+    // Podman cannot connect a container that was created without a network, so it was created in the default
+    // one. Leave that again.
     if record.has_engine_namespace && engine.is_podman() {
         let request = json!({"Container": id});
         engine
@@ -40,12 +41,12 @@ pub(super) async fn create(
     Ok(())
 }
 
-/// The network settings with which the engine creates a pause container that it can connect later.
+/// Returns create-time network settings that allow the pause container to be connected to other networks later.
 fn initial_network(engine: &Engine, record: &Record) -> Value {
-    // The engine's DNS server forwards the names that it does not have to these servers.
+    // These become the upstreams of the engine's own DNS server.
     let mut request = json!({"HostConfig": {"Dns": record.setting("/HostConfig/Dns")}});
 
-    // Docker copies the domain name to the container that joins.
+    // Docker copies the domain name to any container that joins this namespace.
     request.set(&["Domainname"], record.setting("/Domainname").text(""));
     if engine.is_podman() {
         request.set(&["HostConfig", "NetworkMode"], "bridge");
@@ -56,7 +57,7 @@ fn initial_network(engine: &Engine, record: &Record) -> Value {
         return request;
     }
 
-    // Docker before API 1.44 takes a MAC address only here, for the network of the mode.
+    // Before API 1.44, Docker accepts a MAC address only at creation, and only for the `NetworkMode` network.
     let mut endpoints = record.engine_endpoints.iter();
     match endpoints.find(|(_, it)| it.request.is_set("/MacAddress")) {
         Some((network, endpoint)) if engine.is_older_than(1, 44) => {

@@ -1,4 +1,4 @@
-//! The ports of `docker run -p` and `-P`, as host ports of an attachment.
+//! Translates `docker run -p` and `-P` into an attachment's host ports.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,7 +19,7 @@ struct Binding {
     protocol: Protocol,
     target_port: u16,
     host_addr: Option<IpAddr>,
-    /// Any of these; 0 means a free ephemeral port.
+    /// The range to pick a host port from, where 0 means any ephemeral port.
     host_ports: RangeInclusive<u16>,
 }
 
@@ -32,12 +32,12 @@ pub(crate) fn check(settings: &Value) -> Result<(), ApiError> {
 pub(super) fn are_published_by_engine(details: &Value) -> bool {
     let mut ports = details.entries("/NetworkSettings/Ports");
 
-    // Podman also lists them for a container that is in none of its networks.
+    // Check the networks too, because Podman lists bindings even for a container that is in none of them.
     details.is_set("/NetworkSettings/Networks") && ports.any(|(_, bindings)| bindings.is_set(""))
 }
 
-/// Selects the ports for one run. `details` is the answer to `inspect`, which has the ports that the
-/// image exposes. `default_addr` is the host address of those that name none.
+/// Picks the host ports for one run. `details` is the `inspect` output, which lists the image's exposed
+/// ports, and `default_addr` applies to bindings that have no host address.
 pub(super) async fn select(
     settings: &Value,
     details: &Value,
@@ -60,7 +60,7 @@ pub(super) async fn select(
         let host_port = select_host_port(&binding, &taken).await?;
         taken.insert((binding.protocol, host_port));
 
-        // `-p 0.0.0.0:80:80 -p [::]:80:80` is one port here.
+        // Wildcard bindings cover both IP versions, so `-p 0.0.0.0:80:80 -p [::]:80:80` collapses to one port.
         let mut port = HostPort::new(binding.protocol.into(), host_port, binding.target_port);
         port.host_addr = binding.host_addr.filter(|addr| !addr.is_unspecified());
         if !ports.contains(&port) {
@@ -103,7 +103,7 @@ fn parse_port(text: &str) -> Result<u16, ApiError> {
     Ok(parse_optional(text, "port")?.unwrap_or(0))
 }
 
-/// A single port is not tried here: `attach` names who has it.
+/// Picks a free port from the binding's range. A fixed port isn't tested, because `attach` gives a better error.
 async fn select_host_port(
     binding: &Binding,
     taken: &BTreeSet<(Protocol, u16)>,
@@ -138,7 +138,8 @@ async fn try_port(protocol: Protocol, port: u16) -> Option<u16> {
 }
 
 const BINDINGS: &str = "/HostConfig/PortBindings";
-/// The kernel may propose a port that the same container has just got.
+/// The test socket is closed right away, so the kernel may offer a port that we have just picked for this
+/// container.
 const EPHEMERAL_ATTEMPTS: usize = 8;
 
 #[cfg(test)]

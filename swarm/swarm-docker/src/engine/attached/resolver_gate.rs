@@ -1,11 +1,11 @@
 //! Delays the first DNS lookup of a container until it has its overlay networks.
 //!
-//! A container that was created without overlay networks has its own namespace, which Docker creates
-//! and starts the program in with a single call. So we can attach it only when the program already
-//! runs. Many programs resolve a name as their first action, and exit if it does not exist.
+//! A container that was created without overlay networks has its own namespace. Docker creates that namespace
+//! and starts the process in one call, so we can only attach it once it is already running. But many
+//! applications resolve a name as soon as they start, and exit if the lookup fails.
 //!
-//! Every resolver opens `/etc/resolv.conf` first. With a permission event of fanotify, that call waits
-//! for us. The kernel lets it continue when our descriptor is closed, even if the daemon crashes.
+//! Resolvers open `/etc/resolv.conf` first, so we block that `open` with a fanotify permission event. The
+//! kernel releases it when our descriptor is closed, which also covers a daemon crash.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
@@ -27,15 +27,15 @@ use crate::api::app::records::Record;
 use crate::api::json::Fields as _;
 use crate::engine::Engine;
 
-/// Sees who opens a file in the engine's directory of one container. Dropping it opens the gate.
+/// Intercepts opens in the engine's directory for one container. Dropping it lets all blocked calls proceed.
 pub(super) struct ResolverGate {
     fanotify: AsyncFd<Fanotify>,
-    /// The network namespace whose programs may pass. It stays open, so that no other gets its inode.
+    /// A network namespace whose processes are never blocked. It is held open so that its inode cannot be reused.
     exempt: Option<fs::File>,
 }
 
 impl ResolverGate {
-    /// `None` if the container needs no gate, or if the kernel or our privileges allow none.
+    /// Installs the gate. Returns `None` if it isn't needed, or if fanotify is unavailable to us.
     pub(super) async fn close(engine: &Engine, record: &Record, details: &Value) -> Option<Self> {
         if record.has_pause() {
             return None;
@@ -61,7 +61,7 @@ impl ResolverGate {
         }
     }
 
-    /// Lets the container's present run pass, which may resolve names while it shuts down for a restart.
+    /// Exempts the container's current run, which may need DNS while it shuts down for a restart.
     pub(super) fn except_present_run(self, details: &Value) -> Self {
         let exempt = lifecycle::namespace_of(details).and_then(|it| fs::File::open(it).ok());
         Self { exempt, ..self }
@@ -102,10 +102,10 @@ impl ResolverGate {
         let _ = timeout(MAX_DELAY, Self::during(Some(self), attached)).await;
     }
 
-    /// Lets all calls continue, except those of the container for its `resolv.conf`.
+    /// Allows every open except the container's own opens of `resolv.conf`, which stay blocked.
     async fn serve(self) -> io::Result<()> {
-        // The kernel identifies an event by the number of its descriptor. So a delayed event has to
-        // stay open, or it would receive the response for a later one.
+        // The kernel matches responses to events by descriptor number. A delayed event's descriptor must stay
+        // open, or it would be reused and the event would receive a later one's response.
         let mut delayed = Vec::new();
 
         loop {
@@ -143,7 +143,7 @@ async fn directory(engine: &Engine, details: &Value) -> Option<PathBuf> {
         return Some(dir.to_owned());
     }
 
-    // The path is empty until the first start. Only Docker needs a gate by then.
+    // The path is empty before the first start, so derive it. Only Docker needs the gate at that point.
     let info = engine.get("/info").await.ok()?;
     let root = Path::new(info.text("/DockerRootDir"));
     Some(root.join("containers").join(details.text("/Id")))
@@ -161,15 +161,15 @@ fn watch(dir: &Path) -> io::Result<Fanotify> {
     Ok(fanotify)
 }
 
-/// Whether the file is the `/etc/resolv.conf` of this process. The engine opens the same file, but
-/// has that of the host.
+/// Whether `file` is what process `pid` sees as `/etc/resolv.conf`. That excludes the engine, which opens the
+/// same file but has the host's at that path.
 fn is_resolv_conf_of(pid: i32, file: BorrowedFd<'_>) -> bool {
     let identity = |path: String| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
     let opened = identity(format!("/proc/self/fd/{}", file.as_raw_fd()));
     opened.is_some() && opened == identity(format!("/proc/{pid}/root/etc/resolv.conf"))
 }
 
-/// Docker waits up to a minute before it restarts a container.
+/// Slightly longer than Docker's maximum restart backoff of one minute.
 const MAX_DELAY: Duration = Duration::from_secs(70);
 const MAX_DELAYED_CALLS: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

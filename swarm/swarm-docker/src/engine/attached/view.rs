@@ -1,4 +1,4 @@
-//! Shows a container as its client has requested it, without the pause container.
+//! Presents a container as the client requested it, hiding the pause container.
 
 use std::path::Path;
 
@@ -43,8 +43,8 @@ pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> N
     addition
 }
 
-/// Corrects the containers in the answer to `inspect` of an engine's network: a pause container is
-/// replaced by the container that it stands for, or else hidden.
+/// Rewrites an engine network's `inspect` output, replacing each pause container with the container it stands
+/// for, or hiding it if there is none.
 pub(crate) fn replace_pause_containers(app: &AppState, network: &mut Value) {
     let network_name = network.text("/Name").to_owned();
     let Some(Value::Object(containers)) = network.get_mut("Containers") else {
@@ -65,15 +65,15 @@ pub(crate) fn replace_pause_containers(app: &AppState, network: &mut Value) {
     }
 }
 
-/// Puts the settings that we have taken over back into an answer of the engine, and removes our
-/// mounts. Tools such as Portainer create a container again from this answer.
+/// Restores the settings that we took over and hides our mounts in an engine response. This matters because
+/// tools such as Portainer recreate containers from it.
 pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut Value) {
     let dir = app.containers.dir_of(record);
     if let Some(Value::Array(mounts)) = container.get_mut("Mounts") {
         mounts.retain(|mount| !Path::new(mount.text("/Source")).starts_with(&dir));
     }
 
-    // An entry of a list has no more than that.
+    // List entries have no `Config`, so there is nothing more to restore.
     if !record.has_pause() || container.get("Config").is_none() {
         return;
     }
@@ -92,7 +92,7 @@ pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut V
     }
 }
 
-/// A container that does not run has no attachment.
+/// Builds the `EndpointSettings` for one network. `attachment` is `None` while the container is stopped.
 fn settings(name: &str, endpoint: &Endpoint, attachment: Option<&Attachment>) -> Value {
     let interface = NetworkAttachment {
         network_id: attachment

@@ -1,5 +1,5 @@
-//! Follows what happens to containers without a request to us: their programs end, clients use the
-//! engine's own socket, or the engine or this daemon restarts.
+//! Tracks container changes that don't go through our API: processes exiting, clients using the engine's own
+//! socket, and restarts of the engine or this daemon.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::api::app::records::Record;
 use crate::api::json::Fields as _;
 use crate::engine::{Engine, events, with_params};
 
-/// Starts a task that ends with the server. It asks the engine nothing until a container has overlay
-/// networks.
+/// Starts the watcher, which runs until the server stops. It leaves the engine alone until a container joins
+/// an overlay.
 pub(crate) async fn watch(app: &AppState) {
-    // Requests for a container must find its record, so this comes before the first one.
+    // Load the records before serving, because requests depend on finding them.
     let is_complete = app.containers.load().await;
     if !is_complete {
         let records = Arc::clone(&app.containers);
@@ -38,7 +38,7 @@ pub(crate) async fn watch(app: &AppState) {
         .spawn_loop("container watcher", async move { run(&watched).await });
 }
 
-/// Releases what ended containers still have, for a request that may need it.
+/// Releases the addresses and ports of exited containers ahead of a request that may need them.
 pub(crate) async fn catch_up(app: &AppState) {
     if app.containers.all().is_empty() {
         return;
@@ -47,7 +47,7 @@ pub(crate) async fn catch_up(app: &AppState) {
         return;
     };
 
-    // The timeout must not interrupt the work.
+    // Spawn the work so that the timeout doesn't cancel it halfway.
     let task = spawn_comparison(app, &engine, false);
     let _ = timeout(CATCH_UP_TIMEOUT, task).await;
 }
@@ -107,10 +107,10 @@ async fn guard_restart(app: AppState, engine: Engine, record: Record) {
     }
 }
 
-/// Events can be lost, and `attach` can fail for a while.
+/// Reconciles periodically, because events can be lost and `attach` can fail temporarily.
 async fn compare_regularly(app: &AppState, engine: &Engine) {
     while !app.containers.all().is_empty() {
-        // The end of the event stream must not interrupt the work.
+        // Spawn the work so that it isn't cancelled halfway when the event stream ends.
         spawn_comparison(app, engine, true).await;
         sleep(COMPARE_INTERVAL).await;
     }
@@ -167,7 +167,7 @@ fn is_alive(summary: &Value) -> bool {
     )
 }
 
-/// Time for the engine to start a container again after its end, in the same namespace.
+/// How long to keep an exited container's network, in case the engine restarts it in the same namespace.
 const RESTART_GRACE: Duration = Duration::from_secs(1);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);

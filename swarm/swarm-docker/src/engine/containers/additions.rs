@@ -1,5 +1,5 @@
-//! What this node knows about a container, and the engine does not: overlay networks, the ports that
-//! the node has opened, and the health of tasks.
+//! Adds what the engine doesn't know to its container responses: overlay networks, our published ports and
+//! task health.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,10 +21,10 @@ use crate::engine::attached;
 use crate::engine::endpoints::{NetworkAddition, endpoint_settings};
 use crate::engine::kind::{is_running, is_task, name_of, task_of};
 
-/// The node's knowledge at one moment.
+/// A snapshot of the node's state, shared by all containers in one response.
 pub(super) struct Additions<'a> {
     app: &'a AppState,
-    /// By the IDs of their containers.
+    /// Keyed by container ID.
     tasks: BTreeMap<String, OwnTask>,
     networks: Vec<AssignedNetwork>,
     assignment: Option<Arc<Assignment>>,
@@ -45,7 +45,7 @@ impl<'a> Additions<'a> {
         self.tasks.values()
     }
 
-    /// Completes an entry of `docker ps`.
+    /// Augments a `docker ps` entry.
     pub(super) fn add_to_summary(&self, container: &mut Value) {
         let network = self.network(container);
         network.add_endpoints(container);
@@ -81,13 +81,13 @@ impl<'a> Additions<'a> {
         }
     }
 
-    /// Completes the answer to `docker inspect`.
+    /// Augments a `docker inspect` response.
     pub(super) fn add_to_details(&self, container: &mut Value) {
         let network = self.network(container);
         network.add_endpoints(container);
 
-        // Proxies look here for the ports that the image exposes. The engine omits them, because the
-        // container has joined the network of another one.
+        // Reverse proxies look here for the image's exposed ports. The engine omits them for a container that
+        // shares another's network.
         if is_task(container)
             && is_alive(container)
             && network.mode.as_deref() != Some(NetworkTarget::HOST)
@@ -114,7 +114,7 @@ impl<'a> Additions<'a> {
         }
     }
 
-    /// The settings of a task that the node applies instead of the engine.
+    /// Fills in the task settings that the node implements in place of the engine.
     fn add_task_settings(&self, container: &mut Value) {
         let task = self.task(container);
         let spec = task.and_then(|task| task.spec.container_spec.as_ref());
@@ -140,7 +140,7 @@ impl<'a> Additions<'a> {
             container.set(&["HostConfig", "DnsOptions"], json!(dns.options));
         }
 
-        // A service has `ADDRESS NAME`, and a container `NAME:ADDRESS`.
+        // Services use `ADDRESS NAME`, whereas containers use `NAME:ADDRESS`.
         let entries = spec.hosts.iter().filter_map(|line| line.split_once(' '));
         let hosts = Vec::from_iter(entries.map(|(address, name)| format!("{name}:{address}")));
         if !hosts.is_empty() {
@@ -153,12 +153,12 @@ impl<'a> Additions<'a> {
             return Some(&own.task);
         }
 
-        // A program can inspect itself before the node has learned the ID of its container.
+        // Fall back on the labels, since a container can inspect itself before the node has learned its ID.
         let id = task_of(container).filter(|_| is_alive(container))?;
         Some(&self.assignment.as_ref()?.task(id)?.task)
     }
 
-    /// Also undoes our changes to the container's request.
+    /// Returns the container's overlay networking, and hides the changes that we made to its create request.
     fn network(&self, container: &mut Value) -> NetworkAddition {
         if is_task(container) {
             restore_task_mounts(container);
@@ -172,7 +172,8 @@ impl<'a> Additions<'a> {
             return attached::network_addition(self.app, &record, name_of(container));
         }
 
-        // A worker forgets its ended tasks before the engine does.
+        // This may be an exited task that the worker has already forgotten. Its pause container must still be
+        // hidden.
         let is_in_host = container.text("/HostConfig/NetworkMode") == NetworkTarget::HOST;
         NetworkAddition {
             mode: (is_task(container) && !is_in_host).then(|| "default".to_owned()),
@@ -247,7 +248,7 @@ fn add_own_names(endpoint: &mut Value, container: &Value) {
     endpoint.set(&["DNSNames"], names);
 }
 
-/// Docker's `State.Health`. There, every container that has stopped is unhealthy.
+/// Builds `State.Health`. As in Docker, a stopped container is always unhealthy.
 fn health_state(health: &TaskHealth, is_alive: bool) -> Value {
     let status = if is_alive {
         health.status
@@ -262,7 +263,7 @@ fn health_state(health: &TaskHealth, is_alive: bool) -> Value {
     json!({"Status": status.as_str(), "FailingStreak": health.failing_streak, "Log": log})
 }
 
-/// For both the details and the summary of a container.
+/// Accepts both `inspect` output and list entries.
 fn is_alive(container: &Value) -> bool {
     is_running(container) || matches!(container.text("/State"), "running" | "paused")
 }

@@ -33,7 +33,7 @@ pub(crate) async fn list(
 
     let mut all = Vec::new();
     if let Some(engine) = app.engine() {
-        // The limit applies to what is left after the corrections.
+        // Apply the limit ourselves, after hiding and filtering containers.
         let changes = [
             ("all", if with_ended { "1" } else { "" }),
             ("limit", ""),
@@ -71,7 +71,7 @@ pub(crate) async fn disk_usage(
         }
     };
 
-    // API 1.52 has moved the list.
+    // API 1.52 moved the list, so check both places.
     for place in ["/Containers", "/ContainerUsage/Items"] {
         if let Some(Value::Array(containers)) = usage.pointer_mut(place) {
             *containers = visible(&app, containers);
@@ -121,11 +121,11 @@ fn matches_own(filters: &Filters, is_task: Option<bool>, container: &Value) -> b
         })
 }
 
-/// The filters for what the engine does not know.
+/// Filters that we apply ourselves, because the engine lacks the data.
 const OWN_FILTERS: &[&str] = &["health", "is-task", "network"];
-/// The filters that the engine applies to its containers, and we to processes.
+/// Filters that the engine applies to its containers and that we apply to process tasks.
 const COMMON_FILTERS: &[&str] = &["ancestor", "exited", "id", "label", "name", "status"];
-/// The filters that no process matches.
+/// Filters that only the engine understands, and that never match a process task.
 const ENGINE_FILTERS: &[&str] = &[
     "before",
     "expose",

@@ -1,8 +1,8 @@
-//! Handlers below `/containers`.
+//! Handlers for `/containers`.
 //!
-//! Clients see the containers of the engine, and the tasks that are [processes](process). The engine
-//! knows neither the overlay networks nor the health of tasks, so those are [added](additions) to
-//! its answers. Some of its containers are [hidden](super::kind::is_hidden).
+//! Clients see both the engine's containers and the tasks that run as plain [processes](process). The engine
+//! knows nothing of overlay networks or task health, so we [add](additions) those to its responses, and we
+//! [hide](super::kind::is_hidden) the containers that are an implementation detail.
 
 mod additions;
 mod list;
@@ -83,7 +83,7 @@ async fn forward(
         .text("/HostConfig/NetworkMode")
         .starts_with("container:");
 
-    // The node is about to start a container that it has only created.
+    // A task container that has never run is about to be started by the node, so it needs no replacement.
     let has_run = !details.text("/State/StartedAt").starts_with("0001");
     let task = task_of(details).filter(|_| has_run);
 
@@ -133,7 +133,7 @@ fn check_restart(app: &AppState, task: TaskId) -> Result<(), ApiError> {
     )))
 }
 
-/// The container of an ended task has lost its network, so a new task runs in its place.
+/// Starts a replacement task, because an exited task's container has lost its network and cannot be reused.
 async fn start_again(app: &AppState, task: TaskId, request: Request) -> Result<Response, ApiError> {
     unsupported::drain(request.into_body()).await;
     app.node.start_own_task_again(task).await?;

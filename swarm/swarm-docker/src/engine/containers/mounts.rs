@@ -10,7 +10,7 @@ use crate::api::json::Fields as _;
 use crate::engine::kind::{is_task, labels_of};
 use crate::engine::{Engine, attached};
 
-/// Leaves only the mounts of its service in the details or the summary of a task's container.
+/// Strips our own mounts from a task's container, leaving those that its service requested.
 pub(super) fn restore_task_mounts(container: &mut Value) {
     let labels = labels_of(container).clone();
     let node = labels.text("/com.docker.swarm.overlay.node");
@@ -39,7 +39,7 @@ pub(super) fn restore_task_mounts(container: &mut Value) {
         });
     }
 
-    // The runtime requests these in a field that Docker does not copy to `Mounts`.
+    // Our runtime requests tmpfs mounts through `HostConfig.Tmpfs`, which Docker doesn't reflect in `Mounts`.
     let mut mounts = container.items("/Mounts").to_vec();
     for (target, options) in container.entries("/HostConfig/Tmpfs") {
         let is_writable = options.text("").split(',').all(|option| option != "ro");
@@ -51,8 +51,8 @@ pub(super) fn restore_task_mounts(container: &mut Value) {
     container.set(&["Mounts"], mounts);
 }
 
-/// In a request to create a container, replaces each entry of `VolumesFrom` that names a container
-/// with hidden mounts by that container's other mounts.
+/// Expands `VolumesFrom` entries into explicit mounts when the source container has hidden ones, so that the
+/// new container doesn't inherit those.
 pub(super) async fn expand_volumes_from(
     app: &AppState,
     engine: &Engine,
@@ -63,7 +63,7 @@ pub(super) async fn expand_volumes_from(
         return Ok(());
     }
 
-    // Backwards, because the last entry for a destination wins.
+    // Iterate in reverse: the last entry for a destination must win, and `copy_mounts` keeps the first it sees.
     let mut kept = Vec::new();
     for entry in entries.into_iter().rev() {
         let (name, mode) = entry.split_once(':').unwrap_or((&entry, ""));
@@ -95,7 +95,7 @@ fn copy_mounts(source: &Value, force_read_only: bool, body: &mut Value) {
             continue;
         }
 
-        // Only the request says that a mount is just a part of its volume.
+        // A volume's subpath appears only in `HostConfig.Mounts`.
         let mut requests = source.items("/HostConfig/Mounts").iter();
         let with_subpath =
             requests.find(|it| it.text("/Target") == target && it.is_set("/VolumeOptions/Subpath"));
@@ -107,7 +107,7 @@ fn copy_mounts(source: &Value, force_read_only: bool, body: &mut Value) {
                 request.set(&["ReadOnly"], read_only);
                 mounts.push(request);
             }
-            // Podman ignores the options of volumes in `Mounts`.
+            // Use `Binds`, because Podman ignores volume options in `Mounts`.
             ("volume", None) => {
                 let access = if read_only { "ro" } else { "rw" };
                 binds.push(format!("{}:{target}:{access},nocopy", mount.text("/Name")).into());

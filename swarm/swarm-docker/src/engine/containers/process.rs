@@ -1,4 +1,4 @@
-//! Tasks that are processes of the host, as containers.
+//! Presents tasks that run as host processes as if they were containers.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::api::error::{ApiError, truncated};
 use crate::api::extract::Params;
 use crate::{api::handlers::logs, clock};
 
-/// Answers `/containers/{name}/{action}`.
+/// Handles `/containers/{name}/{action}`.
 pub(super) async fn answer(
     app: &AppState,
     own: &OwnTask,
@@ -52,7 +52,7 @@ pub(super) async fn answer(
     Ok(status.into_response())
 }
 
-/// Its entry in `docker ps`, without [`Additions`].
+/// Builds the `docker ps` entry, before [`Additions`] are applied.
 pub(super) fn summary(own: &OwnTask) -> Value {
     let now = clock::now();
     let status = if own.task.has_ended() {
@@ -92,7 +92,7 @@ pub(super) fn state(own: &OwnTask) -> &'static str {
     }
 }
 
-/// The answer to `docker inspect`, without [`Additions`].
+/// Builds the `docker inspect` response, before [`Additions`] are applied.
 fn details(own: &OwnTask) -> Value {
     let spec = spec(own);
     let command = command(own);
@@ -158,7 +158,7 @@ async fn stop(app: &AppState, own: &OwnTask, params: &Params) -> StatusCode {
         signal => signal,
     };
     let grace = match params.text("t").parse::<i32>() {
-        // A negative time means no limit.
+        // A negative timeout means waiting indefinitely.
         Ok(seconds) => Duration::from_secs(u32::try_from(seconds).unwrap_or(u32::MAX).into()),
         Err(_) => DEFAULT_GRACE,
     };
@@ -178,7 +178,7 @@ fn spec(own: &OwnTask) -> ContainerSpec {
     own.task.spec.container_spec.clone().unwrap_or_default()
 }
 
-/// A built-in image stands for its program.
+/// Returns the command line, using the image name if the spec has no command.
 fn command(own: &OwnTask) -> Vec<String> {
     let mut spec = spec(own);
     if spec.command.is_empty() {
@@ -199,7 +199,7 @@ fn started_at(own: &OwnTask) -> Timestamp {
     own.task.running_since.unwrap_or(own.task.status.timestamp)
 }
 
-/// A duration as in Docker's column STATUS.
+/// Formats a duration as in the STATUS column of `docker ps`.
 fn in_words(duration: Duration) -> String {
     match duration.as_secs() {
         0 => "Less than a second".to_owned(),
@@ -215,5 +215,5 @@ fn in_words(duration: Duration) -> String {
 
 /// Go's zero time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
-/// 10 s, as Docker.
+/// Docker's default stop timeout.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);

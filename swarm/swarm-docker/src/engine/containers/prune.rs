@@ -1,4 +1,4 @@
-//! `docker container prune`. The engine's own command would also remove hidden containers.
+//! `docker container prune`. We implement it ourselves because the engine would also remove hidden containers.
 
 use axum::Json;
 use axum::extract::State;
@@ -13,7 +13,7 @@ use crate::api::json::Fields as _;
 use crate::engine::attached;
 use crate::engine::kind::{is_hidden, is_task};
 
-/// Removes the stopped containers of the engine. The node removes ended processes by itself.
+/// Removes the engine's stopped containers. Exited process tasks are cleaned up automatically.
 pub(crate) async fn prune(
     State(app): State<AppState>,
     params: Params,
@@ -36,7 +36,7 @@ pub(crate) async fn prune(
                 continue;
             }
 
-            // This fails if the container was started meanwhile.
+            // Don't force the removal, so that a container that has been started in the meantime survives.
             let id = container.text("/Id");
             let path = format!("/containers/{id}");
             if engine.call(Method::DELETE, &path, None).await.is_ok() {
@@ -55,7 +55,7 @@ pub(crate) async fn prune(
 fn is_unused(app: &AppState, container: &Value) -> bool {
     let is_stopped = match container.text("/State") {
         "exited" | "dead" | "stopped" => true,
-        // The node is about to start such a task.
+        // A task in this state is about to be started by the node.
         "created" | "configured" => !is_task(container),
         _ => false,
     };

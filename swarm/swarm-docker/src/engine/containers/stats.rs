@@ -1,5 +1,5 @@
-//! `docker stats`. The engine counts only the interfaces that it has created, so the counters of a
-//! container with ours come from the kernel.
+//! `docker stats`. The engine only counts traffic on interfaces that it created, so we read the counters from
+//! the kernel.
 
 use std::convert::Infallible;
 use std::fs;
@@ -20,7 +20,8 @@ pub(super) fn with_interfaces(mut response: Response, details: &Value) -> Respon
         return response;
     }
 
-    // A sidecar has the files in /etc of the container whose network it shares.
+    // `interfaces` identifies the process by its mounts, and a sidecar's /etc files come from the container
+    // whose network it shares, so accept either ID.
     let mode = details.text("/HostConfig/NetworkMode");
     let mut ids = vec![details.text("/Id").to_owned()];
     ids.extend(mode.strip_prefix("container:").map(str::to_owned));
@@ -40,9 +41,10 @@ pub(super) fn with_interfaces(mut response: Response, details: &Value) -> Respon
     })
 }
 
-/// `None` in the network `host`, as in Docker, and if the process is not visible.
+/// Reads a process's interface counters. Returns `None` if we cannot see it or, as in Docker, if it uses host
+/// networking.
 fn interfaces(pid: u64, ids: &[String]) -> Option<Map<String, Value>> {
-    // The engine may be in another PID namespace, where the number means another process.
+    // The engine may be in another PID namespace, so make sure that this PID really is the container.
     let mounts = fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
     let mounts = String::from_utf8_lossy(&mounts);
     if !ids.iter().any(|id| mounts.contains(id)) {
@@ -57,7 +59,7 @@ fn interfaces(pid: u64, ids: &[String]) -> Option<Map<String, Value>> {
     Some(parse(&table))
 }
 
-/// Converts `/proc/net/dev`. Its other devices are `lo` and the kernel's fallback tunnels.
+/// Parses `/proc/net/dev`, skipping `lo` and the kernel's fallback tunnel devices.
 fn parse(table: &str) -> Map<String, Value> {
     let mut interfaces = Map::new();
     for (name, numbers) in table.lines().filter_map(|line| line.split_once(':')) {

@@ -1,4 +1,4 @@
-//! `docker system df` for clients of API 1.52 and later, with an older engine.
+//! Adapts an older engine's `docker system df` response for clients that use API 1.52 or later.
 
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ pub(super) fn add_summaries(usage: &mut Value) {
             }
         }
 
-        // Images share layers, so they take more than the sum of what each has alone.
+        // The per-image sizes exclude shared layers, so take the total from the engine.
         if list == "Images" {
             total_size = number(usage, "/LayersSize");
         }
@@ -60,7 +60,7 @@ fn is_active(list: &str, item: &Value) -> bool {
     }
 }
 
-/// Engines write -1 for what they do not know. That counts as 0.
+/// Reads a size or count, treating the engine's -1 for "unknown" as 0.
 fn number(value: &Value, place: &str) -> u64 {
     value.at(place).as_u64().unwrap_or(0)
 }

@@ -44,7 +44,8 @@ async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
         Err(reason) => vec![format!("WARNING: {reason}")],
     };
 
-    // An extension. The `docker` command does not print it, but it prints the driver's status.
+    // The Docker CLI doesn't print our `ContainerEngine` extension, so mention the engine in `DriverStatus`
+    // as well.
     let description = format!("{} {}", engine.name, engine.version);
     if let Some(Value::Array(status)) = info.get_mut("DriverStatus") {
         let place = format!("{description} at {}", engine.socket.display());
@@ -60,7 +61,7 @@ async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
     (info, warnings)
 }
 
-/// The engine's answer to `GET /info`, or the reason why there is none.
+/// Fetches the engine's own `/info`, with a timeout.
 async fn engine_info(app: &AppState) -> Result<Map<String, Value>, String> {
     let engine = app
         .working_engine()
@@ -77,7 +78,7 @@ async fn ask_engine(app: &AppState, engine: &Engine) -> Result<Map<String, Value
     let (info, containers) =
         tokio::try_join!(engine.get("/info"), engine.get("/containers/json?all=1"))?;
 
-    // The engine's numbers include the containers that `docker ps` does not show.
+    // Recount, because the engine's totals include the containers that we hide.
     let mut info = fields(info);
     info.retain(|name, _| !name.starts_with("Containers"));
     for container in containers.items("") {
@@ -88,7 +89,7 @@ async fn ask_engine(app: &AppState, engine: &Engine) -> Result<Map<String, Value
     Ok(info)
 }
 
-/// Adds the tasks that are processes to the numbers of containers, because `docker ps` lists them.
+/// Adds process tasks to the container counts, because `docker ps` lists them.
 fn count_processes(info: &mut Map<String, Value>, app: &AppState) {
     for process in app.node.own_tasks().iter().filter(|it| it.is_process) {
         let has_ended = process.task.has_ended();
@@ -108,7 +109,7 @@ fn count_container(info: &mut Map<String, Value>, state: &str) {
     }
 }
 
-/// Replaces our values by those of the engine, and returns its warnings.
+/// Overwrites our defaults with the engine's values, and returns its warnings.
 fn copy_engine_fields(info: &mut Map<String, Value>, theirs: Map<String, Value>) -> Vec<String> {
     let mut warnings = unapplied_settings(&theirs);
     for (name, value) in theirs {
@@ -119,7 +120,7 @@ fn copy_engine_fields(info: &mut Map<String, Value>, theirs: Map<String, Value>)
         }
     }
 
-    // Overlay networks are ours, whatever the engine is.
+    // We provide the overlay driver, whichever engine is in use.
     let drivers = info.get_mut("Plugins").and_then(|it| it.get_mut("Network"));
     if let Some(Value::Array(drivers)) = drivers
         && !drivers.contains(&json!("overlay"))
@@ -154,7 +155,7 @@ fn unapplied_settings(engine: &Map<String, Value>) -> Vec<String> {
     warnings
 }
 
-/// The fields that an engine replaces. Without one, tasks are processes without limits.
+/// The defaults for a node without an engine, where tasks are plain processes with no resource limits.
 fn fields_without_engine() -> Map<String, Value> {
     let mut info = fields(json!({
         "Containers": 0,
@@ -218,7 +219,7 @@ fn host_fields(app: &AppState) -> Map<String, Value> {
     }))
 }
 
-/// A node turns forwarding on when it joins a swarm, so it can only be missing after that.
+/// The node enables forwarding when it joins a swarm, so report it as missing only after that.
 fn has_ipv4_forwarding(app: &AppState) -> bool {
     let setting = std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").unwrap_or_default();
     app.node.local_status().state != LocalState::Active || setting.trim() != "0"
@@ -228,7 +229,7 @@ fn fields(object: Value) -> Map<String, Value> {
     serde_json::from_value(object).unwrap_or_default()
 }
 
-/// The server reads it on a blocking thread when it starts.
+/// The contents of `/etc/os-release`. The server forces this on a blocking thread at startup.
 pub(in crate::server) static OS_RELEASE: LazyLock<String> =
     LazyLock::new(|| std::fs::read_to_string("/etc/os-release").unwrap_or_default());
 
@@ -259,7 +260,7 @@ fn host_id(seed: &str) -> String {
 /// Clients ask for `/info` before many commands, so an engine that hangs must not delay it for long.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The fields that say which limits containers can have.
+/// The flags that report which resource limits are supported.
 const LIMITS: [&str; 10] = [
     "MemoryLimit",
     "SwapLimit",

@@ -1,4 +1,4 @@
-//! Handlers of `/_ping`, `/version` and `/info`.
+//! Handlers for `/_ping`, `/version` and `/info`.
 
 pub(super) mod info;
 mod swarm_info;
@@ -88,8 +88,8 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
     })
 }
 
-/// Clients refuse old releases of Docker by this number. So it is that of the release with our
-/// version of the API, and our own number follows as build metadata.
+/// Clients use this to reject old Docker releases, so we report the release that matches our API version and
+/// append our own version as build metadata.
 fn server_version(app: &AppState) -> String {
     format!("{DOCKER_RELEASE}+swarm.{}", app.node.config().version)
 }
@@ -100,7 +100,7 @@ fn kernel_release() -> String {
     release.trim().to_owned()
 }
 
-/// Go's name of the architecture.
+/// Returns the architecture under its Go name.
 fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -109,7 +109,7 @@ fn arch() -> &'static str {
     }
 }
 
-/// The answer of `GET /version`.
+/// The response to `GET /version`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct VersionView {

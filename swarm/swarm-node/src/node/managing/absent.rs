@@ -1,5 +1,5 @@
-//! Takes the place of `managing` in a build without the feature `manager`. Such a node is always a
-//! worker: its `Option<Manager>` can only be `None`, because the type has no values.
+//! Replaces `managing` when the `manager` feature is off. Such a node is always a worker: `Manager` is
+//! uninhabited, so an `Option<Manager>` can only be `None`.
 
 use std::{error::Error, future::pending, net::SocketAddr, sync::Arc};
 

@@ -1,7 +1,7 @@
-//! Locks a manager (`docker swarm init --autolock`): its keys on disk are encrypted with the unlock
-//! key, which is in the swarm's state.
+//! Autolock (`docker swarm init --autolock`): encrypts a manager's on-disk keys with the unlock key from the
+//! cluster state.
 //!
-//! After a restart, the node waits for `docker swarm unlock`. Its tasks continue meanwhile.
+//! After a restart, the node waits for `docker swarm unlock`. Its tasks keep running in the meantime.
 
 use std::{error::Error, path::Path, time::Duration};
 
@@ -23,15 +23,15 @@ use crate::{
     worker::Worker,
 };
 
-/// Shortest time between two changes.
+/// Minimum interval between checks of the unlock key.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
-/// Time for which a command waits for the disk.
+/// How long a command waits for the re-encrypted keys to reach the disk.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RawNode {
-    /// The key of the manager's files; `None` if the key or the log is damaged.
+    /// Returns the key that encrypts the manager's files, or `None` if the key or the log is corrupt.
     pub(in crate::node) async fn data_key(&self) -> Result<Option<DataKey>, ResumeError> {
         if let Some(key) = lock(&self.inner.data_key).clone() {
             return Ok(Some(key));
@@ -46,10 +46,10 @@ impl RawNode {
         }
     }
 
-    /// Continues the membership of a manager that was locked (`--autolock`) and has been restarted.
+    /// Unlocks a manager that has restarted with `--autolock` enabled, and resumes its membership.
     ///
     /// # Errors
-    /// The node is not locked, or the key is wrong. The texts are Docker's.
+    /// Fails with Docker's message if the node is not locked or the key is wrong.
     pub async fn unlock(&self, key: String) -> Result<(), RequestError> {
         self.transition(async move |node| node.unlock_now(&key).await)
             .await
@@ -89,7 +89,8 @@ impl RawNode {
     }
 }
 
-/// At the first start after the swarm was locked, encrypts the log with another key. This blocks.
+/// Re-encrypts the log with a fresh data key on the first start after autolock was enabled, because the old
+/// key has been on disk in plaintext. Blocks on disk I/O.
 fn replace_exposed(
     data_dir: &Path,
     data_key: DataKey,
@@ -100,8 +101,8 @@ fn replace_exposed(
         return Ok(data_key);
     }
 
-    // The private key of the node is encrypted with the former data key, so it is decrypted
-    // first. `maintain` encrypts it again.
+    // The node's private key is encrypted with the old data key, so decrypt it before that is gone.
+    // `maintain` encrypts it again.
     let identity_dir = identity_dir(data_dir);
     if let Some(identity) = store::load_locked(&identity_dir, Some(&data_key))? {
         store::save(&identity_dir, &identity)?;
@@ -123,14 +124,14 @@ fn unlock_error(error: DataKeyError) -> RequestError {
     }
 }
 
-/// Encrypts the keys again whenever the unlock key changes, until the manager stops.
+/// Re-encrypts the on-disk keys whenever the unlock key changes, until the manager stops.
 pub(in crate::node) async fn maintain(config: &NodeConfig, worker: &Worker, manager: &Manager) {
-    // An outdated state could contain an earlier unlock key.
+    // Catch up first, or we might lock the files with an unlock key that has since been rotated.
     while manager.raft.read_barrier().await.is_err() {
         sleep(RETRY_INTERVAL).await;
     }
 
-    // The unlock key on disk: `Some(None)` if there is none, `None` if there is an unknown one.
+    // The unlock key that protects the files: `Some(None)` if they are unlocked, `None` if we don't know which key.
     let is_locked = files::with(&raft_dir(&config.data_dir), DataKey::is_locked).await;
     let mut present = if is_locked { None } else { Some(None) };
 

@@ -1,13 +1,13 @@
-//! Backups: the state of the swarm, with which one of its managers starts again, on any computer.
+//! Backup and restore. A backup holds enough state to bring the swarm back with one manager, on any machine.
 //!
 //! ```text
 //!   one line of JSON: format, time, node, addresses, digest of the rest
 //!   the snapshot of the Raft log: the state with all keys and secrets, and the members of the group
 //! ```
 //!
-//! The restored manager has the id of the one that made the backup, so its labels and tasks stay
-//! the same. It gets a new certificate, because the former one can be expired. The other managers
-//! become workers, as with `--force-new-cluster`.
+//! The restored manager takes the id of the one that made the backup, so it keeps its labels and tasks. It is
+//! issued a new certificate, since the old one may have expired. The other managers become workers, as with
+//! `--force-new-cluster`.
 
 use std::path::Path;
 
@@ -40,17 +40,17 @@ struct Header {
     format: u32,
     created_at: Timestamp,
     node: NodeId,
-    /// The node's file in the data directory.
+    /// The contents of the node's `node.json`.
     membership: StateFile,
-    /// The digest of the snapshot in hexadecimal digits.
+    /// The snapshot's digest, in hex.
     sha256: String,
 }
 
 const FORMAT: u32 = 1;
 
 impl RawNode {
-    /// Makes a backup of the swarm for [`restore`](Self::restore). It contains everything that was
-    /// confirmed before the call, including all secrets and the key of the certificate authority.
+    /// Creates a backup for [`restore`](Self::restore). It contains everything committed before the call,
+    /// including all secrets and the CA's private key.
     ///
     /// # Errors
     /// This node is not a manager, or the managers have no quorum.
@@ -78,12 +78,13 @@ impl RawNode {
         Ok(backup)
     }
 
-    /// Continues the swarm of a backup, with this node as its only manager. `advertise_addr` is an
-    /// address or interface of this host; empty: the address in the backup, or else the host's only
-    /// address.
+    /// Restores a swarm from a backup, with this node as its only manager.
+    ///
+    /// `advertise_addr` is a local address or interface. If it is empty, the node uses the address in the
+    /// backup, falling back to the host's only address.
     ///
     /// # Errors
-    /// This node is in a swarm, the backup is damaged, or the host has no such address.
+    /// This node is already in a swarm, the backup is corrupt, or the address is not on this host.
     pub async fn restore(
         &self,
         backup: Vec<u8>,
@@ -121,7 +122,7 @@ impl RawNode {
         let state = in_next_epoch(config, on_this_host).await?;
         let restored = self.start_restored(header.node, &state, snapshot).await;
 
-        // After an error the node is in no swarm, as before.
+        // Roll back, so that a failed restore leaves the node outside any swarm.
         if restored.is_err() {
             if let Some(active) = self.active() {
                 active.remove().await;
@@ -199,7 +200,7 @@ fn store_log(
     sole_member: SoleMember,
     snapshot: Snapshot,
 ) -> Result<(), RequestError> {
-    // The key of the certificate authority is a part of the state.
+    // Load the snapshot to get at the CA key, which signs the new certificate.
     let mut replayed = ReplicatedState::detached();
     replayed.restore(&snapshot.data).map_err(internal)?;
     let cluster = replayed

@@ -1,4 +1,4 @@
-//! `docker swarm init --force-new-cluster`: a manager continues its swarm without the others.
+//! `docker swarm init --force-new-cluster`: recovers a swarm with this node as its only manager.
 
 use std::{path::Path, time::Duration};
 
@@ -51,7 +51,7 @@ impl RawNode {
             ));
         }
 
-        // Everything that can fail without the log comes before the node is stopped.
+        // Validate as much as possible before stopping the node, so that a bad request causes no downtime.
         let cluster = self.read(|state| state.cluster().cloned()).ok().flatten();
         check_options(request, cluster.as_ref())?;
         let state = in_next_epoch(config, with_addresses(config, stored, request).await?).await?;
@@ -83,7 +83,7 @@ impl RawNode {
         Ok(node)
     }
 
-    /// Waits until this node leads its swarm as the only manager, and is ready.
+    /// Waits until this node is the leader and has registered itself.
     pub(in crate::node) async fn lead_alone(&self) -> Result<NodeId, RequestError> {
         match self.membership() {
             Membership::Active(node) => {
@@ -108,7 +108,7 @@ impl RawNode {
     }
 }
 
-/// The stored addresses, unless the request contains others.
+/// Applies the request's address options, if any, on top of the stored addresses.
 pub(in crate::node) async fn with_addresses(
     config: &NodeConfig,
     stored: StateFile,
@@ -124,7 +124,8 @@ pub(in crate::node) async fn with_addresses(
         });
     }
 
-    // A new advertised address also replaces that of the data path, as in a new swarm.
+    // The stored data path is kept only along with the advertised address. If that changes, the data path
+    // defaults to it, as in a new swarm.
     let stored_control = format!(
         "{}={}",
         stored.manager_addr(),
@@ -148,7 +149,7 @@ pub(in crate::node) async fn with_addresses(
     })
 }
 
-/// The state of a manager that begins an epoch, which is greater than all that its node knows.
+/// Moves `state` to a new epoch, newer than any that this node has seen.
 pub(in crate::node) async fn in_next_epoch(
     config: &NodeConfig,
     state: StateFile,
@@ -157,14 +158,14 @@ pub(in crate::node) async fn in_next_epoch(
     let known = known.map_err(internal)?.epoch();
     Ok(StateFile {
         epoch: known.next(clock::now(), state.manager_addr()),
-        // The operator has chosen this host, whatever runs at an earlier address.
+        // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
         moved_from: None,
         ..state
     })
 }
 
-/// This node as the only member of the Raft group. The first command of its log removes the other
-/// managers from the state.
+/// Describes a Raft group with this node as its only member. Its first command removes the other managers
+/// from the cluster state.
 pub(in crate::node) fn sole_member(
     node: NodeId,
     state: &StateFile,

@@ -1,5 +1,5 @@
-//! The options of `docker swarm init --force-new-cluster` beside the addresses. Each one takes
-//! effect or is refused. Clients send zero, `false` or nothing for an option that was not given.
+//! Handles the non-address options of `docker swarm init --force-new-cluster`. Each is either applied or
+//! rejected, never ignored. Clients send zero, `false` or nothing for an option that was not given.
 
 use serde_json::Value;
 use swarm_state::{
@@ -18,13 +18,12 @@ use crate::{
     },
 };
 
-/// Refuses options that cannot change in an existing swarm. `cluster` is `None` if the manager does
-/// not run.
+/// Rejects options that cannot change in an existing swarm. `cluster` is `None` if the manager is not running.
 pub(in crate::node) fn check_options(
     request: &InitRequest,
     cluster: Option<&Cluster>,
 ) -> Result<(), RequestError> {
-    // Without `..`, so that a new option cannot be forgotten here.
+    // Destructure without `..`, so that adding an option breaks the build until it is handled here.
     let InitRequest {
         listen_addr: _,
         advertise_addr: _,
@@ -45,7 +44,7 @@ pub(in crate::node) fn check_options(
         return Err(unchangeable("--default-addr-pool"));
     }
 
-    // Docker's client sends its default also if the option was not given.
+    // The Docker CLI sends its default even if the option was not given.
     let has_subnet_size = ![0, DEFAULT_SUBNET_SIZE].contains(subnet_size);
     if has_subnet_size && cluster.is_none_or(|it| it.subnet_size != *subnet_size) {
         return Err(unchangeable("--default-addr-pool-mask-length"));
@@ -53,7 +52,7 @@ pub(in crate::node) fn check_options(
     Ok(())
 }
 
-/// Changes the settings of the swarm and of its only manager, which leads already.
+/// Applies the swarm and node settings. The node must already be the leader.
 pub(in crate::node) async fn apply_options(
     node: &RawNode,
     id: NodeId,
@@ -117,8 +116,8 @@ async fn update_availability(node: &RawNode, id: NodeId, option: &str) -> Result
     node.propose(update).await.map(drop)
 }
 
-/// `present` with the values in which `options` differs from an empty specification. It works on
-/// JSON, so that it also covers fields that are added later.
+/// Overlays the non-default values of `options` on `present`. Going through JSON covers fields that are added
+/// later.
 fn merge(present: &SwarmSpec, options: &SwarmSpec) -> serde_json::Result<SwarmSpec> {
     let mut merged = serde_json::to_value(present)?;
     let unset = serde_json::to_value(SwarmSpec::default())?;

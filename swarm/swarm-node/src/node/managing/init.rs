@@ -29,22 +29,22 @@ use crate::{
     untrusted_text::check_hostname,
 };
 
-/// The port of VXLAN (RFC 7348).
+/// The standard VXLAN port (RFC 7348).
 const DEFAULT_DATA_PATH_PORT: u16 = 4789;
 
 impl RawNode {
-    /// Creates a swarm with this node as its first manager, or continues one: see
+    /// Creates a swarm with this node as its first manager, or recovers one with
     /// [`InitRequest::force_new_cluster`].
     ///
     /// # Errors
-    /// The node is already in a swarm, or its addresses cannot be used. The texts are Docker's.
+    /// Fails with Docker's message if the node is already in a swarm or its addresses are unusable.
     pub async fn init_with(&self, request: InitRequest) -> Result<NodeId, RequestError> {
         self.enter_swarm(async move |node| node.init_now(&request).await)
             .await
     }
 
     async fn init_now(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
-        // On a node that is in no swarm, `force_new_cluster` has no effect.
+        // Outside a swarm, `force_new_cluster` is just an ordinary `init`.
         match self.membership().check_not_in_swarm() {
             Err(_) if request.force_new_cluster => return self.force_new_cluster(request).await,
             checked => checked?,
@@ -58,7 +58,7 @@ impl RawNode {
     }
 }
 
-/// Creates a swarm. After an error the node is in no swarm.
+/// Creates a swarm. On error, no membership is left on this host.
 async fn init(launch: &Launch, request: &InitRequest) -> Result<ActiveNode, RequestError> {
     let config = &launch.config;
     let mut state = advertise::resolve(request.into(), config.manager_port, None).await?;
@@ -75,7 +75,7 @@ async fn init(launch: &Launch, request: &InitRequest) -> Result<ActiveNode, Requ
     node
 }
 
-/// The kernel's VXLAN devices use the port, and the user-space data plane the next one.
+/// Checks both `port`, which the kernel's VXLAN devices use, and `port + 1`, which the user-space data plane uses.
 fn check_data_path_port(config: &NodeConfig, port: u16) -> Result<(), RequestError> {
     let port = if port == 0 {
         DEFAULT_DATA_PATH_PORT
@@ -116,6 +116,7 @@ async fn create_swarm(
     let start = Start::Bootstrap {
         context: context.to_bytes(),
     };
+
     let listener = raft_group::listen(&credentials, &state).await?;
     let manager = raft_group::start(launch, &credentials, listener, member, start, None)
         .await

@@ -1,5 +1,5 @@
-//! What only a node that can be a manager does. Without the feature `manager`, `absent.rs` takes the
-//! place of this module, so the rest of `node` uses only what both files offer.
+//! The manager-only parts of a node. Without the `manager` feature this module is replaced by `absent.rs`, so
+//! the rest of `node` may only use what both provide.
 
 mod autolock;
 #[cfg(feature = "unstable")]

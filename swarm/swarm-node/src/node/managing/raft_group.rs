@@ -37,10 +37,10 @@ const LOG_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 const LOG_RELEASE_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_REQUESTS: usize = 20;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause between two attempts to register a new address.
+/// Delay between attempts to register a new address.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens the port of the manager.
+/// Binds the manager port.
 pub(in crate::node) async fn listen(
     credentials: &Credentials,
     state: &StateFile,
@@ -51,7 +51,7 @@ pub(in crate::node) async fn listen(
         .map_err(|error| crate::node::advertise::listen_error(&addr.to_string(), &error))
 }
 
-/// Why a manager does not start.
+/// Why a manager failed to start.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::node) enum StartManagerError {
     #[error("the key of the Raft log cannot be used: {0}")]
@@ -61,7 +61,7 @@ pub(in crate::node) enum StartManagerError {
 }
 
 impl StartManagerError {
-    /// Whether the log is missing or damaged. Then only the other managers have its content.
+    /// Whether the log is missing or corrupt, so that it can only be recovered from the other managers.
     fn is_log_lost(&self) -> bool {
         match self {
             Self::Raft(StartError::Store(error)) => error.is_damaged(),
@@ -74,8 +74,7 @@ impl StartManagerError {
     }
 }
 
-/// Opens or creates the encrypted Raft log. `data_key` is its key, if that is known already.
-/// This blocks.
+/// Opens or creates the encrypted Raft log, loading the data key unless it is given. Blocks on disk I/O.
 pub(in crate::node) fn open_log(
     data_dir: &Path,
     data_key: Option<DataKey>,
@@ -86,8 +85,8 @@ pub(in crate::node) fn open_log(
         None => DataKey::open(&dir, None)?,
     };
 
-    // A node whose tokio runtime has ended cannot wait for its Raft thread, which may still have the
-    // log open for a moment.
+    // Retry briefly. A previous node whose tokio runtime was shut down could not wait for its Raft thread,
+    // which may still have the log open.
     let deadline = clock::instant() + LOG_RELEASE_TIMEOUT;
     loop {
         match data_key.open_log(&dir) {
@@ -119,7 +118,7 @@ impl RaftMember {
         })
     }
 
-    /// Stores this member in the swarm's state.
+    /// Builds the operation that records this member in the cluster state.
     pub(in crate::node) fn set_manager(self, node: NodeId) -> Operation {
         Operation::SetManager {
             node,
@@ -128,7 +127,7 @@ impl RaftMember {
         }
     }
 
-    /// Adds this member to the Raft group, or changes its address there.
+    /// Builds the request that adds this member to the Raft group or updates its address.
     fn join_request(self, node: NodeId) -> ControlRequest {
         ControlRequest::JoinRaft {
             node,
@@ -165,8 +164,8 @@ pub(in crate::node) async fn start(
     Ok(manager::start(config, &launch.alarm).await?)
 }
 
-/// Continues with the stored log. If it is lost, this node becomes a worker, and the other managers
-/// make it a manager again.
+/// Restarts the manager from its stored log. If the log is lost, the node falls back to being a worker and
+/// then rejoins the Raft group as a new member.
 pub(in crate::node) async fn resume(
     launch: &Launch,
     credentials: &Credentials,
@@ -206,7 +205,7 @@ pub(in crate::node) async fn resume(
     }
 }
 
-/// Gives up a lost Raft log. That is possible only if another manager has its content.
+/// Abandons a lost Raft log. Fails if there is no other manager to recover it from.
 async fn continue_as_worker(
     config: &NodeConfig,
     credentials: &Credentials,
@@ -242,7 +241,7 @@ async fn continue_as_worker(
         .await
 }
 
-/// Registers this manager's address if the Raft group or the state has another one, or none.
+/// Brings this manager's address up to date in both the Raft configuration and the cluster state.
 async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
     // The Raft group comes first: a manager that the others cannot reach cannot propose.
     while has_outdated_address(&manager, member.addr) {
@@ -267,7 +266,7 @@ async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
     }
 }
 
-/// Whether the Raft group has another address of this manager.
+/// Whether the Raft configuration lists this manager under a different address.
 fn has_outdated_address(manager: &ManagerCore, addr: SocketAddr) -> bool {
     let addr = addr.to_string();
     manager
@@ -276,7 +275,7 @@ fn has_outdated_address(manager: &ManagerCore, addr: SocketAddr) -> bool {
         .any(|member| member.node == manager.node && member.addr != addr)
 }
 
-/// Asks each other manager in turn, and this one last.
+/// Sends our address to each manager in turn until one accepts it, trying ourselves last.
 async fn announce_to_group(manager: &ManagerCore, member: RaftMember) {
     let mut peers: Vec<SocketAddr> = manager
         .members()
@@ -295,7 +294,7 @@ async fn announce_to_group(manager: &ManagerCore, member: RaftMember) {
     }
 }
 
-/// Whether the state has the Raft id and address of a manager, or does not need them.
+/// Whether the cluster state has this member's Raft id and address, or the node is no longer meant to be a manager.
 fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
     let Some(node) = state.node(node) else {
         return true;
@@ -306,12 +305,11 @@ fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
     }
 }
 
-/// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error the
-/// group does not need this node's vote.
+/// Starts a manager and adds it to the Raft group of the manager at `peer`. On error, the group does not
+/// depend on this node's vote.
 ///
-/// The certificate and the state with the new Raft id are saved before the group hears of that id.
-/// After a crash, a node that did not know of its vote would delete its log, and the group could
-/// lose its quorum.
+/// The certificate and the new Raft id are persisted before the group learns of that id. Otherwise, after a
+/// crash, a node that didn't know it was a voter would delete its log, which could cost the group its quorum.
 pub(in crate::node) async fn join(
     launch: &Launch,
     credentials: &Credentials,
@@ -329,8 +327,8 @@ pub(in crate::node) async fn join(
     joined
 }
 
-/// Removes this node from the Raft group. A member that does not run would still count for the
-/// quorum. Returns whether the leader has confirmed it.
+/// Asks to be removed from the Raft group, where a stopped member would still count towards the quorum.
+/// Returns whether the leader confirmed the removal.
 pub(in crate::node) async fn leave_raft(credentials: &Credentials, peer: SocketAddr) -> bool {
     let node = credentials.identity.subject().node_id;
     let reply = request(credentials, peer, &ControlRequest::LeaveRaft { node }).await;
@@ -378,7 +376,7 @@ async fn try_join(
     Ok(manager)
 }
 
-/// Takes back a request to join. Returns whether the group can do without this manager.
+/// Withdraws a join request. Returns whether it is safe to stop this manager.
 async fn withdraw(manager: &Manager, credentials: &Credentials, peer: SocketAddr) -> bool {
     if manager.has_vote() {
         return false;
@@ -390,7 +388,7 @@ async fn withdraw(manager: &Manager, credentials: &Credentials, peer: SocketAddr
         || manager.raft.status().borrow().commit == 0
 }
 
-/// Adds this node to the Raft group. Returns when it has the log and a vote.
+/// Adds this node to the Raft group and waits until it has caught up and become a voter.
 async fn join_raft(
     manager: &Manager,
     credentials: &Credentials,
@@ -399,6 +397,7 @@ async fn join_raft(
 ) -> Result<(), RequestError> {
     request_membership(credentials, peer, &member.join_request(manager.node)).await?;
 
+    // Poll rather than sleep once, because the timeout grows with the measured disk latency.
     let time_is_up = async {
         let start = clock::instant();
         while start.elapsed() < manager.join_timeout() {

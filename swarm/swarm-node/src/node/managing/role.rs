@@ -22,10 +22,9 @@ use crate::{
     security::CertRole,
 };
 
-/// Interval in which the role is checked while the assignment does not change. A lost Raft log, for
-/// example, does not change it.
+/// How often to recheck the role without a new assignment. Some causes, such as a lost Raft log, don't produce one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Pause after a transfer of the leadership.
+/// Time for a leadership transfer to take effect before it is retried.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns when the node can be promoted or demoted. A leader first hands over its leadership.
@@ -51,7 +50,7 @@ fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
     let assignment = node.worker.assignment()?;
     let manager = node.manager.as_deref();
 
-    // An assignment of former managers says nothing about the role in the present swarm.
+    // Ignore assignments from a replaced epoch.
     if assignment.epoch < node.worker.credentials().epoch.epoch() {
         return None;
     }
@@ -84,7 +83,7 @@ pub(in crate::node) async fn change_role(
     let data_dir = &launch.config.data_dir;
     let mut state = StateFile::load_existing(data_dir).await?;
 
-    // The role is a part of the certificate.
+    // The role is encoded in the certificate, so a new role needs a new one.
     let (identity, peer) = node.worker.renew_certificate().await.map_err(internal)?;
     let credentials = node
         .worker
@@ -101,12 +100,12 @@ pub(in crate::node) async fn change_role(
             .collect();
     }
 
-    // The node keeps running in its former role until the new one is on disk.
+    // Keep running in the old role until the new one is on disk.
     let is_promotion = node.manager.is_none();
     let manager = if is_promotion {
         let joined = raft_group::join(launch, &credentials, peer, &mut state).await;
         if joined.is_err() {
-            // If this fails too, the next start finds that its member is not in the group.
+            // If this fails too, the next start will notice that the saved Raft id is not in the group.
             let _ = state.save(data_dir).await;
         }
         Some(joined?)
@@ -125,9 +124,8 @@ pub(in crate::node) async fn change_role(
     ActiveNode::start(launch, credentials, &state, manager).await
 }
 
-/// Checks the change against the certificate that the manager at `peer` has just issued. The
-/// assignment that has caused the change can be old, and does not say whether the Raft group still
-/// needs this node's vote.
+/// Confirms the role change against the certificate that `peer` has just issued. The assignment that
+/// triggered it may be stale, and doesn't say whether the Raft group still needs our vote.
 async fn confirm(
     node: &ActiveNode,
     renewed: &Credentials,
@@ -139,7 +137,7 @@ async fn confirm(
 
     let is_confirmed = match (state, renewed.identity.subject().role) {
         (None, role) => role == CertRole::Manager,
-        // Only a node outside of the Raft group gets the certificate of a worker.
+        // A worker certificate is only issued once the node has left the Raft group.
         (Some(_), CertRole::Worker) | (Some(ManagerState::Excluded), _) => true,
         (Some(ManagerState::Stranded), _) => raft_group::leave_raft(renewed, peer).await,
         (Some(ManagerState::Follower | ManagerState::Leader), _) => false,

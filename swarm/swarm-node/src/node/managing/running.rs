@@ -1,4 +1,4 @@
-//! What an active node asks of its manager.
+//! The manager operations that an active node uses.
 
 use std::{error::Error, time::Duration};
 
@@ -25,7 +25,7 @@ impl Manager {
         );
     }
 
-    /// Waits until this manager has applied that its own node is ready.
+    /// Waits until this manager's copy of the state lists its own node as ready.
     pub(in crate::node) async fn wait_until_registered(&self) {
         let is_ready = || {
             self.read(|state| {
@@ -78,7 +78,7 @@ impl Manager {
         }
     }
 
-    /// The number of managers that count for the quorum.
+    /// Returns the number of managers that count towards the quorum.
     pub(in crate::node) fn voters(&self) -> usize {
         self.raft.status().borrow().voters.len()
     }
@@ -102,13 +102,13 @@ impl Manager {
     pub(in crate::node) fn add_findings(&self, config: &NodeConfig, findings: &mut Vec<Finding>) {
         findings.extend(self.replacement());
 
-        // The Raft log knows more about a hanging disk than the check of the directory.
+        // Raft's view of a hung disk is more precise than the generic disk check, so it takes precedence.
         if let Some(finding) = raft_health::examine(&self.raft.health(), &config.data_dir) {
             findings.retain(|known| known.cause != finding.cause);
             findings.push(finding);
         }
 
-        // A manager hears of its own clones in two ways.
+        // Both the worker and the manager may have detected the same clone.
         for clone in self.duplicates.findings() {
             if !findings.contains(&clone) {
                 findings.push(clone);

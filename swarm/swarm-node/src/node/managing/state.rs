@@ -14,11 +14,11 @@ use crate::{
 };
 
 impl RawNode {
-    /// Reads the cluster's state as this manager has applied it. It can be old: see
-    /// [`read_barrier`](Self::read_barrier).
+    /// Reads this manager's copy of the cluster state, which may be stale unless you call
+    /// [`read_barrier`](Self::read_barrier) first.
     ///
     /// # Errors
-    /// This node is not a manager. The text is Docker's.
+    /// Fails with Docker's message if this node is not a manager.
     pub fn read<R>(&self, read: impl FnOnce(&State) -> R) -> Result<R, RequestError> {
         Ok(self.manager()?.read(read))
     }
@@ -27,7 +27,7 @@ impl RawNode {
     /// this call.
     ///
     /// # Errors
-    /// There is no leader, or this node is not a manager. The texts are Docker's.
+    /// Fails with Docker's message if there is no leader or this node is not a manager.
     pub async fn read_barrier(&self) -> Result<(), RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         let manager = self.manager()?;
@@ -35,9 +35,9 @@ impl RawNode {
         result.map_err(|error| permanent_if_stopped(&manager, error))
     }
 
-    /// Changes the cluster's state, on a follower through the leader. After it returns,
-    /// [`read`](Self::read) sees the change. It waits for an election, and for a promotion or
-    /// demotion that the operation depends on. An operation is never applied twice.
+    /// Commits an operation, forwarding it to the leader if necessary. Once this returns,
+    /// [`read`](Self::read) sees the change. The call waits out elections and any promotion or demotion that
+    /// the operation depends on, and never applies an operation twice.
     ///
     /// # Errors
     /// The state rejects the operation, there is no leader, or this node is not a manager.
@@ -65,7 +65,8 @@ impl RawNode {
     }
 }
 
-/// Other nodes can try again with another manager, but this node's own program cannot.
+/// Makes the error non-retryable if our manager has stopped. Peers can try another manager, but local callers
+/// cannot.
 fn permanent_if_stopped(manager: &Manager, mut error: RequestError) -> RequestError {
     if error.kind == RequestErrorKind::Unavailable && manager.failure().is_some() {
         error.kind = RequestErrorKind::NodeFailed;

@@ -1,4 +1,4 @@
-//! The Raft log of a manager that does not run, as JSON.
+//! Dumps a stopped manager's Raft log as JSON.
 
 use std::path::{Path, PathBuf};
 
@@ -29,26 +29,25 @@ pub enum ReadLogError {
          another manager"
     )]
     Locked,
-    /// The unlock key has another format.
+    /// The unlock key is malformed.
     #[error(transparent)]
     UnlockKey(#[from] UnlockKeyError),
-    /// The key of the log is missing, damaged, or encrypted with another unlock key.
+    /// The data key is missing, corrupt, or encrypted with a different unlock key.
     #[error("{reason}")]
     Key {
         /// The error.
         reason: String,
     },
-    /// The log is damaged, or a daemon uses it.
+    /// The log is corrupt or in use by a daemon.
     #[error(transparent)]
     Log(#[from] StoreError),
-    /// The snapshot is damaged.
+    /// The snapshot is corrupt.
     #[error("snapshot: {0}")]
     Snapshot(#[from] RestoreError),
 }
 
-/// Reads the Raft log in the data directory of a manager that does not run. The first value is the
-/// snapshot with the state of the swarm, the others are entries: commands and changes of the
-/// members. They contain all secrets.
+/// Reads the Raft log from a stopped manager's data directory. The snapshot, if any, comes first, followed by
+/// the commands and membership changes. The output includes all secrets.
 ///
 /// # Errors
 /// See [`ReadLogError`].

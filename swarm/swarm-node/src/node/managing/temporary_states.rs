@@ -1,4 +1,4 @@
-//! Holds a request back while a temporary state of the swarm would make it fail.
+//! Delays requests that would fail only because the swarm is in a transient state.
 //!
 //! Elections, transfers of the leadership and changes of the Raft group are not handled here:
 //! [`Raft::propose`](overlay_raft::tokio::Raft::propose) waits for those.
@@ -19,22 +19,22 @@ use crate::{
 /// The state of a manager, as this manager sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ManagerHealth {
-    /// Whether it leads the Raft group.
+    /// Whether it is the Raft leader.
     pub leader: bool,
     /// Whether it is reachable.
     pub reachable: bool,
 }
 
-/// Time for a node to join or leave the Raft group. Afterwards, the state refuses the request.
+/// How long to wait for a node to join or leave the Raft group before letting the request fail.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A manager seems unreachable for a moment after its promotion and after an election.
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl RawNode {
-    /// If this node is changing to `role`, waits until it runs in that role, for at most 20 s.
-    /// Otherwise it returns at once. [`propose`](Self::propose), [`trace`](Self::trace),
-    /// [`read_barrier`](Self::read_barrier) and [`leave`](Self::leave) do this themselves.
+    /// If this node is changing to `role`, waits up to 20 s for the change to finish. Otherwise returns
+    /// immediately. [`propose`](Self::propose), [`trace`](Self::trace), [`read_barrier`](Self::read_barrier)
+    /// and [`leave`](Self::leave) already do this.
     pub async fn wait_for_role(&self, role: NodeRole) {
         wait_until(ROLE_CHANGE_TIMEOUT, || !self.is_changing_to(role)).await;
     }
@@ -51,7 +51,7 @@ impl RawNode {
         assignment.desired_role == role && !has_role
     }
 
-    /// The managers; empty if this node is not one.
+    /// Returns the health of each manager, or an empty map on a worker.
     #[must_use]
     pub fn managers(&self) -> BTreeMap<NodeId, ManagerHealth> {
         let Some(node) = self.active() else {
@@ -78,7 +78,7 @@ impl RawNode {
             };
             let leader = status.leader == Some(*id);
 
-            // Only the leader knows from Raft who is reachable; the others know it from the gossip.
+            // Raft tracks reachability only on the leader, so followers fall back on gossip.
             let reachable = if leader || *id == status.id {
                 true
             } else if is_leader {
@@ -91,7 +91,7 @@ impl RawNode {
         managers
     }
 
-    /// Returns when the operation can be proposed.
+    /// Waits for any role change that `operation` depends on, and rejects a demotion that would break the quorum.
     pub(in crate::node) async fn wait_for_temporary_states(
         &self,
         manager: &Manager,
@@ -117,7 +117,7 @@ impl RawNode {
         Ok(())
     }
 
-    /// The managers that count for the quorum. One that is still joining has no vote.
+    /// Returns the managers that count towards the quorum, which excludes any that are still joining.
     fn voters(&self, manager: &Manager) -> BTreeMap<NodeId, ManagerHealth> {
         let status = manager.raft.status().borrow().clone();
         let voters: Vec<NodeId> = status
@@ -135,7 +135,7 @@ impl RawNode {
 
 /// Whether the other managers have a quorum without this node.
 fn has_quorum_without(managers: &BTreeMap<NodeId, ManagerHealth>, id: NodeId) -> bool {
-    // The state refuses to demote the last manager, with an error of its own.
+    // Demoting the last manager is rejected by `State::apply`, with a more specific error.
     if !managers.contains_key(&id) || managers.len() == 1 {
         return true;
     }

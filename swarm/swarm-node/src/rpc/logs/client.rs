@@ -1,4 +1,4 @@
-//! The side of a connection that requests output.
+//! The requesting side of the log protocol.
 
 use std::{
     collections::BTreeMap,
@@ -21,15 +21,14 @@ pub(crate) struct LogClient(mpsc::UnboundedSender<Queued>);
 #[derive(Debug)]
 pub(crate) struct WeakLogClient(mpsc::WeakUnboundedSender<Queued>);
 
-/// What the connection has to send. The queue holds at most a window of credits per request.
+/// Requests waiting to be sent. The queue is unbounded, but holds at most one window of credits per request.
 #[derive(Debug)]
 pub(crate) struct LogOutbox {
     queue: mpsc::UnboundedReceiver<Queued>,
     inbox: LogInbox,
 }
 
-/// Where the connection delivers what it receives. Dropping it and the [`LogOutbox`] ends all
-/// requests.
+/// Routes received batches to their readers. Dropping both this and the [`LogOutbox`] cancels all requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogInbox(Arc<Mutex<BTreeMap<u64, mpsc::Sender<LogBatch>>>>);
 
@@ -44,7 +43,7 @@ pub(crate) struct RemoteLogs {
 #[derive(Debug)]
 struct Queued {
     request: LogRequest,
-    /// Where the batches go, for a request that starts.
+    /// The reader's channel. Set only for `Start`.
     batches: Option<mpsc::Sender<LogBatch>>,
 }
 

@@ -1,4 +1,4 @@
-//! The output of tasks as it travels between nodes. Any number of requests share one connection.
+//! Streams task logs between nodes, multiplexing any number of requests over one connection.
 //!
 //! ```text
 //!   client ── Start ──────────────────▶ server
@@ -29,7 +29,7 @@ use swarm_state::{NodeId, TaskId};
 pub(crate) use client::{LogClient, LogInbox, LogOutbox, RemoteLogs, WeakLogClient};
 pub(crate) use server::serve;
 
-/// The answer to [`RawNode::logs`](crate::node::RawNode::logs). Dropping it ends the request.
+/// The stream returned by [`RawNode::logs`](crate::node::RawNode::logs). Dropping it cancels the request.
 pub struct TaskLogs {
     items: BoxStream<'static, LogItem>,
 }
@@ -70,7 +70,7 @@ impl fmt::Debug for TaskLogs {
     }
 }
 
-/// A part of the output of tasks.
+/// An item in a log stream.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogItem {
@@ -101,7 +101,7 @@ pub struct TaskLine {
     pub line: Vec<u8>,
 }
 
-/// From the client to the server. The client chooses the numbers of its requests.
+/// A client-to-server message. Request ids are chosen by the client.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LogRequest {
@@ -156,9 +156,9 @@ mod base64_text {
     }
 }
 
-/// The number of batches of one request that may be on their way or waiting for the reader.
+/// The number of batches per request that may be in flight or waiting for the reader.
 const WINDOW: usize = 4;
-/// A batch is complete with the item that reaches this length.
+/// A batch is sent once it reaches this many bytes, so the last item may overshoot.
 const BATCH_LEN: usize = 32 << 10;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The side of a connection that sends output.
+//! The sending side of the log protocol.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc};
 
@@ -19,7 +19,7 @@ pub(crate) async fn serve<S, M>(
     S: Stream<Item = LogItem>,
     M: From<LogBatch>,
 {
-    // Dropping the guard of a request ends its sender.
+    // Each entry holds a drop guard, so removing it cancels the request's sender.
     let mut open_requests = BTreeMap::new();
     let mut senders = FuturesUnordered::new();
 

@@ -1,4 +1,4 @@
-//! Opens the Raft log with its key, and replaces that key. These functions block.
+//! Opens the encrypted Raft log and rotates its key. All functions block on disk I/O.
 
 use std::{fs, path::Path};
 
@@ -17,7 +17,7 @@ impl DataKey {
             return Ok(key);
         }
 
-        // A new key could not decrypt an existing log.
+        // Create a key only if the log is empty. An existing log without its key can never be decrypted.
         match RedbLog::open(dir)?.load()? {
             Some(_) => Err(DataKeyError::Damaged {
                 path: dir.join(FILE),
@@ -26,7 +26,7 @@ impl DataKey {
         }
     }
 
-    /// Encrypts the log with another key, and that one with the unlock key.
+    /// Re-encrypts the log with a new data key, which is in turn encrypted with the unlock key.
     pub(crate) fn replace(&self, dir: &Path, unlock_key: &UnlockKey) -> Result<Self, DataKeyError> {
         match self.open_log(dir)?.load()? {
             Some(state) => Self::encrypt_again(dir, state, unlock_key),
@@ -34,8 +34,8 @@ impl DataKey {
         }
     }
 
-    /// Replaces the log in `dir` by a copy with a new key. After a crash, there is either the old
-    /// or the new log with its key.
+    /// Replaces the log in `dir` with a copy under a new key. A crash leaves either the old or the new log,
+    /// each with its own key.
     fn encrypt_again(
         dir: &Path,
         state: PersistentState,
@@ -54,7 +54,7 @@ impl DataKey {
             entries: state.entries,
         }])?;
 
-        // The name `new` marks the copy as complete. From here on, `open` finishes the replacement.
+        // This rename is the commit point: after a crash from here on, `open` finishes the replacement.
         let complete = dir.with_extension("new");
         fs::rename(&draft, &complete).map_err(|source| io_error(&draft, source))?;
         finish_replacement(dir)?;
@@ -67,7 +67,7 @@ impl DataKey {
     }
 }
 
-/// Replaces the log by its complete copy with a new key, if there is one.
+/// Moves a completed re-encrypted copy into place, if there is one.
 fn finish_replacement(dir: &Path) -> Result<(), DataKeyError> {
     let complete = dir.with_extension("new");
     if !complete.exists() {

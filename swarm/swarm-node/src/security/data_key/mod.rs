@@ -18,9 +18,9 @@ use crate::clock;
 
 /// The data key of a manager. It is stored in the directory of the log.
 ///
-/// A locked swarm (`--autolock`) keeps the data key itself encrypted, with the unlock key, which is
-/// only in the state and in the operator's hands. So a change of the unlock key replaces one small
-/// file.
+/// With `--autolock`, the data key is itself encrypted with the unlock key, which exists only in the cluster
+/// state and in the operator's hands. Rotating the unlock key therefore rewrites one small file rather than
+/// the whole log.
 #[derive(Clone)]
 pub(crate) struct DataKey([u8; 32]);
 
@@ -36,7 +36,7 @@ struct StoredKey {
     key: KeyBytes,
     /// Whether the key is encrypted with the unlock key.
     locked: bool,
-    /// Whether an encrypted key has been on this disk without encryption.
+    /// Whether this key was on disk in plaintext before it was locked.
     exposed: bool,
 }
 
@@ -57,7 +57,7 @@ pub(crate) enum DataKeyError {
 }
 
 impl DataKeyError {
-    /// Whether the log cannot be decrypted any more.
+    /// Whether the log can no longer be decrypted.
     pub(crate) fn is_damaged(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
@@ -69,8 +69,8 @@ impl DataKeyError {
 }
 
 impl DataKey {
-    /// Whether the key in `dir` is encrypted, but was on the disk without encryption before.
-    /// Deleted files and old backups may contain it.
+    /// Whether the key in `dir` is locked but was once stored in plaintext, so that it may survive in old
+    /// backups or deleted files.
     pub(crate) fn is_exposed(dir: &Path) -> bool {
         matches!(Self::read(dir), Ok(Some(stored)) if stored.exposed)
     }
@@ -146,8 +146,8 @@ impl DataKey {
         format!("{LOCKED_KEY_PREFIX}{}", STANDARD.encode(sealed))
     }
 
-    /// Decrypts the private key of the node. A key that is not encrypted stays as it is; one that
-    /// cannot be decrypted becomes empty.
+    /// Decrypts the node's private key. A plaintext key is returned unchanged, and a failure yields an empty
+    /// string.
     pub(super) fn open_node_key(&self, stored: String) -> String {
         let Some(digits) = stored.strip_prefix(LOCKED_KEY_PREFIX) else {
             return stored;

@@ -1,4 +1,4 @@
-//! Attaches a workload: completely, or not at all.
+//! Attaches a workload, rolling back on failure.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Time for the leader's answer. An election takes 1 to 2 s.
+/// How long to wait for the leader. This allows for several elections, which take 1 to 2 s each.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See [`Node::attach`](crate::Node::attach).
@@ -37,11 +37,11 @@ pub(crate) async fn attach(
     options.check_access()?;
     let device = open(&options).await?;
 
-    // Runtimes often do not detach a container before they start its successor, which needs its
-    // addresses and ports.
+    // Runtimes often start a container's replacement without detaching the old one, so free its addresses and
+    // ports first.
     sweep(&attachments).await;
 
-    // After a restart, the namespace may still have the interface of a former attachment.
+    // Just after a restart, the namespace may still hold a stale interface that the first pass will remove.
     if !attachments.network.is_enabled() {
         sync(&attachments).await;
     }
@@ -70,8 +70,8 @@ pub(crate) async fn attach(
         return finish(&attachments, &entry, granted, present).await;
     }
 
-    // There is no leader, so the workload starts on addresses that the node already has. Those may be
-    // the ones of the attachment that it replaces.
+    // There is no leader, so fall back on addresses that the node already holds. They may belong to the
+    // attachment being replaced, which therefore has to go first.
     disconnect(&attachments, &entry).await;
     let device = open(&options).await?;
     if let Some(present) = present {
@@ -84,7 +84,7 @@ pub(crate) async fn attach(
     finish(&attachments, &entry, assignment, None).await
 }
 
-/// Whether aliases are optional matters only while they are granted, so it is no reason to reconnect.
+/// Compares options, ignoring `aliases_are_optional` because it has no effect once the aliases are granted.
 fn is_same_attachment(present: &AttachOptions, wanted: &AttachOptions) -> bool {
     let mut wanted = wanted.clone();
     wanted.aliases_are_optional = present.aliases_are_optional;
@@ -107,7 +107,7 @@ async fn add(
     blocking(move || reserve(&table, source, options, device, replaced.as_deref())).await
 }
 
-/// Connects an entry that has been `granted` its addresses, and removes it after any error.
+/// Connects an entry whose addresses have been granted, or removes it if anything has failed.
 async fn finish(
     attachments: &Arc<Attachments>,
     entry: &Arc<Entry>,
@@ -137,7 +137,7 @@ fn is_assigned(attachments: &Attachments, id: TaskId) -> bool {
     assignment.is_some_and(|it| it.attachment(id).is_some())
 }
 
-/// Answers a repeated call, also without a leader.
+/// Handles a repeated call, which needs no leader.
 async fn repeat(
     attachments: &Attachments,
     entry: &Entry,
@@ -147,7 +147,7 @@ async fn repeat(
     Ok(refresh(attachments, status))
 }
 
-/// The steps after which the caller has to disconnect the entry if they fail.
+/// Saves, connects and publishes the entry. On error, the caller must disconnect it.
 async fn complete(
     attachments: &Arc<Attachments>,
     entry: &Arc<Entry>,
@@ -160,7 +160,7 @@ async fn complete(
 
     warn_about_missing_aliases(entry, &assignment);
 
-    // The record comes first: if this worker stops, the next one must know the namespace.
+    // Save the record before touching the kernel, so that the next worker can find the namespace if this one stops.
     let status = new_status(entry, &assignment).ok_or_else(lost)?;
     attachments.save(entry, &status).await?;
     connect(&attachments.network, entry.id, entry.workload()).await?;
@@ -169,7 +169,8 @@ async fn complete(
     attachments.set_saved_status(entry, status.clone());
     supervisor::spawn(attachments, Arc::clone(entry), false);
 
-    // The workload may start when this returns. None of these waits is worth an error.
+    // The workload may start as soon as we return, so give everything a moment to settle. The attachment
+    // already works, so a timeout is not an error.
     let _ = timeout(SETTLE_TIMEOUT, async {
         wait_for_tables(attachments, entry.id, status.is_ready).await;
         wait_for_peers(attachments, &assignment, status.network_id).await;
@@ -181,8 +182,8 @@ async fn complete(
     Ok(status)
 }
 
-/// Waits for an assignment with the addresses of the entry. `None` if there is no leader, and the
-/// workload can start on a substitute.
+/// Waits for an assignment that contains the entry's addresses. Returns `None` if there is no leader and the
+/// workload should start on a substitute grant.
 async fn wait_for_grant(
     attachments: &Attachments,
     entry: &Entry,
@@ -209,8 +210,9 @@ async fn wait_for_grant(
                 let text = format!("{}; try again", error.message);
                 return Err(RequestError::new(error.kind, text));
             }
-            // A leader that answers can still reject the request, so it is always asked first. The
-            // workload's previous grant lacks nothing, whereas a substitute may lack its names.
+            // Fall back only when there is no leader, since a leader might reject the request. The workload's
+            // previous grant can be used right away, but a substitute may lack its DNS names, so wait out an
+            // election first.
             None if is_late || !attachments.leader.has_session() => {
                 if granted.is_some() {
                     return Ok(granted);
@@ -222,7 +224,7 @@ async fn wait_for_grant(
                     return Err(no_address(&entry.options));
                 }
             }
-            // A temporary refusal is sent again.
+            // `leader_sync` retries transient rejections.
             Some(_) | None => {}
         }
 
@@ -262,7 +264,7 @@ fn warn_about_missing_aliases(entry: &Entry, assignment: &Assignment) {
     }
 }
 
-/// Until the managers know the host ports, they would give one to a new service.
+/// Waits until the managers know about the host ports, which they could otherwise assign to a new service.
 async fn wait_for_host_ports(attachments: &Attachments, entry: &Entry) {
     if entry.options.host_ports.is_empty() || !attachments.leader.has_session() {
         return;
@@ -278,8 +280,8 @@ async fn wait_for_host_ports(attachments: &Attachments, entry: &Entry) {
         .await;
 }
 
-/// With its first workload in a network, a node asks another one for that network's records. A name
-/// that the workload looks up before the answer would not exist.
+/// Waits for the network's gossip records, which a node fetches from a peer when its first workload joins.
+/// Until they arrive, the workload's DNS lookups would fail.
 async fn wait_for_peers(attachments: &Attachments, assignment: &Assignment, network: NetworkId) {
     let has_living_peer = hosts_in(assignment, network).into_iter().any(|node| {
         node != assignment.node && assignment.nodes.iter().any(|it| it.id == node && !it.down)
@@ -295,7 +297,8 @@ async fn wait_for_peers(attachments: &Attachments, assignment: &Assignment, netw
     attachments.network.data_plane.sync().await;
 }
 
-/// A daemon that starts without a leader takes the addresses from the saved assignment.
+/// Waits for the grant to reach the saved assignment, which is all that a daemon has if it restarts without a
+/// leader.
 async fn wait_until_saved(attachments: &Attachments, id: TaskId) {
     let mut saved = attachments.cluster.saved_assignment.subscribe();
     let _ = saved
@@ -311,5 +314,5 @@ fn lost() -> RequestError {
 /// How long a workload waits for a new leader before it starts on a substitute.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Time for the gossip and the disk, which usually need a few milliseconds.
+/// Bounds the wait for gossip and the disk, which normally takes a few milliseconds.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,10 +1,10 @@
 //! Finds the DNS servers of the bridge networks that attached namespaces are also in, such as Podman's
 //! aardvark-dns, so that the names of both networks resolve.
 //!
-//! A runtime tells its plugins nothing about a container's other networks, and may connect them after
-//! ours. So we look for such a server ourselves: a socket of the host at port 53, bound to an address
-//! in the subnet of one of the namespace's veth devices. A host without such sockets costs one query
-//! of its socket table in each round.
+//! A runtime tells its plugins nothing about a container's other networks, and may connect them after ours,
+//! so we have to look for ourselves. A server is any host socket on port 53 whose address is in the subnet of
+//! one of the namespace's veth devices. If the host has no such sockets, each round costs only one query of
+//! its socket table.
 
 use std::{
     collections::BTreeMap,
@@ -51,7 +51,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             .map(|it| (it.id, first_seen.get(&it.id).copied().unwrap_or(now)))
             .collect();
 
-        // A container that is starting is about to send its first query, so it is visited more often.
+        // Poll new containers more often, because they are about to send their first query.
         let is_starting = first_seen.values().copied().any(is_recent);
         if now >= next_full_round && (has_unvisited_change || last_change.is_some_and(is_recent)) {
             has_unvisited_change = false;
@@ -61,7 +61,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         }
 
         for entry in &entries {
-            // A container that has restarted meanwhile has the same id, but another namespace.
+            // Skip removed entries: a container that has restarted since then reuses the id in a new namespace.
             if find(entry, &servers).await && !entry.state.borrow().is_removed {
                 attachments.network.update(entry.id, entry.workload()).await;
             }
@@ -77,7 +77,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
     }
 }
 
-/// Finds the servers of adopted attachments, whose queries have waited for this daemon.
+/// Finds the servers for adopted attachments, before the queries that queued up during the restart are answered.
 pub(super) async fn restore(adopted: &[Arc<Entry>]) {
     if adopted.is_empty() {
         return;
@@ -111,7 +111,7 @@ async fn find(entry: &Entry, of_host: &[IpAddr]) -> bool {
     })
 }
 
-/// The addresses to which DNS servers of the host are bound. It blocks.
+/// Returns the specific IPv4 addresses that DNS servers on the host are bound to. Blocks on netlink.
 fn servers_of_host() -> Vec<IpAddr> {
     let sockets = sockets::udp_listeners().unwrap_or_default();
     let servers = sockets.iter().filter(|it| it.port() == 53);
@@ -121,7 +121,7 @@ fn servers_of_host() -> Vec<IpAddr> {
         .collect()
 }
 
-/// Those of the servers that are on a link of the namespace; `None` if it cannot be read. It blocks.
+/// Keeps the servers that are on-link in `netns`, or returns `None` if it cannot be inspected. Blocks on netlink.
 fn on_bridges(netns: &NetNs, mut servers: Vec<IpAddr>) -> Option<Vec<IpAddr>> {
     let interfaces = Netlink::open_in(netns).ok()?.interfaces().ok()?;
     let veths = interfaces.iter().filter(|it| it.kind == "veth");
@@ -133,6 +133,6 @@ fn on_bridges(netns: &NetNs, mut servers: Vec<IpAddr>) -> Option<Vec<IpAddr>> {
 
 /// How long a runtime may take to connect the other networks of a container.
 const SETUP_TIME: Duration = Duration::from_secs(3);
-/// A runtime needs longer than this to start a container whose networks are connected.
+/// Shorter than the time a runtime takes to start a container after connecting its networks.
 const FAST_POLL: Duration = Duration::from_millis(20);
 const SLOW_POLL: Duration = Duration::from_secs(1);

@@ -18,13 +18,13 @@ pub(crate) async fn detach(attachments: Arc<Attachments>, owner: String, network
     disconnect(&attachments, &entry).await;
     tracing::info!(attachment = entry.options.name, network, "detached");
 
-    // The caller may remove the network next, which a dormant grant does not prevent.
+    // The caller may remove the network next, which fails as long as the managers consider the grant active.
     let is_inactive = |it: &Assignment| it.attachment(entry.id).is_none_or(|it| !it.is_active());
     wait_for_managers(&attachments, CONFIRMATION_TIMEOUT, is_inactive).await;
 }
 
-/// For a node that leaves the swarm. Its namespaces live on, and the managers should free their
-/// addresses, and those that the node has reserved.
+/// Detaches everything when the node leaves the swarm, and asks the managers to release all of its addresses,
+/// including reserved ones. The namespaces themselves are left alone.
 pub(crate) async fn detach_all(attachments: &Attachments) {
     attachments.grants().leave();
     attachments.entries.send_modify(|_| ());
@@ -41,7 +41,7 @@ pub(crate) async fn detach_all(attachments: &Attachments) {
     }
 }
 
-/// Waits for the kernel, and at most for `limit` until the assignment confirms a removal.
+/// Syncs the kernel, then waits up to `limit` for the assignment to confirm a removal.
 async fn wait_for_managers(
     attachments: &Attachments,
     limit: Duration,
@@ -56,7 +56,8 @@ async fn wait_for_managers(
     }
 }
 
-/// A data plane that has never got an assignment has nothing to remove, and does not answer.
+/// Waits for a data plane pass. Skipped before the first assignment, when there is nothing to remove and the
+/// call would hang.
 pub(super) async fn sync(attachments: &Attachments) {
     if attachments.cluster.assignment().is_some() {
         let _ = timeout(SYNC_TIMEOUT, attachments.network.data_plane.sync()).await;
@@ -65,7 +66,7 @@ pub(super) async fn sync(attachments: &Attachments) {
 
 /// Removes the attachment from this node. The kernel and the managers follow shortly.
 pub(super) async fn disconnect(attachments: &Attachments, entry: &Entry) {
-    // The record goes first: a daemon that adopted it later would ask the managers for it again.
+    // Delete the record first. After a crash, the next daemon would otherwise adopt the attachment again.
     let id = entry.id;
     if !attachments.network.is_enabled() {
         attachments
@@ -78,8 +79,8 @@ pub(super) async fn disconnect(attachments: &Attachments, entry: &Entry) {
     entry.state.send_modify(|state| state.is_removed = true);
     attachments.network.detach(id).await;
 
-    // The next workload on this grant has the same id, so the supervisor must have withdrawn the
-    // gossip record before the grant becomes idle. It drops its receiver when it has.
+    // The next workload on this grant will reuse the id, so the gossip record must be withdrawn before the
+    // grant becomes idle. The supervisor signals that by dropping its receiver.
     let _ = timeout(SYNC_TIMEOUT, entry.state.closed()).await;
     attachments.entries.send_modify(|entries| {
         entries.remove(&id);
@@ -121,10 +122,10 @@ pub(super) async fn sweep_regularly(attachments: Arc<Attachments>) {
     }
 }
 
-/// A restarted data plane answers when the gossip runs, which another program can prevent.
+/// After a restart the data plane waits for gossip, which never starts if another process holds its port.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// A leader that works confirms within milliseconds.
+/// Short, because a healthy leader confirms within milliseconds.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
-/// A release is also written to this node's disk first.
+/// Longer than `CONFIRMATION_TIMEOUT`, because a release is first written to this node's disk.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -37,8 +37,8 @@ struct OpenNamespace {
     cookie: u64,
 }
 
-/// Tells a device from a later one with the same path or name. Inode numbers cannot do that: the
-/// kernel gives that of a deleted namespace to the next one.
+/// Distinguishes a device from a later one with the same path or name. Inode numbers won't do, because the
+/// kernel reuses a deleted namespace's inode for the next one.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct DeviceIdentity {
     boot_id: String,
@@ -57,7 +57,7 @@ enum DeviceNumber {
 pub(super) enum OpenError {
     /// There is no such device.
     Missing(RequestError),
-    /// The device may well exist.
+    /// The device could not be opened, but may still exist.
     Inaccessible(RequestError),
 }
 
@@ -79,14 +79,14 @@ impl From<OpenError> for RequestError {
 }
 
 impl DeviceIdentity {
-    /// Whether the host is known to have rebooted since the device was opened. It blocks.
+    /// Whether the host is known to have rebooted since the device was opened. Does blocking I/O.
     pub(super) fn is_of_earlier_boot(&self) -> bool {
         fs::read_to_string(BOOT_ID).is_ok_and(|boot_id| boot_id.trim() != self.boot_id)
     }
 }
 
 impl OpenDevice {
-    /// It blocks.
+    /// Opens the device and records its identity. Does blocking I/O.
     pub(super) fn open(options: &AttachOptions) -> Result<Self, OpenError> {
         let (handle, number) = match (&options.device, &options.tap_namespace) {
             (Device::Namespace(path), None) => open_namespace(path)?,
@@ -133,7 +133,7 @@ impl OpenDevice {
         }
     }
 
-    /// Whether its owner has deleted it. An error is no evidence. It blocks.
+    /// Whether the device has definitely been deleted; errors count as "still there". Does blocking I/O.
     pub(super) fn is_gone(&self) -> bool {
         match &self.handle {
             Handle::Namespace(namespace) => namespace.is_gone(),
@@ -169,7 +169,7 @@ impl OpenNamespace {
         })
     }
 
-    /// Our descriptor keeps the namespace alive, so only its path can tell.
+    /// Checks whether the path still refers to the namespace, which our own descriptor keeps alive regardless.
     fn is_gone(&self) -> bool {
         self.netns.is_at(&self.path).is_ok_and(|is_at| !is_at)
     }
@@ -218,6 +218,8 @@ pub(super) fn link_name(name: &str) -> Result<LinkName, RequestError> {
         .map_err(|error| RequestError::new(RequestErrorKind::InvalidArgument, error.to_string()))
 }
 
+/// Classifies an error. Only proof that the device is gone may become `Missing`, because that deletes its
+/// record during adoption.
 fn cannot_open(what: &str, error: &io::Error) -> OpenError {
     if error.kind() == io::ErrorKind::NotFound {
         let text = format!("{what} does not exist");

@@ -1,8 +1,8 @@
-//! The networks that the programs of this host can reach.
+//! Exposed networks: overlay networks that processes on this host can reach.
 //!
-//! Each has an ordinary attachment, whose namespace the data plane turns into a router for the host.
-//! The node owns that namespace, so it mounts it in the directory `routers` to keep it over a restart.
-//! The list in `exposed.json` brings it back after a reboot.
+//! Each has an ordinary attachment whose namespace the data plane turns into a router for the host. The node
+//! bind-mounts that namespace under `routers` so that it survives a daemon restart, and recreates it from
+//! `exposed.json` after a reboot.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,7 +51,7 @@ pub(crate) async fn unexpose(attachments: Arc<Attachments>, network: String) {
     release_unused(&attachments).await;
 }
 
-/// Takes the network with this name or id off the list. That needs no worker.
+/// Removes a network from the saved list, by name or id. Works without a running worker.
 pub(crate) async fn forget(data_dir: &Path, network: &str) -> Result<(), RequestError> {
     let mut list = load(data_dir).await?;
     let count = list.len();
@@ -63,13 +63,13 @@ pub(crate) async fn forget(data_dir: &Path, network: &str) -> Result<(), Request
     save(data_dir, &list).await
 }
 
-/// Deletes the list and the routers of a node that has left its swarm. It blocks.
+/// Deletes the list and all routers after the node has left the swarm. Does blocking I/O.
 pub(crate) fn remove_all(data_dir: &Path) {
     let _ = files::sync::remove(&data_dir.join(LIST));
     unmount_except(&data_dir.join(ROUTERS), &BTreeSet::new());
 }
 
-/// Gives each network on the list a router, and tries until all have one.
+/// Recreates the router of every listed network, retrying with backoff.
 pub(super) async fn restore(attachments: Arc<Attachments>) {
     let mut pause = FIRST_RETRY;
     while let Err(error) = restore_missing(&attachments).await {
@@ -130,7 +130,7 @@ fn create_router(dir: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Unmounts the namespaces that no attachment has. The caller holds the lock.
+/// Unmounts router namespaces that no attachment uses. The caller must hold the lock.
 async fn release_unused(attachments: &Attachments) {
     let mut used = BTreeSet::new();
     for entry in attachments.all() {
@@ -145,7 +145,7 @@ async fn release_unused(attachments: &Attachments) {
 
 fn unmount_except(dir: &Path, kept: &BTreeSet<OsString>) {
     for file in fs::read_dir(dir).into_iter().flatten().flatten() {
-        // After a reboot, nothing is mounted there.
+        // Unmounting fails after a reboot, when only the empty mount point is left.
         if !kept.contains(&file.file_name()) && NetNs::unpin(&file.path()).is_err() {
             let _ = fs::remove_file(file.path());
         }
@@ -153,8 +153,8 @@ fn unmount_except(dir: &Path, kept: &BTreeSet<OsString>) {
     let _ = fs::remove_dir(dir); // fails unless it is empty
 }
 
-/// Excludes other changes of the routers. No attachment has an empty owner, and `attach` itself takes
-/// the lock of the real one.
+/// Serializes changes to the routers. This borrows the empty owner name, which no attachment can have,
+/// because `attach` takes the real owner's lock itself.
 async fn lock(attachments: &Attachments) -> OwnerLock<'_> {
     attachments.lock_owner("").await
 }
@@ -190,5 +190,5 @@ const OWNER: &str = AttachRequest::HOST_OWNER;
 const LIST: &str = "exposed.json";
 const ROUTERS: &str = "routers";
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// Each attempt can be an entry in the managers' log.
+/// The backoff grows this far because each attempt may add an entry to the Raft log.
 const LAST_RETRY: Duration = Duration::from_secs(30);

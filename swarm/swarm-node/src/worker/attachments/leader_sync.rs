@@ -1,5 +1,5 @@
-//! Asks the leader for the difference between the table and the assignment: new attachments, and
-//! what becomes of those that are gone. Whatever is waiting shares one entry of the managers' log.
+//! Reconciles the assignment with the local attachment table, by asking the leader to grant new attachments
+//! and to keep or release removed ones. Pending changes are batched into one Raft entry.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use crate::{
     worker::network::endpoint_io::until,
 };
 
-/// The changes that were sent recently, by the grant or network that they concern.
+/// Recently sent changes that should not be resent yet, keyed by grant or network.
 #[derive(Default)]
 struct Pauses(BTreeMap<Id, Pause>);
 
@@ -40,7 +40,8 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
     let mut saved = VoidGrants::default();
 
     loop {
-        // The request is made only now, so that it contains nothing whose caller has given up.
+        // Wait for a session before planning, so that we don't request attachments whose callers have since
+        // given up.
         let session = attachments.leader.session().await;
         pauses.expire();
         entries.mark_unchanged();
@@ -75,7 +76,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             let pause = match (refusal, &change) {
                 (Some((id, error)), _) => handle_refusal(&attachments, *id, error.clone()),
                 (None, GrantChange::Spares(..)) => SLOW_RETRY_INTERVAL,
-                // The assignment that confirms it is on its way.
+                // Accepted, so hold off until the assignment that confirms it arrives.
                 (None, _) => CONFIRMATION_TIME,
             };
             pauses.insert(change, &assignment, pause);
@@ -90,8 +91,8 @@ fn plan(attachments: &Attachments, assignment: &Assignment) -> Vec<GrantChange> 
     grants.plan(clock::now(), assignment, &workloads)
 }
 
-/// Writes the void grants to disk if a change depends on that. If it fails, those changes must not
-/// be sent, so they are removed and returned.
+/// Persists the void grants if any change requires that. On failure those changes must not be sent, so they
+/// are removed from `changes` and returned.
 async fn save(
     attachments: &Attachments,
     saved: &mut VoidGrants,
@@ -118,8 +119,8 @@ async fn save(
 
 /// The most urgent request, and the changes that it contains.
 ///
-/// Stopped workloads go first, because a new one may need a name or an address of theirs. Nobody
-/// waits for spares.
+/// Stopped workloads go first, because a new one may need their names or addresses. Spares go last, since no
+/// caller is waiting for them.
 fn next_request(changes: Vec<GrantChange>) -> Option<(Request, Vec<GrantChange>)> {
     let urgency = |change: &GrantChange| match change {
         GrantChange::Keep(_) => 2,
@@ -154,7 +155,7 @@ fn next_request(changes: Vec<GrantChange>) -> Option<(Request, Vec<GrantChange>)
     Some((request, sent))
 }
 
-/// Tells the waiting caller. Returns the pause before the next attempt.
+/// Passes a rejection to the waiting caller, and returns the delay before the next attempt.
 fn handle_refusal(attachments: &Attachments, id: TaskId, error: RequestError) -> Duration {
     let Some(entry) = attachments.entries.borrow().get(&id).cloned() else {
         return Duration::ZERO;
@@ -224,11 +225,11 @@ fn version(change: &GrantChange, assignment: &Assignment) -> Option<u64> {
 }
 
 const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
-/// The pause after a failed request, and while an address is in quarantine.
+/// Retry delay after a failed request, or while an address is quarantined.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause for a change that no caller waits for.
+/// Retry delay for changes that no caller is waiting for.
 const SLOW_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause for a connected attachment that the managers refuse. Each attempt is a log entry.
+/// Retry delay for a running attachment that the managers reject. It is long because each attempt is a Raft entry.
 const LOST_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Dormant grants expire even if nothing else happens.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);

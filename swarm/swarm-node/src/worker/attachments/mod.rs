@@ -7,10 +7,13 @@
 //!                      records (files)          supervisor: gossip ◀── data plane
 //! ```
 //!
-//! The table decides which attachments exist. The leader is asked for whatever the assignment lacks
-//! or has in excess, so a lost message, a crash and a detach without a leader need no special case.
-//! The node keeps the addresses of stopped workloads and a few spares, on which workloads start while
-//! there is no leader; [`Grants`](swarm_state::worker::Grants) makes those decisions.
+//! The local table is the source of truth for which attachments exist. The node keeps asking the leader to
+//! make the assignment match it, so lost messages, crashes and detaching without a leader need no special
+//! handling.
+//!
+//! An attachment's entry in the assignment is its *grant*. So that workloads can start without a leader, the
+//! node holds on to the grants of stopped workloads (*dormant* grants) and a few *spares*.
+//! [`Grants`](swarm_state::worker::Grants) decides which to keep and use.
 
 mod attach;
 mod bridge_dns;
@@ -45,8 +48,7 @@ pub(crate) use self::{
 pub(super) use self::{records::AdoptError, table::Entry};
 use super::network::{ConnectError, NodeNetwork};
 
-/// Finds the attachments of an earlier daemon whose devices still exist. `saved` is the assignment
-/// that it saved, if that is available.
+/// Finds the previous daemon's attachments whose devices still exist. `saved` is its last assignment, if available.
 pub(super) async fn find(
     records: &Records,
     saved: Option<Arc<Assignment>>,
@@ -80,7 +82,7 @@ pub(super) async fn spawn(
     let grants = attachments.records.load_grants(saved.as_deref()).await;
     *attachments.grants() = grants;
 
-    // The leader is told to remove whatever the table lacks, so the table is filled first.
+    // Fill the table before starting `leader_sync`, which gives up any attachment that is missing from it.
     for entry in adopted {
         attachments.insert(Arc::clone(&entry));
         supervisor::spawn(attachments, entry, true);

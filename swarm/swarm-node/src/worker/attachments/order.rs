@@ -31,6 +31,9 @@ impl CallOrder {
     /// tasks start in any order.
     pub(crate) fn enqueue(&self, owner: &str) -> Turn {
         let mut ticket = 0;
+
+        // Take the ticket under the lock so that tickets are queued in order. Joining the back of a queue
+        // unblocks no one, so there is no need to notify.
         self.queues.send_if_modified(|queues| {
             ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
             queues.entry(owner.to_owned()).or_default().insert(ticket);

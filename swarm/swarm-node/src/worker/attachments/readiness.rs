@@ -1,4 +1,4 @@
-//! Whether an attachment gets connections, and whether it works.
+//! Readiness, draining and checks for attachments.
 
 use std::{
     sync::Arc,
@@ -28,7 +28,7 @@ pub(crate) async fn set_ready(
         attachments.set_status(&entry, status).await?;
     }
 
-    // The change is saved, so it takes effect also if a restarted node is not that far yet.
+    // Ignore a timeout. The change is saved, so a node that is still starting up will apply it later.
     let _ = timeout(
         TABLES_TIMEOUT,
         wait_for_tables(&attachments, entry.id, is_ready),
@@ -103,7 +103,7 @@ fn unconfirmed_hosts(attachments: &Attachments, id: TaskId) -> String {
         }
     }
 
-    // The timeout has come before the others were asked, or after they have answered.
+    // We timed out either before the peers were asked or just after they answered.
     if names.is_empty() {
         return "some hosts".to_owned();
     }
@@ -137,7 +137,7 @@ pub(crate) async fn check(
     }
 }
 
-/// Waits until the DNS answers of this node are in line with the readiness.
+/// Waits until this node's DNS answers reflect `is_ready`.
 pub(super) async fn wait_for_tables(attachments: &Attachments, id: TaskId, is_ready: bool) {
     let mut tables = attachments.network.changes();
     let _ = tables

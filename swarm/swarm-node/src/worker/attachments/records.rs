@@ -1,10 +1,10 @@
-//! One file for each attachment, from which the next daemon adopts it.
+//! Stores a record for each attachment, so that the next daemon can adopt it.
 //!
-//! Only the record says which namespace or TAP device an attachment is in, and the data plane deletes
-//! the interfaces that nobody describes. A corrupt record would therefore cost a workload its
-//! network, so each has a backup. If neither can be loaded, the worker does not start.
+//! The record is the only link between an attachment and its namespace or TAP device, and the data plane
+//! deletes interfaces that it isn't told about. A corrupt record would therefore cost a workload its network,
+//! so each has a backup. If neither copy loads, the worker refuses to start.
 //!
-//! The files are not synced: after a power cut, the devices that they describe are gone.
+//! Records are not fsynced, because the devices they describe don't survive a power failure either.
 
 use std::{
     fs, io,
@@ -23,7 +23,7 @@ use swarm_state::{
 use super::device::{DeviceIdentity, OpenDevice, OpenError};
 use crate::attachment::AttachmentStatus;
 
-/// The directories with the files.
+/// The on-disk locations of the records.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     dir: PathBuf,
@@ -38,7 +38,7 @@ pub(super) struct Record {
     pub(super) device: DeviceIdentity,
 }
 
-/// It is unknown whether an attachment still exists. Nothing has been changed.
+/// We could not determine whether an attachment still exists, so it was left untouched.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdoptError {
     #[error(transparent)]
@@ -56,7 +56,8 @@ impl Record {
         match OpenDevice::open(options) {
             Ok(device) => Ok((*device.identity() == self.device).then_some(device)),
             Err(OpenError::Missing(_)) => Ok(None),
-            // After a reboot, the path may lead to a process of another user.
+            // After a reboot, a `/proc` path may belong to another user's process, but our device is
+            // certainly gone.
             Err(_) if self.device.is_of_earlier_boot() => Ok(None),
             Err(OpenError::Inaccessible(source)) => Err(AdoptError::Device {
                 name: options.name.clone(),
@@ -103,8 +104,8 @@ impl Records {
         files::with(&file(&self.dir, id), move |_| records.delete(id)).await;
     }
 
-    /// Forgets an attachment that no running data plane has connected. The next one removes its
-    /// interface.
+    /// Deletes the records of attachments that no running data plane has connected. The next data plane
+    /// removes their interfaces.
     pub(crate) async fn abandon(
         &self,
         is_selected: impl Fn(&AttachmentStatus) -> bool + Send + 'static,
@@ -113,7 +114,7 @@ impl Records {
             .await;
     }
 
-    /// Forgets all attachments while no worker runs. It blocks.
+    /// Deletes all records. No worker may be running. Does blocking I/O.
     pub(crate) fn remove_all(&self) {
         self.delete_with_rules(|_| true);
         let _ = files::sync::remove(&self.dir);
@@ -205,8 +206,8 @@ impl Records {
         Ok(())
     }
 
-    /// A data plane deletes the rules only in the namespaces that it has connected, so those of other
-    /// attachments are deleted here.
+    /// Deletes the selected records along with the rules in their namespaces, since a data plane only cleans
+    /// up namespaces that it connected itself. Rules stay if another attachment shares the namespace.
     fn delete_with_rules(&self, is_selected: impl Fn(&AttachmentStatus) -> bool) {
         let ids = self.ids().unwrap_or_default();
         let (selected, kept): (Vec<_>, Vec<_>) = ids
@@ -235,8 +236,9 @@ impl Records {
     }
 }
 
-/// False if the attachment was never granted, or if the host has rebooted, which often leaves empty
-/// files.
+/// Whether an attachment with an unreadable record could still have an interface. It cannot if it was never
+/// granted or if the host has rebooted, which often leaves empty files behind. A missing gateway bridge
+/// indicates a reboot.
 fn may_have_interface(id: TaskId, saved: Option<&Assignment>) -> bool {
     let has_rebooted = LinkName::new(host::GATEWAY_BRIDGE)
         .is_ok_and(|bridge| matches!(host::link_index(&bridge), Ok(None)));

@@ -1,5 +1,5 @@
-//! Tells the managers the host ports of this node's attachments, and which members receive no
-//! connections. Most attachments have nothing to report, so they cost no further log entry.
+//! Reports attachments' host ports and readiness to the managers. Most attachments have nothing to report and
+//! so cost no extra Raft entry.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             continue;
         }
 
-        // An attach waits for the report of its host ports, and each attachment sends that only once.
+        // Host ports skip the rate limit below, because `attach` waits for them and they are only reported once.
         let has_new_ports = reports.iter().any(|(id, report)| {
             let grant = assignment.as_ref().and_then(|it| it.attachment(*id));
             grant.is_some_and(|it| it.report.host_ports != report.host_ports)
@@ -49,7 +49,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
     }
 }
 
-/// The reports that differ from those which the managers have.
+/// Returns the reports that differ from the managers' copy.
 fn outdated(attachments: &Attachments, assignment: &Assignment) -> Vec<(TaskId, AttachmentReport)> {
     if !assignment.allows_reservations {
         return Vec::new();

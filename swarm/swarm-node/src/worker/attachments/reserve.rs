@@ -27,7 +27,7 @@ pub(super) enum Source {
     Substitute,
 }
 
-/// Adds the attachment to the table, from which the leader is asked for it. It blocks.
+/// Adds the attachment to the table, where `leader_sync` picks it up. Does blocking I/O.
 pub(super) fn reserve(
     attachments: &Attachments,
     source: Source,
@@ -46,6 +46,8 @@ pub(super) fn reserve(
         Some(netns) => links_in(netns)?,
         None => BTreeSet::new(),
     };
+
+    // The attachment being replaced is about to free its interface name.
     if let Some(replaced) = replaced
         && replaced.device.identity() == device.identity()
         && let Some(interface) = &replaced.slot.interface
@@ -53,7 +55,7 @@ pub(super) fn reserve(
         links.remove(interface.as_str());
     }
 
-    // One step under the table's lock, so that concurrent calls see each other.
+    // Select and insert under the table's lock, so that concurrent calls cannot pick the same slot or grant.
     let mut reserved = Err(conflict(String::new()));
     attachments.entries.send_if_modified(|entries| {
         let slot = select_slot(entries, &options, &device, replaces, links);
@@ -151,7 +153,7 @@ fn links_in(netns: &NetNs) -> Result<BTreeSet<String>, RequestError> {
     Ok(interfaces.iter().map(|it| it.name.to_string()).collect())
 }
 
-/// `links` are the names of the links that the namespace has.
+/// Picks an interface name and a DNS address that are free in the namespace. `links` lists its existing interfaces.
 fn select_slot(
     entries: &Entries,
     options: &AttachOptions,
@@ -233,5 +235,5 @@ fn conflict(text: String) -> RequestError {
     RequestError::new(RequestErrorKind::AlreadyExists, text)
 }
 
-/// So the addresses of the DNS servers stay below 127.0.0.53, which systemd-resolved uses.
+/// Keeps the per-attachment DNS addresses below 127.0.0.53, which systemd-resolved uses.
 const MAX_PER_NAMESPACE: u32 = 32;

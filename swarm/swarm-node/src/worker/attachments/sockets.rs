@@ -1,8 +1,8 @@
-//! The I/O of [`SocketReadiness`]: reads the sockets of a member, and exchanges the result with the
-//! other members through a gossip table, so that it works without a leader.
+//! Drives [`SocketReadiness`]: reads a member's listening sockets and shares them with the other members
+//! through a gossip table, so that no leader is needed.
 //!
-//! A record has the member's id as its key, and three bytes for each port. An empty value means that
-//! the member does not listen. Tasks, and members whose owners report their health, have no record.
+//! Records are keyed by member id and hold three bytes per port; an empty value means that the member is not
+//! listening. Tasks, and members whose owners report their health, have no record.
 
 use std::{
     collections::BTreeSet,
@@ -34,7 +34,7 @@ pub(super) struct SocketFollower {
     watcher: PortWatcher,
     readiness: SocketReadiness,
     next_poll: Instant,
-    /// The network and the value of its record.
+    /// The network and value of the last published record.
     published: Option<(NetworkId, Bytes)>,
 }
 
@@ -62,13 +62,14 @@ impl SocketFollower {
         self.next_poll
     }
 
-    /// Returns whether the member has to be held back.
+    /// Returns whether the member must be kept out of rotation.
     pub(super) async fn poll(&mut self) -> bool {
         let open = self.watcher.read(true).await;
         let now = clock::instant();
         self.next_poll = now + POLL_INTERVAL;
 
-        // The managers may confirm its membership at any time, and it must not serve unchecked then.
+        // Until the managers confirm the membership, hold back a member with no open ports. Confirmation
+        // could arrive between two polls and would otherwise send it traffic.
         let Some(assignment) = self.cluster.assignment() else {
             return open.is_empty();
         };
@@ -84,14 +85,14 @@ impl SocketFollower {
         !serves
     }
 
-    /// Removes its record.
+    /// Withdraws the member's gossip record.
     pub(super) fn withdraw(&mut self) {
         if let (Some(agent), Some((network, _))) = (self.cluster.gossip(), self.published.take()) {
             agent.publish(network, TABLE, self.id.as_str(), Phase::Gone, Bytes::new());
         }
     }
 
-    /// Makes the next poll publish its record again, because the gossip agent is a new one.
+    /// Forces the next poll to republish. Call this when the gossip agent has been replaced.
     pub(super) fn forget_record(&mut self) {
         self.published = None;
     }
@@ -119,7 +120,7 @@ impl SocketFollower {
     }
 }
 
-/// The tasks and members of a service other than `own`. Only the records of their own nodes count.
+/// Summarizes the service's other tasks and members. A record is accepted only from the node that runs the member.
 fn other_members(
     cluster: &ClusterView,
     tables: &NodeNetwork,
@@ -183,9 +184,9 @@ fn decode(value: &[u8]) -> BTreeSet<TaskPort> {
 }
 
 const TABLE: &str = "listeners";
-/// The protocol numbers of IP.
+/// IP protocol numbers.
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 const MAX_PORTS: usize = 64;
-/// A poll usually reads only two counters of the namespace.
+/// Polling is cheap, since it usually reads just two counters in the namespace.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! What an attachment has got from the managers and from the data plane.
+//! Builds an attachment's status from its grant and the data plane's settings.
 
 use swarm_state::Assignment;
 
@@ -52,7 +52,7 @@ pub(super) fn new_status(entry: &Entry, assignment: &Assignment) -> Option<Attac
     })
 }
 
-/// Sets the values that can change: a subnet grows, and the MTU follows the path between the nodes.
+/// Updates the fields that can change over time, such as the prefix length when a subnet grows, or the path MTU.
 pub(super) fn refresh(attachments: &Attachments, mut status: AttachmentStatus) -> AttachmentStatus {
     if let Some(assignment) = attachments.cluster.assignment()
         && let Some(attachment) = assignment.attachment(status.id)

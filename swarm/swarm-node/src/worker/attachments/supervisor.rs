@@ -1,5 +1,4 @@
-//! Drives the [`EndpointSupervisor`] of an attachment, as its owner and its sockets say that it is
-//! ready or not.
+//! Drives an attachment's [`EndpointSupervisor`] from the readiness reported by its owner and its sockets.
 
 use std::sync::Arc;
 
@@ -40,7 +39,8 @@ pub(super) fn spawn(attachments: &Attachments, entry: Arc<Entry>, is_adopted: bo
     let sockets = SocketFollower::new(attachments, &entry, is_adopted);
     let entries = attachments.entries.clone();
 
-    // A removal waits for this receiver to be dropped, even if the task has not started yet.
+    // Subscribe before spawning. A removal waits for this receiver to be dropped, even if the task hasn't
+    // started yet.
     let states = entry.state.subscribe();
     attachments.spawner.spawn(
         "attachment supervisor",
@@ -72,7 +72,7 @@ async fn run(
         let is_ready = entry.state.borrow().is_ready();
         let node = driver.io.node_network();
 
-        // Without the gossip no other host can be told, so the drain would end without any effect.
+        // Don't start draining until gossip is up, or the drain would finish without any peer having been told.
         if !is_ready && node.has_gossip {
             driver.supervisor.drain(now);
         }
@@ -99,7 +99,7 @@ async fn run(
         }
         driver.handle_outputs();
 
-        // While the assignment lacks the attachment, it is unknown which hosts have to confirm.
+        // Until the attachment is in the assignment, we don't know which hosts have to confirm.
         let is_confirmed = driver.supervisor.is_drained() && !present.networks.is_empty();
         entry.state.send_if_modified(|state| {
             let is_drained = is_confirmed && !state.is_ready();
@@ -125,7 +125,7 @@ async fn run(
     }
 }
 
-/// Polls the sockets if that is due. A change is a change of the table, so that it is reported.
+/// Polls the sockets if a poll is due. Changes notify the table's watchers so that they are reported.
 async fn follow_sockets(
     sockets: &mut SocketFollower,
     entry: &Entry,
@@ -152,7 +152,7 @@ impl Driver {
             EndpointSupervisor::new(endpoints, io.node_network())
         };
 
-        // One that is ready must not be published as starting, even for a moment.
+        // An adopted attachment that is already ready must not be published as starting, even briefly.
         if !(is_adopted && entry.state.borrow().is_ready()) {
             supervisor.start();
         }
@@ -180,14 +180,14 @@ impl Driver {
             }
         }
 
-        // An abandoned wait would keep asking a host that is away.
+        // Drop a wait that is no longer needed, or it would keep querying an absent host.
         if !self.supervisor.is_waiting() {
             self.wait = None;
         }
     }
 }
 
-/// No endpoints while the assignment lacks the attachment.
+/// Returns the attachment's endpoints, which are empty until it appears in the assignment.
 fn endpoints(cluster: &ClusterView, id: TaskId) -> Endpoints {
     let Some(assignment) = cluster.assignment() else {
         return Endpoints::default();

@@ -1,4 +1,4 @@
-//! The attachments that this node wants to have.
+//! The table of attachments that should exist on this node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,29 +55,30 @@ pub(in crate::worker) struct Entry {
     pub(super) state: watch::Sender<EntryState>,
 }
 
-/// What tells the attachments of one namespace apart.
+/// The resources that must be unique among the attachments of one namespace.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     /// `None` for a TAP device.
     pub(super) interface: Option<LinkName>,
-    /// Podman deletes all lines with this address from `resolv.conf` when it disconnects a network.
+    /// Each attachment has its own DNS address, because Podman deletes every `resolv.conf` line with that
+    /// address when it disconnects a network.
     pub(super) dns_addr: Ipv4Addr,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct EntryState {
-    /// `None` until it is connected.
+    /// `None` until the attachment is connected.
     pub(super) status: Option<AttachmentStatus>,
-    /// Why the managers do not have it, if they have answered.
+    /// The managers' most recent rejection, if any.
     pub(super) refusal: Option<RequestError>,
-    /// Whether it is not ready, and all nodes have confirmed that.
+    /// Whether all nodes have confirmed that the attachment is not ready.
     pub(super) is_drained: bool,
-    /// Whether it receives no connections because it does not listen.
+    /// Whether the attachment is out of rotation because it is not listening.
     pub(super) is_held_back: bool,
     pub(super) is_removed: bool,
     /// Overrides the owner's readiness while the host shuts down. It is not saved.
     pub(super) is_evacuated: bool,
-    /// The DNS servers that were found on the bridges that its namespace is also in.
+    /// DNS servers discovered on the namespace's other bridge networks.
     pub(super) bridge_dns_servers: Vec<IpAddr>,
 }
 
@@ -120,7 +121,7 @@ impl Attachments {
         self.grants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The assignment, unless this host may be a copy of the node whose grants it has.
+    /// Returns the assignment, unless this host may be a clone and the grants in it are not ours to use.
     pub(super) fn own_assignment(&self) -> Option<Arc<Assignment>> {
         let assignment = self.cluster.assignment();
         assignment.filter(|it| self.network.config.owns(it))
@@ -164,7 +165,7 @@ impl Attachments {
         }
     }
 
-    /// Saves the status for the next daemon, and then makes it the present one.
+    /// Persists the status for the next daemon, then makes it current.
     pub(super) async fn set_status(
         &self,
         entry: &Entry,
@@ -230,8 +231,8 @@ impl Entry {
         self.state.borrow().status.clone()
     }
 
-    /// The request to the leader. If the managers have lost a connected attachment, for example in
-    /// a restore, it asks for the addresses that it has.
+    /// Builds the request to the leader. A connected attachment asks for its current addresses, in case the
+    /// managers have lost it, for example in a restore.
     pub(super) fn request(&self) -> AttachRequest {
         let mut request = self.options.to_request(self.id);
         request.replaces = self.replaces;

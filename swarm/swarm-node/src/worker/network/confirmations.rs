@@ -7,7 +7,7 @@
 //!                   ◀───────────── Confirmation ──              and a later pass of its data plane has succeeded
 //! ```
 //!
-//! Both are messages of the gossip agent, so no manager is needed.
+//! Both messages go through the gossip agent, so no manager is needed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,9 +25,9 @@ use tokio::{
 use super::NodeNetwork;
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
-/// So many fit into a datagram.
+/// As many as fit in one datagram.
 const MAX_TASKS_PER_MESSAGE: usize = 24;
-/// Further queries are ignored until the next pass has ended; their senders repeat them.
+/// Queries beyond this limit are dropped, which is safe because their senders repeat them.
 const MAX_PENDING_QUERIES: usize = 100_000;
 
 /// The changes of this node that wait for confirmations, and the queries of other nodes.
@@ -49,7 +49,7 @@ pub(in crate::worker) enum PhaseChange {
     Draining,
 }
 
-/// Ends the queries for a change when nobody waits for it any more.
+/// A drop guard that stops the queries for a change when its waiter goes away.
 struct Waiting<'a> {
     confirmations: &'a Confirmations,
     change: Change,
@@ -71,8 +71,8 @@ enum MessageKind {
 }
 
 impl Confirmations {
-    /// Waits until each of `nodes` has confirmed a change that was published, or is among those that
-    /// `excused` returns at some point.
+    /// Waits until each of `nodes` has confirmed a published change. `excused` is polled for nodes to stop
+    /// waiting for.
     pub(super) async fn wait(
         &self,
         change: Change,
@@ -108,7 +108,7 @@ impl Confirmations {
             .unwrap_or_default()
     }
 
-    /// Handles a message of another node. Ignores unknown ones.
+    /// Handles a peer's message, ignoring any that belong to another protocol.
     pub(in crate::worker) fn handle_message(&self, payload: &[u8]) {
         let Ok(Message { kind, from, tasks }) = serde_json::from_slice(payload) else {
             return;
@@ -151,12 +151,13 @@ impl Confirmations {
                 continue;
             }
 
+            // Our tables have the change, but we can only confirm it once the kernel has it too.
             let report = network.data_plane.sync().await;
             if report.host_failure().is_some() {
                 continue;
             }
 
-            // After a restart, the first endpoints arrive while the pass waits.
+            // Check again, because after a restart the first endpoints arrive while we wait for the pass.
             queries.retain(|(_, task)| is_applied(network, *task));
             send(agent, MessageKind::Confirmation, queries).await;
         }

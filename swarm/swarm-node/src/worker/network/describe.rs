@@ -1,4 +1,4 @@
-//! Converts the objects of an assignment into those of the data plane.
+//! Translates an assignment into the data plane's desired state.
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -16,7 +16,7 @@ use swarm_state::{
 use super::profiles::Profiles;
 use crate::worker::config::WorkerConfig;
 
-/// Sets the port of VXLAN, and closes the ports of managers and of the gossip for tasks.
+/// Sets the VXLAN port, and blocks tasks from reaching the manager and gossip ports.
 pub(super) fn set_ports(state: &mut State, assignment: &Assignment, config: &WorkerConfig) {
     let mut ports = vec![
         PortKey::new(Protocol::Tcp, config.node.manager_port),
@@ -33,7 +33,7 @@ pub(super) fn set_ports(state: &mut State, assignment: &Assignment, config: &Wor
     state.set_vxlan_port(assignment.data_path_port);
 }
 
-/// Replaces the hosts by the nodes that have an address.
+/// Replaces the data plane's hosts with the assignment's nodes, skipping any without an address.
 pub(super) fn set_hosts(
     state: &mut State,
     assignment: &Assignment,
@@ -43,7 +43,7 @@ pub(super) fn set_hosts(
     let mut removed: BTreeSet<HostId> = state.hosts().map(|(id, _)| id.clone()).collect();
 
     for node in &assignment.nodes {
-        // This node knows a new address of its own before the managers do.
+        // Use our own address from the config, since the managers learn of a change later than we do.
         let vtep = if node.id == assignment.node {
             Some(config.addresses.data_path.advertised)
         } else {
@@ -70,9 +70,9 @@ pub(super) fn set_hosts(
     }
 }
 
-/// Replaces the networks by those of the assignment.
+/// Replaces the data plane's networks with the assigned ones.
 pub(super) fn set_networks(state: &mut State, assignment: &Assignment) {
-    // Former networks go first, because a new one may have the VNI of one of them.
+    // Remove old networks first, because a new one may reuse a VNI.
     let mut removed: Vec<NetworkId> = state.networks().map(|(id, _)| id.clone()).collect();
     removed.retain(|id| {
         !assignment
@@ -127,7 +127,7 @@ fn keyring(assigned: &object::Keyring) -> Result<Keyring, KeyError> {
         Cipher::ChaCha20Poly1305 => Algorithm::ChaCha20Poly1305,
     };
 
-    // A missing active key is refused like one of the wrong length.
+    // A missing active key becomes an empty one, which is rejected for its length.
     let active = assigned
         .keys
         .get(&assigned.active)

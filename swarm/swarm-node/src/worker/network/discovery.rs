@@ -1,7 +1,7 @@
 //! The value of an endpoint record: what DNS needs to know about a task beyond its assignment.
 //!
-//! The gossip has no phase for a task that is in DNS but does not serve yet. Such a task is
-//! published as starting, with a value that older daemons ignore.
+//! Gossip has no phase for a task that is in DNS but not serving yet, so such a task is published as
+//! starting, with a value that older daemons ignore.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Whether a workload is in DNS even if it is not ready.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(in crate::worker) enum Discovery {
-    /// An empty value. All records of older daemons have it.
+    /// Encoded as an empty value, which is all that older daemons publish.
     #[default]
     Hidden,
     /// The byte 1, followed by the first 6 bytes of the container's id if there is a container.
@@ -18,14 +18,14 @@ pub(in crate::worker) enum Discovery {
 }
 
 impl Discovery {
-    /// A discoverable workload with the container of this hexadecimal id.
+    /// Creates a discoverable value from an optional hex container id.
     pub(super) fn of_container(id: Option<&str>) -> Self {
         let number = id.and_then(|id| u64::from_str_radix(id.get(..12)?, 16).ok());
         let container = number.and_then(|it| it.to_be_bytes().last_chunk().copied());
         Self::Discoverable { container }
     }
 
-    /// Ignores further bytes, which later versions may add.
+    /// Parses a value, ignoring trailing bytes so that later versions can extend it.
     pub(super) fn parse(value: &[u8]) -> Self {
         match value {
             [DISCOVERABLE, rest @ ..] => Self::Discoverable {

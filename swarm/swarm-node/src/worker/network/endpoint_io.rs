@@ -1,5 +1,6 @@
-//! The I/O of an [`EndpointSupervisor`](swarm_state::worker::EndpointSupervisor), for tasks and
-//! attachments alike: the data plane, the gossip, and the conditions for which it waits.
+//! Performs the I/O for a task's or attachment's
+//! [`EndpointSupervisor`](swarm_state::worker::EndpointSupervisor): connects it, publishes its phase, and
+//! waits for conditions.
 
 use std::{
     collections::BTreeSet,
@@ -36,18 +37,18 @@ pub(in crate::worker) struct EndpointIo {
     network: Arc<NodeNetwork>,
     patience: Patience,
     id: TaskId,
-    /// Has seen the tables as they were before the workload's last record.
+    /// Marked as seen before each publish, so that it fires on the next table change after that.
     tables: watch::Receiver<()>,
 }
 
 /// How long a workload waits for other nodes to confirm its phase.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::worker) enum Patience {
-    /// At most [`CONFIRMATION_TIMEOUT`], and only for daemons that run. A task has to make way for its
-    /// successor even while another node is away.
+    /// Wait at most [`CONFIRMATION_TIMEOUT`], and only for running daemons. A task has to make way for its
+    /// replacement even while another node is away.
     Limited,
-    /// Until every host that may send it connections has confirmed, because the owner of an
-    /// attachment has a timeout of its own and is told the truth.
+    /// Wait for every host that might send it connections. An attachment's owner sets its own timeout, and
+    /// must not be told that a drain has finished when it hasn't.
     Unlimited,
 }
 
@@ -91,7 +92,7 @@ impl EndpointIo {
         publish_endpoints(&agent, self.id, networks, phase, container);
     }
 
-    /// Publishes that a member keeps its names, but gets no connections.
+    /// Publishes that a member stays in DNS but receives no connections.
     pub(in crate::worker) fn publish_held_back(&mut self, networks: &[NetworkId]) {
         let Some(agent) = self.cluster.gossip() else {
             return;
@@ -166,7 +167,7 @@ impl EndpointIo {
         }
     }
 
-    /// Those of `peers` whose confirmation is not needed.
+    /// Returns the peers that we no longer need to wait for.
     fn excused(&self, agent: &Agent, peers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut excused = peers.clone();
         for member in members(agent).iter().filter(|it| it.is_up) {
@@ -176,7 +177,8 @@ impl EndpointIo {
         if matches!(self.patience, Patience::Unlimited)
             && let Some(assignment) = self.cluster.assignment()
         {
-            // A host whose daemon does not run counts until it falls silent or is marked as down.
+            // A host without a daemon still forwards packets, so wait for it until it falls silent or is
+            // marked as down.
             let absent = self.cluster.absent.borrow();
             for node in assignment.nodes.iter().filter(|it| !it.down) {
                 if !absent.dead.contains(&node.id) && !absent.unreachable.contains(&node.id) {
@@ -219,8 +221,8 @@ pub(in crate::worker) fn hosts_in(assignment: &Assignment, network: NetworkId) -
     with_attachments.chain(with_tasks).collect()
 }
 
-/// Connects a workload with its assigned networks, and waits until the kernel has all of it. The
-/// caller detaches it after an error.
+/// Connects a workload to its assigned networks and waits for the kernel to be updated. On error, the caller
+/// must detach it.
 pub(in crate::worker) async fn connect(
     network: &Arc<NodeNetwork>,
     id: TaskId,
@@ -256,8 +258,7 @@ pub(in crate::worker) async fn connect(
     Ok(())
 }
 
-/// Waits for the future and removes it; without one, it waits forever. Cancelling the wait does not
-/// cancel the future.
+/// Awaits the future in `slot` and clears it, or waits forever if it is empty. Cancel-safe, for use in `select!`.
 pub(in crate::worker) async fn complete<T>(slot: &mut Option<Pending<T>>) -> T {
     let Some(future) = slot else {
         return pending().await;

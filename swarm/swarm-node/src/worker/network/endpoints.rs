@@ -1,13 +1,12 @@
 //! Endpoint records: how nodes publish the phases of their tasks and attachments in the gossip
 //! tables of each network.
 //!
-//! The key of a record is the workload's id. Addresses, names and ports come from the managers, and
-//! a record counts only if they assigned this workload in this network to the record's owner, so no
-//! node can claim the traffic of others. The value has the little that only the owner knows; see
-//! [`Discovery`].
+//! Records are keyed by workload id. Addresses, names and ports come from the managers, and a record is
+//! accepted only from the node that they assigned the workload to in that network, so a node cannot hijack
+//! another's traffic. The value carries the few details that only the owner knows; see [`Discovery`].
 //!
-//! Whether the gossip calls a record stale does not matter: workloads outlive their daemon.
-//! [`AbsentMembers`] says which nodes have failed.
+//! Gossip's `stale` flag is ignored, because workloads keep running without their daemon. [`AbsentMembers`]
+//! decides which nodes have failed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +25,7 @@ use swarm_state::{
 
 use super::{describe, discovery::Discovery};
 
-/// An endpoint of any node.
+/// A local or remote endpoint, in the form that is saved across restarts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(in crate::worker) struct SavedEndpoint {
     pub(in crate::worker) node: NodeId,
@@ -56,8 +55,8 @@ pub(in crate::worker) fn publish_endpoints(
     publish_record(agent, task, networks, phase, discovery);
 }
 
-/// Publishes that a member has its names, but gets no connections. It may have been ready before, and
-/// a record cannot return to `Starting`, so this is a draining record that stays discoverable.
+/// Publishes that a member stays in DNS but receives no connections. A record that has been ready cannot go
+/// back to `Starting`, so this is encoded as draining but discoverable.
 pub(in crate::worker) fn publish_held_back(agent: &Agent, member: TaskId, networks: &[NetworkId]) {
     let (phase, discovery) = (
         overlay_gossip::Phase::Draining,
@@ -80,8 +79,7 @@ fn publish_record(
     }
 }
 
-/// Joins the records of the gossip with the workloads of the assignment. Only what has changed in either
-/// is applied.
+/// An incremental join of the gossip records with the workloads in the assignment.
 #[derive(Debug, Default)]
 pub(super) struct Endpoints {
     workloads: BTreeMap<TaskId, Assigned>,
@@ -89,7 +87,7 @@ pub(super) struct Endpoints {
     round_robin: BTreeSet<ServiceId>,
     /// The known records of each network.
     pub(super) tables: BTreeMap<NetworkId, TableDiff>,
-    /// What the earlier daemon knew, and no record has replaced yet.
+    /// Endpoints saved by the previous daemon that no live record has replaced yet.
     saved: BTreeMap<(TaskId, NetworkId), SavedEndpoint>,
     pub(super) absent: AbsentMembers,
 }
@@ -97,13 +95,13 @@ pub(super) struct Endpoints {
 /// A workload of any node in the assignment.
 #[derive(Debug)]
 enum Assigned {
-    /// Its service, and its position there.
+    /// The task's service and its index in that service's task list.
     Task(Arc<AssignedService>, usize),
     Attachment(Arc<Attachment>),
 }
 
 impl Endpoints {
-    /// Forgets the records of former networks, and begins to read those of new ones.
+    /// Drops the tables of removed networks and starts tracking new ones.
     pub(super) fn set_networks(&mut self, assignment: &Assignment) {
         let networks = &assignment.networks;
         self.tables
@@ -118,8 +116,8 @@ impl Endpoints {
         }
     }
 
-    /// Describes the services and attachments that differ from those of the `former` assignment
-    /// again, with their endpoints.
+    /// Updates the services and attachments that have changed since the `former` assignment, along with their
+    /// endpoints.
     pub(super) fn set_members(
         &mut self,
         state: &mut State,
@@ -131,7 +129,7 @@ impl Endpoints {
         let added_services = not_in(&assignment.services, former_services, |it| it.id);
         let former_round_robin = self.round_robin.clone();
 
-        // Removals come first: a new workload may have the address of a former one.
+        // Apply removals first, because a new workload may reuse an old one's address.
         for attachment in not_in(former_attachments, &assignment.attachments, |it| it.id) {
             self.remove(state, attachment.id);
         }
@@ -166,7 +164,7 @@ impl Endpoints {
             );
         }
 
-        // The mode of a service also concerns those of its members that have not changed.
+        // A change of endpoint mode also affects members that have not changed themselves.
         let mut changed = self.round_robin.symmetric_difference(&former_round_robin);
         if changed.any(|id| {
             assignment
@@ -188,7 +186,7 @@ impl Endpoints {
         }
     }
 
-    /// Also applies the records that have arrived before the assignment.
+    /// Adds a workload, applying any of its records that arrived ahead of the assignment.
     fn insert(&mut self, state: &mut State, id: TaskId, assigned: Assigned) {
         let owner = assigned
             .node()
@@ -208,7 +206,7 @@ impl Endpoints {
         }
     }
 
-    /// Uses the endpoints of the earlier daemon, as if they were records.
+    /// Applies the previous daemon's endpoints as though they were gossip records.
     pub(super) fn set_saved(&mut self, state: &mut State, saved: Vec<SavedEndpoint>) {
         let by_key = saved.into_iter().map(|it| ((it.workload, it.network), it));
         self.saved = by_key.collect();
@@ -240,7 +238,7 @@ impl Endpoints {
         all.filter(|it| self.workloads.get(&it.workload).and_then(Assigned::node) == Some(it.node))
     }
 
-    /// The networks of this node in which the managers have assigned the workload.
+    /// Returns the workload's assigned networks, as far as this node takes part in them.
     pub(super) fn networks_of(&self, id: TaskId) -> Vec<NetworkId> {
         let assigned = self.workloads.get(&id).into_iter();
         let networks = assigned.flat_map(Assigned::networks);
@@ -258,7 +256,7 @@ impl Endpoints {
         changes
     }
 
-    /// Applies changed records. Ignores those that the managers do not confirm.
+    /// Applies changed records, ignoring any that don't match the assignment.
     pub(super) fn apply(&mut self, state: &mut State, changes: Vec<RecordChange>) {
         for change in changes {
             match change {
@@ -275,7 +273,7 @@ impl Endpoints {
         }
     }
 
-    /// Applies the records of the nodes that have lost or regained their traffic.
+    /// Reapplies the records of nodes that have gone out of rotation or come back.
     pub(super) fn set_absent_members(&mut self, state: &mut State, absent: &AbsentMembers) {
         let former = std::mem::replace(&mut self.absent, absent.clone());
 
@@ -370,8 +368,8 @@ impl Endpoints {
         let short_id = Discovery::parse(&record.value).short_id();
         endpoint.hostnames.extend(short_id);
 
-        // A task of a failed node keeps its FDB entry, because it may still run and have
-        // connections.
+        // Mark a failed node's endpoint as gone rather than removing it. It keeps its FDB entry that way, in
+        // case it is still running and has open connections.
         if !self.absent.gets_traffic(node) {
             endpoint.phase = Phase::Gone;
         }
@@ -397,7 +395,7 @@ impl Assigned {
         }
     }
 
-    /// Sets what differs between tasks and attachments.
+    /// Fills in the fields that differ between tasks and attachments.
     fn complete(&self, endpoint: &mut Endpoint) {
         match self {
             Self::Task(service, position) => {
@@ -410,7 +408,7 @@ impl Assigned {
                 endpoint.service = Some(service.id.as_str().into());
             }
             Self::Attachment(attachment) => {
-                // Its name is among its aliases, unless a service has that name.
+                // The managers list the attachment's name as an alias, unless it clashes with a service.
                 let position = endpoint
                     .aliases
                     .iter()
@@ -418,8 +416,8 @@ impl Assigned {
                 endpoint.name = position.map(|at| endpoint.aliases.remove(at));
                 endpoint.service = attachment.service_id.map(|id| id.as_str().into());
 
-                // A draining task still serves published ports while no other is ready. The owner
-                // of an attachment has said that it gets nothing.
+                // A draining task is still used for published ports as a last resort. A drained attachment
+                // must receive nothing at all, so map it to a phase that never serves.
                 if endpoint.phase == Phase::Draining {
                     endpoint.phase = Phase::Starting;
                 }
@@ -472,7 +470,7 @@ fn phase(record: &Record) -> Phase {
     }
 }
 
-/// The items that `others` lacks or has in another form. Both lists are sorted by id.
+/// Returns the items that are missing from `others` or differ there. Both lists must be sorted by id.
 fn not_in<'a, T: Eq, I: Ord>(
     items: &'a [Arc<T>],
     others: &[Arc<T>],
@@ -482,7 +480,7 @@ fn not_in<'a, T: Eq, I: Ord>(
     let mut missing = Vec::new();
 
     for item in items {
-        // Unchanged items share their memory, so they are recognised without reading them.
+        // Unchanged items share an `Arc`, so a pointer comparison usually settles it.
         while others
             .peek()
             .is_some_and(|it| !Arc::ptr_eq(it, item) && id(it) < id(item))
@@ -496,5 +494,5 @@ fn not_in<'a, T: Eq, I: Ord>(
     missing
 }
 
-/// The name of the table.
+/// The gossip table that holds endpoint records.
 const TABLE: &str = "endpoints";

@@ -34,16 +34,16 @@ use crate::{
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes within this time are read together.
 const CHANGE_DEBOUNCE: Duration = Duration::from_millis(2);
-/// Time to find another node, before the data plane starts without its endpoints.
+/// How long to wait for a peer before enabling the data plane without remote endpoints.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for the tables of the first node that was found, and for the endpoints of adopted tasks.
+/// Time allowed for receiving the first peer's tables and republishing adopted tasks.
 const TABLE_SYNC_TIME: Duration = Duration::from_millis(300);
-/// Further reports and probes of other nodes are dropped; they are repeated.
+/// Queue length for peers' reports and probes. Overflow is dropped, since the senders repeat them.
 pub(in crate::worker) const MAX_WAITING_MESSAGES: usize = 1024;
 
 /// Waits for an assignment, then runs the agent until the worker stops.
 ///
-/// Probes of other nodes go to `probes`, and signs of a copy of this node to `duplicates`.
+/// Peers' port probes are passed to `probes`, and evidence of a clone of this node to `duplicates`.
 pub(in crate::worker) async fn run(
     cluster: ClusterView,
     network: Arc<NodeNetwork>,
@@ -100,8 +100,8 @@ async fn start(
     gossip.keys = keys(assignment);
     gossip.user_messages = true;
 
-    // With a wildcard address, the routes would select the source of each datagram, and other
-    // members would not recognise it. No member sends to another address than the advertised one.
+    // Bind to the specific address. With a wildcard, the routing table would pick each datagram's source and
+    // peers might not recognize it. Nothing is lost, as they only send to the advertised address.
     let control = config.addresses.control;
     let listen = SocketAddr::new(control.local, config.node.gossip_port);
     let advertise = SocketAddr::new(control.advertised, config.node.gossip_port);
@@ -109,8 +109,8 @@ async fn start(
     network.gossip_thread.run(agent).await
 }
 
-/// Other nodes use the records of the earlier daemon until this one replaces them. Those of
-/// workloads that have not survived, as after a reboot, are withdrawn here.
+/// Withdraws the records of workloads that did not survive the restart, for example after a reboot. Peers
+/// would otherwise keep using the previous daemon's records.
 fn withdraw_lost_workloads(network: &NodeNetwork, agent: &Agent, assignment: &Assignment) {
     let mut assigned: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for task in assignment.tasks.iter().map(|it| &it.task) {
@@ -125,7 +125,7 @@ fn withdraw_lost_workloads(network: &NodeNetwork, agent: &Agent, assignment: &As
         assigned.remove(&adopted);
     }
 
-    // The gossip withdraws only records of its own run.
+    // The agent can only withdraw records from its current run, so publish each one first.
     for (id, mut networks) in assigned {
         networks.retain(|network| assignment.networks.iter().any(|it| it.id == *network));
         publish_endpoints(agent, id, &networks, EndpointPhase::Starting, None);
@@ -167,7 +167,7 @@ async fn follow_assignment(
     }
 }
 
-/// Joins the networks of the assignment, and leaves those that are not in it any more.
+/// Joins newly assigned networks and leaves those that are no longer assigned.
 fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<NetworkId>) {
     let networks = assignment.networks.iter();
     let desired = networks
@@ -183,8 +183,7 @@ fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<N
     *joined = desired;
 }
 
-/// Enables the data plane when the endpoints of the other nodes can be expected to be known. Then
-/// receives their messages.
+/// Enables the data plane once remote endpoints have had time to arrive, then dispatches messages from peers.
 async fn handle_events(
     network: &NodeNetwork,
     assignment: &Assignment,

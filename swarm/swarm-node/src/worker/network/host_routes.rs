@@ -1,5 +1,5 @@
-//! The networks that the host reaches by itself. The managers assign no subnets that overlap with
-//! them.
+//! Reports the networks that the host already has routes to, so that the managers don't allocate overlapping
+//! subnets.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::sleep};
 use super::NodeNetwork;
 use crate::{clock, worker::config::WorkerConfig};
 
-/// The shortest pause between two reads.
+/// Minimum interval between reads.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads the routes again after changes, until the worker stops.
@@ -27,7 +27,7 @@ pub(in crate::worker) async fn run(
     loop {
         let start = clock::instant();
 
-        // Reading lists the links of all workloads, too, so it needs a reason.
+        // A read also dumps every workload's links, so skip it unless something has changed.
         let changes = notifications.as_ref().ok().and_then(|it| it.drain().ok());
         let has_changed = changes.is_none_or(|it| it.links || it.addresses || it.routes);
         let config = network.config.clone();
@@ -36,12 +36,12 @@ pub(in crate::worker) async fn run(
             read_with = update(&network, &report).await.then_some(servers);
         }
 
-        // On a host with very many routes, reading uses at most 1 % of the time.
+        // Back off so that reading takes at most 1% of the time, even with a huge routing table.
         sleep(POLL_INTERVAL.max(start.elapsed() * 100)).await;
     }
 }
 
-/// Reads the routes once. After an error it returns false, and the report stays as it is.
+/// Reads the routes once. On error, returns false and leaves the report unchanged.
 pub(in crate::worker) async fn update(
     network: &NodeNetwork,
     report: &watch::Sender<Option<HostNetworks>>,

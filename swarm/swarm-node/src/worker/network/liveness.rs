@@ -1,5 +1,4 @@
-//! Connects [`Liveness`], which decides whether other nodes are up, away or silent, with the gossip
-//! and the data plane.
+//! Drives [`Liveness`], which classifies peers as up, away (only the kernel responds) or silent (nothing responds).
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -15,19 +14,19 @@ use tokio::{sync::mpsc, time::sleep};
 use super::{NodeNetwork, endpoint_io::until};
 use crate::{clock, gossip::members, worker::cluster::ClusterView};
 
-/// A [`HostReport`] as a message of the gossip.
+/// The wire form of a [`HostReport`].
 #[derive(Deserialize, Serialize)]
 struct ReportMessage {
     reached: NodeId,
 }
 
-/// The node in the report of another manager; `None` for other messages.
+/// Returns the node that another manager reports as reachable, or `None` if `payload` is not such a report.
 pub(in crate::worker) fn parse_report(payload: &[u8]) -> Option<NodeId> {
     let message: ReportMessage = serde_json::from_slice(payload).ok()?;
     Some(message.reached)
 }
 
-/// Keeps the verdicts on the other nodes up to date, until the worker stops.
+/// Keeps the peers' liveness up to date until the worker stops.
 pub(in crate::worker) async fn run(
     cluster: &ClusterView,
     network: &NodeNetwork,
@@ -40,14 +39,14 @@ pub(in crate::worker) async fn run(
     let mut liveness = Liveness::resume(clock::instant(), network.nodes_without_traffic());
     let mut checks = FuturesUnordered::new();
 
-    // The data plane has these verdicts already. Only differences from them are published.
+    // The data plane already has this state, so it only serves as the baseline for `publish`.
     cluster.absent.send_replace(liveness.absent_members());
 
     assignments.mark_changed();
     loop {
         let has_new_nodes = tokio::select! {
             Ok(()) = assignments.changed() => true,
-            // Most changes concern only records.
+            // Most notifications are about records and leave the member list untouched.
             Ok(()) = gossip.changed() => !Arc::ptr_eq(&agent.members(), &known_members),
             Some((node, answer)) = checks.next() => {
                 liveness.handle_answer(clock::instant(), node, answer);
@@ -105,8 +104,8 @@ async fn check_host(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) 
     }
 }
 
-/// Whether the node's kernel accepts or refuses a connection to the port of the gossip, which
-/// firewalls between the nodes let pass.
+/// Whether the peer's kernel is alive, which either an accepted or a refused TCP connection proves. The
+/// gossip port is used because firewalls between nodes have to allow it.
 async fn answers_connections(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) -> bool {
     let assignment = cluster.assignment();
     let mut nodes = assignment.iter().flat_map(|it| &it.nodes);
@@ -116,7 +115,7 @@ async fn answers_connections(cluster: &ClusterView, network: &NodeNetwork, node:
     let addr = SocketAddr::new(ip, network.config.node.gossip_port);
     let target = network.config.addresses.target(addr);
 
-    // TCP repeats a lost SYN only after a second, so the attempts overlap.
+    // TCP takes a second to retransmit a lost SYN, so start overlapping attempts instead.
     let mut attempts = FuturesUnordered::new();
     for _ in 0..CONNECTION_ATTEMPTS {
         attempts.push(async move {

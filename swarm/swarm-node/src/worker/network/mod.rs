@@ -1,4 +1,4 @@
-//! Describes the swarm to the data plane.
+//! Builds the data plane's desired state from the assignment, gossip and the local workloads.
 //!
 //! ```text
 //!   assignment ──────────▶ hosts, networks, services ─┐
@@ -52,7 +52,7 @@ pub(super) use self::{
     workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
 };
 
-/// The data plane of this node, and what it has been told.
+/// This node's data plane, together with the inputs of its desired state.
 pub(crate) struct NodeNetwork {
     pub(super) data_plane: Arc<DataPlane>,
     pub(super) confirmations: Confirmations,
@@ -61,8 +61,8 @@ pub(crate) struct NodeNetwork {
     /// Runs the gossip agent, which has to answer probes however busy the node is.
     gossip_thread: OwnThread,
     described: Mutex<Described>,
-    /// Held while workloads are changed on a blocking thread. If the caller gives up,
-    /// its next change still waits for this one.
+    /// Held by the blocking thread that changes workloads, so that changes stay ordered even if a caller is
+    /// cancelled.
     workload_change: Arc<tokio::sync::Mutex<()>>,
     /// Changes whenever endpoints or the assignment have changed.
     changes: watch::Sender<()>,
@@ -70,7 +70,7 @@ pub(crate) struct NodeNetwork {
     is_enabled: watch::Sender<bool>,
 }
 
-/// A workload of an earlier daemon still exists, but the data plane would remove its interfaces.
+/// An adopted workload could not be added to the data plane, whose first pass would then remove its interfaces.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect the adopted workload {id}: {source}")]
 pub(crate) struct ConnectError {
@@ -78,7 +78,7 @@ pub(crate) struct ConnectError {
     source: UpdateError,
 }
 
-/// The sources of the data plane's present state.
+/// The inputs from which the data plane's current state was built.
 #[derive(Default)]
 struct Described {
     assignment: Option<Arc<Assignment>>,
@@ -120,8 +120,8 @@ impl NodeNetwork {
         })
     }
 
-    /// Lets the data plane change the kernel. Call it when the description is complete: a restarted
-    /// daemon would otherwise remove what it does not know yet.
+    /// Lets the data plane modify the kernel. Call this only once the desired state is complete, or a
+    /// restarted daemon will remove whatever it hasn't heard about yet.
     pub(super) fn enable(&self) {
         self.data_plane.resume();
         self.is_enabled.send_replace(true);
@@ -143,20 +143,20 @@ impl NodeNetwork {
         let _ = self.is_enabled.subscribe().wait_for(|it| *it).await;
     }
 
-    /// What the data plane cannot do. Contradictions in its description are left out: the managers
-    /// assign unique values, so those only arise while two changes overtake each other.
+    /// Returns what the data plane failed to apply. Conflicts within the desired state are omitted: the
+    /// managers allocate unique values, so conflicts arise only briefly when updates are reordered.
     pub(crate) fn failures(&self) -> Vec<DataPlaneFailure> {
         let mut failures = self.data_plane.reports().borrow().failures.clone();
         failures.retain(|it| it.object != FailedObject::Description);
         failures
     }
 
-    /// Notifies about changes of the endpoints and of the assignment.
+    /// Subscribes to changes in the endpoints or the assignment.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// Describes what differs from the last assignment. It blocks; see
+    /// Applies the differences from the previous assignment. This blocks, so call it through
     /// [`change_workload`](Self::change_workload).
     pub(super) fn set_assignment(&self, assignment: &Arc<Assignment>) {
         let mut described = self.described();
@@ -165,7 +165,7 @@ impl NodeNetwork {
         self.changes.send_replace(());
     }
 
-    /// Describes the records of the gossip that have changed since the last call.
+    /// Applies the gossip records that have changed since the last call.
     pub(super) fn read_gossip(&self, agent: &Agent) {
         let mut described = self.described();
         let Some(assignment) = described.assignment.clone() else {
@@ -200,7 +200,7 @@ impl NodeNetwork {
         self.described().endpoints.absent.without_traffic()
     }
 
-    /// Describes the other hosts as the earlier daemon knew them.
+    /// Restores the host profiles saved by the previous daemon.
     fn set_saved_profiles(&self, saved: BTreeMap<NodeId, HostProfile>) {
         let mut described = self.described();
         described.profiles.set_saved(saved);
@@ -212,14 +212,14 @@ impl NodeNetwork {
         }
     }
 
-    /// Describes the endpoints that the earlier daemon knew. Records of the gossip replace them.
+    /// Restores the previous daemon's endpoints, which are used until gossip records replace them.
     pub(super) fn set_saved_endpoints(&self, saved: Vec<SavedEndpoint>) {
         let mut described = self.described();
         self.data_plane
             .update(|state| described.endpoints.set_saved(state, saved));
     }
 
-    /// Removes the saved endpoints of these nodes. Returns whether those of others remain.
+    /// Removes the saved endpoints of `nodes`, and returns whether any saved endpoints remain.
     pub(super) fn forget_saved_endpoints(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let mut described = self.described();
         let removals = described.endpoints.take_saved(nodes);
@@ -236,7 +236,7 @@ impl NodeNetwork {
         self.described().endpoints.to_save().collect()
     }
 
-    /// Whether an endpoint is of this node, but its workload is not attached.
+    /// Whether `endpoint` belongs to a local workload that is no longer attached.
     pub(super) fn has_lost(&self, endpoint: &SavedEndpoint) -> bool {
         let described = self.described();
         let this_node = described.assignment.as_ref().map(|it| it.node);
@@ -251,8 +251,8 @@ impl NodeNetwork {
         }
     }
 
-    /// Connects a task or an attachment with the networks of each assignment, until it is
-    /// detached. Returns its host ports.
+    /// Connects a task or attachment, keeping it in line with each new assignment until it is detached.
+    /// Returns its host ports.
     pub(super) async fn attach(
         self: &Arc<Self>,
         id: TaskId,
@@ -262,7 +262,7 @@ impl NodeNetwork {
             .await
     }
 
-    /// Attaches a workload of an earlier daemon. One that is gone or invalid is only logged.
+    /// Attaches a workload left by the previous daemon. If it is gone or invalid, that is only logged.
     pub(super) async fn adopt(
         self: &Arc<Self>,
         id: TaskId,
@@ -331,7 +331,7 @@ impl NodeNetwork {
             .data_plane
             .read(|state| local.describe(id, assignment, state));
         if let LocalDevice::Namespace(netns) = &local.device {
-            // Workloads are adopted before the data plane is enabled.
+            // Anything added before the data plane is enabled is being adopted.
             self.traffic.add(id, netns, assignment, !self.is_enabled());
         }
         described.workloads.insert(id, local);
@@ -365,8 +365,8 @@ impl NodeNetwork {
         }
     }
 
-    /// One of these ports that a service or another workload than `except` has on this node, and a
-    /// description of that user. A port that a workload can share with `netns` counts as free.
+    /// Finds one of `ports` that is already used on this node by a service or by a workload other than
+    /// `except`, and describes that user. Ports that can be shared with `netns` are considered free.
     pub(super) fn port_user(
         &self,
         ports: &[HostPort],
@@ -406,7 +406,7 @@ impl NodeNetwork {
         })
     }
 
-    /// Whether a record of another node in this network has arrived.
+    /// Whether any peer's record for this network has arrived.
     pub(super) fn knows_peer_in(&self, network: NetworkId) -> bool {
         let described = self.described();
         let Some(assignment) = &described.assignment else {
@@ -418,7 +418,7 @@ impl NodeNetwork {
         records.any(|record| record.owner.as_str() != assignment.node.as_str())
     }
 
-    /// Whether a workload of any node gets new connections in any network.
+    /// Whether a local or remote workload is ready in at least one network.
     pub(super) fn is_ready(&self, task: TaskId) -> bool {
         self.data_plane.read(|state| {
             state
@@ -428,7 +428,7 @@ impl NodeNetwork {
         })
     }
 
-    /// Whether DNS answers with the address of a workload of any node.
+    /// Whether a local or remote workload appears in DNS.
     pub(super) fn is_discoverable(&self, task: TaskId) -> bool {
         self.data_plane.read(|state| {
             state
@@ -438,7 +438,7 @@ impl NodeNetwork {
         })
     }
 
-    /// Whether a workload of any node gets new connections in all its networks that this node has.
+    /// Whether a local or remote workload is ready in every network that it shares with this node.
     pub(super) fn is_ready_everywhere(&self, task: TaskId) -> bool {
         let networks = self.described().endpoints.networks_of(task);
         let is_known = !networks.is_empty();
@@ -483,7 +483,7 @@ impl Described {
     ) {
         let former = self.assignment.replace(Arc::clone(assignment));
 
-        // Most assignments differ only in the endpoints of other nodes.
+        // Fast path: most assignments differ only in the endpoints of other nodes.
         let former_with_same_rest = former
             .as_ref()
             .filter(|it| it.eq_ignore_endpoints(assignment));
@@ -501,7 +501,7 @@ impl Described {
         self.endpoints
             .set_members(state, former.as_deref(), assignment);
 
-        // Records were ignored while their node had no address.
+        // Records are ignored while their node has no address, so retry them for nodes that have changed.
         if let Some(former) = former {
             self.endpoints
                 .apply_of_changed_nodes(state, &former.nodes, &assignment.nodes);
@@ -516,7 +516,7 @@ impl Described {
     }
 }
 
-/// The wanted ports whose number and protocol are those of one of `ports`.
+/// Returns the wanted ports that have the same number and protocol as one of `ports`.
 fn among<'a>(
     wanted: &'a BTreeMap<PortKey, &HostPort>,
     ports: &'a [PublishedPort],
@@ -524,7 +524,7 @@ fn among<'a>(
     ports.iter().filter_map(|it| wanted.get(&it.key()).copied())
 }
 
-/// How long DNS queries and packets wait for the next daemon. Clients give up earlier.
+/// How long the sockets are held open for the next daemon. Clients will have timed out by then anyway.
 const SOCKET_HOLD_TIME: Duration = Duration::from_secs(60);
 
 /// The name of a task or attachment, or its id if it is not assigned.

@@ -1,5 +1,4 @@
-//! The records in which nodes send each other their [`HostProfile`], in the gossip tables of the
-//! ingress network.
+//! Exchanges each node's [`HostProfile`] through the ingress network's gossip tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +13,8 @@ pub(super) struct Profiles {
     network: Option<NetworkId>,
     records: Option<TableDiff>,
     by_node: BTreeMap<NodeId, HostProfile>,
-    /// The nodes whose profile has no record at present. It stays for as long as they are assigned,
-    /// because the boundary relies on knowing their addresses.
+    /// Nodes that currently have no record. Their last profile is kept for as long as they are in the
+    /// assignment, because the isolation rules depend on knowing their addresses.
     without_record: BTreeSet<NodeId>,
 }
 
@@ -73,7 +72,7 @@ impl Profiles {
         has_changed
     }
 
-    /// Adds the profiles that the earlier daemon knew.
+    /// Adds the profiles saved by the previous daemon, without overwriting live ones.
     pub(super) fn set_saved(&mut self, mut saved: BTreeMap<NodeId, HostProfile>) {
         saved.retain(|node, _| !self.by_node.contains_key(node));
         self.without_record.extend(saved.keys());

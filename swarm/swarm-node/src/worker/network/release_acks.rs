@@ -1,5 +1,4 @@
-//! Acknowledges released addresses: the managers assign an address again when every node has
-//! stopped using it.
+//! Acknowledges released addresses. The managers reuse an address only after every node has stopped using it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -55,7 +54,7 @@ enum Usage {
     Unused,
     /// An endpoint still has one.
     InUse,
-    /// The pass of the data plane failed: the kernel may still use one.
+    /// The data plane pass failed, so the kernel may still be using one.
     Unknown,
 }
 
@@ -68,7 +67,7 @@ async fn check(is_used: impl Fn() -> bool, pass: impl Future<Output = bool>) -> 
         return Usage::Unknown;
     }
 
-    // After a restart, the pass waits until the endpoints of other nodes have arrived.
+    // Check again, because after a restart remote endpoints arrive while we wait for the pass.
     if is_used() {
         return Usage::InUse;
     }

@@ -1,9 +1,8 @@
-//! Keeps the endpoints over a restart of this daemon.
+//! Saves the endpoints across daemon restarts.
 //!
-//! DNS queries and packets have waited for the new daemon, which needs the endpoints for them at
-//! once. And the gossip brings them back only if a node that has them runs. While their own daemon
-//! is away too, there may be none. A saved endpoint counts until its node's daemon has had time to
-//! speak for itself.
+//! DNS queries and packets queue up during a restart, so the new daemon needs the endpoints immediately.
+//! Gossip takes time to restore them, and cannot do so at all if every daemon that had them is also down. A
+//! saved endpoint is used until its own node's daemon has been up long enough to have republished it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,18 +30,18 @@ use crate::{
 #[derive(Debug, Deserialize, Serialize)]
 struct Saved {
     endpoints: Vec<SavedEndpoint>,
-    /// Otherwise their endpoints would get connections until the next daemon has checked them.
+    /// Saved so that failed nodes don't receive connections again until the next daemon has probed them.
     #[serde(default)]
     silent_nodes: BTreeSet<NodeId>,
-    /// Without their addresses, access policies would take other nodes for outside machines.
+    /// Saved because access policies would otherwise mistake peers for external hosts.
     #[serde(default)]
     profiles: BTreeMap<NodeId, HostProfile>,
 }
 
-/// Lets the data plane answer DNS queries and forward packets with the endpoints of the earlier
-/// daemon. Call it when the assignment is set and the workloads are adopted.
+/// Lets the data plane answer DNS queries and forward packets from the saved endpoints. Call this after
+/// setting the assignment and adopting the workloads.
 ///
-/// If the file is missing or cannot be loaded, the data plane waits for the gossip.
+/// If the file is missing or unreadable, the data plane waits for gossip instead.
 pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
     let mut saved = match files::load::<Saved>(&file(data_dir)).await {
         Ok(Some(saved)) => saved,
@@ -64,7 +63,7 @@ pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
     network.data_plane.serve();
 }
 
-/// Ends the use of the restored endpoints, node by node.
+/// Drops each node's restored endpoints once its daemon has been up for `RECORDS_TIMEOUT`.
 pub(in crate::worker) async fn expire(cluster: ClusterView, network: Arc<NodeNetwork>) {
     let agent = cluster.wait_for_gossip().await;
     loop {
@@ -95,7 +94,7 @@ pub(in crate::worker) async fn save_changes(data_dir: PathBuf, network: Arc<Node
     }
 }
 
-/// Replaces the file. The earlier one stays until the gossip has had time for its tables.
+/// Rewrites the file, unless gossip hasn't filled its tables yet, in which case the old file is more complete.
 pub(in crate::worker) async fn save(data_dir: &Path, network: &NodeNetwork) {
     if !network.is_enabled() {
         return;
@@ -108,7 +107,7 @@ pub(in crate::worker) async fn save(data_dir: &Path, network: &NodeNetwork) {
         profiles,
     };
 
-    // With an old file, the next daemon would answer that existing names do not exist.
+    // No file is better than a stale one, which would make the next daemon deny that new names exist.
     if let Err(error) = files::with(&file(data_dir), move |file| write(file, &saved)).await {
         tracing::debug!(%error, "cannot save the endpoints for the next start");
         delete(data_dir).await;
@@ -119,7 +118,7 @@ pub(in crate::worker) async fn delete(data_dir: &Path) {
     let _ = files::remove(&file(data_dir)).await;
 }
 
-/// Without fsync: after a power cut, this node has no connections to protect.
+/// Skips the fsync, because no connection survives a power failure anyway.
 fn write(file: &Path, saved: &Saved) -> io::Result<()> {
     let draft = file.with_extension("draft");
     fs::write(&draft, serde_json::to_vec(saved)?)?;
@@ -135,7 +134,7 @@ fn file(data_dir: &Path) -> PathBuf {
     data_dir.join("endpoints.json")
 }
 
-/// Time for the records of a daemon to arrive: two comparisons of the gossip's tables.
+/// Time allowed for a daemon's records to arrive: two rounds of gossip's table sync.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Contacts the nodes that the managers know and the gossip does not.
+//! Introduces gossip to nodes that are in the assignment but not yet in the member list.
 //!
-//! Each contact exchanges the complete member list. If every node contacted every new one, a join
-//! would cost the square of the swarm's size. So a new node contacts a few, the gossip spreads the
-//! news, and the others step in only for a node that stays missing.
+//! Each contact exchanges the full member list, so if every node contacted every newcomer, a join would cost
+//! O(n²). Instead a new node contacts a few peers and gossip spreads the news. The other nodes step in only
+//! if it stays missing.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -20,8 +20,8 @@ pub(super) async fn run(cluster: &ClusterView, agent: &Agent) {
     let mut gossip = agent.changed();
     let port = agent.local_addr().port();
 
-    // If all others have new addresses now, a node that was down is the only one through which they
-    // can find each other.
+    // Also try nodes that were down. If all the others have changed address since, such a node is the only
+    // one through which we can find them.
     if let Some(assignment) = cluster.assignment() {
         let down = assignment.nodes.iter().filter(|peer| peer.down);
         let addrs = down.filter_map(|peer| Some(SocketAddr::new(peer.addr?, port)));
@@ -51,7 +51,7 @@ pub(super) async fn run(cluster: &ClusterView, agent: &Agent) {
     }
 }
 
-/// The nodes that the agent does not know at their addresses. It already retries dead members.
+/// Returns the nodes that the agent doesn't know at their current address. It retries dead members on its own.
 fn missing_nodes(assignment: &Assignment, members: &[Member], port: u16) -> Vec<SocketAddr> {
     let members: BTreeMap<_, _> = members.iter().map(|it| (it.node, it)).collect();
 
@@ -82,7 +82,7 @@ fn select(missing: Vec<SocketAddr>, up: usize, rng: &mut impl Rng) -> Vec<Socket
     selected.into_iter().choose_multiple(rng, CONTACTS)
 }
 
-/// The time between two rounds. Usually the gossip has found a new node by then.
+/// Interval between rounds, which is usually enough for gossip to find a new node.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The most nodes that one node contacts in a round.
 const CONTACTS: usize = 3;

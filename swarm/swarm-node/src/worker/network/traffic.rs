@@ -1,8 +1,8 @@
 //! Adds up the traffic of this node's workloads by service.
 //!
-//! The kernel counts in each namespace, and its counters end with the workload. So the total of a
-//! service grows by the increase since the last reading, and a namespace is read once more before
-//! it ends. Nothing is read while nobody asks for the totals.
+//! The kernel's counters are per namespace and disappear with the workload, so we add each namespace's
+//! increase to its service's total, and take a final reading before it goes away. Nothing is read unless
+//! someone is requesting the totals.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,9 +21,9 @@ pub(crate) struct TrafficMeter(Mutex<Accounts>);
 
 #[derive(Debug, Default)]
 struct Accounts {
-    /// By inode. Several attachments can have one namespace, which must count only once.
+    /// Keyed by inode, so that a namespace with several attachments is counted only once.
     namespaces: BTreeMap<u64, Namespace>,
-    /// By the name of the service.
+    /// Keyed by service name.
     totals: BTreeMap<String, Traffic>,
     last_request: Option<Instant>,
 }
@@ -33,12 +33,12 @@ struct Namespace {
     netns: Arc<NetNs>,
     workloads: BTreeSet<TaskId>,
     service: Option<String>,
-    /// What has been counted. `None` if the next reading only sets the starting point.
+    /// The previous reading, or `None` if the next one only sets the baseline.
     counted: Option<Traffic>,
 }
 
 impl TrafficMeter {
-    /// Begins to count for a workload. `is_adopted`: an earlier daemon has started it.
+    /// Starts counting a workload's traffic. `is_adopted` means that a previous daemon started it.
     pub(super) fn add(
         &self,
         id: TaskId,
@@ -52,7 +52,8 @@ impl TrafficMeter {
             netns: Arc::clone(netns),
             workloads: BTreeSet::new(),
             service: None,
-            // The earlier daemon has reported the past. Again, it would look like a burst.
+            // The previous daemon has already reported the traffic so far, and repeating it would look like a
+            // burst.
             counted: (!is_adopted).then(Traffic::default),
         });
 
@@ -60,7 +61,7 @@ impl TrafficMeter {
         namespace.find_service(assignment);
     }
 
-    /// Counts the last traffic of a workload. Call it before its interfaces are removed.
+    /// Takes a workload's final reading. Call this before its interfaces are removed.
     pub(super) fn remove(&self, id: TaskId) {
         let accounts = &mut *self.accounts();
         let is_watched = accounts
@@ -80,7 +81,7 @@ impl TrafficMeter {
         });
     }
 
-    /// Reads all namespaces, and returns the totals by the name of the service. It blocks.
+    /// Reads every namespace and returns the totals by service name. Does blocking I/O.
     pub(crate) fn totals(&self, assignment: &Assignment) -> BTreeMap<String, Traffic> {
         self.read_namespaces(assignment);
 
@@ -100,8 +101,8 @@ impl TrafficMeter {
     fn read_namespaces(&self, assignment: &Assignment) {
         let inodes: Vec<u64> = self.accounts().namespaces.keys().copied().collect();
 
-        // One thread enters all namespaces, and ends afterwards. It takes the lock for each of
-        // them, so that tasks can start and end meanwhile.
+        // A single throwaway thread visits all the namespaces. It relocks for each one, so that tasks can
+        // start and stop in between.
         let read_all = || {
             for inode in inodes {
                 let accounts = &mut *self.accounts();
@@ -130,7 +131,7 @@ impl TrafficMeter {
 }
 
 impl Namespace {
-    /// The name is kept, because a service can be removed before its tasks end.
+    /// Looks up and caches the service name, because a service can be removed before its tasks stop.
     fn find_service(&mut self, assignment: Option<&Assignment>) {
         if self.service.is_none()
             && let Some(assignment) = assignment
@@ -156,6 +157,6 @@ fn service_name(assignment: &Assignment, workload: TaskId) -> Option<String> {
     }
 }
 
-/// For this long after a request for the totals, ending workloads are read. After 5 minutes,
-/// Prometheus no longer uses a sample.
+/// Final readings are taken only if the totals were requested this recently. It matches Prometheus's 5-minute
+/// staleness period.
 const WATCH_TIME: Duration = Duration::from_secs(300);

@@ -1,4 +1,4 @@
-//! The workloads of this node: tasks and attachments. The assignment has their addresses.
+//! Describes local tasks and attachments to the data plane, combining their devices with the assigned addresses.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -42,12 +42,12 @@ pub(in crate::worker) struct AttachmentSettings {
     pub(in crate::worker) interface: Option<LinkName>,
     pub(in crate::worker) dns_addr: Ipv4Addr,
     pub(in crate::worker) runtime_holds_ports: bool,
-    /// `None` keeps the default of its kind of device.
+    /// `None` uses the default for the device type.
     pub(in crate::worker) guarded: Option<bool>,
     pub(in crate::worker) dns_servers: Vec<IpAddr>,
     pub(in crate::worker) namespace_dns_servers: Vec<IpAddr>,
     pub(in crate::worker) host_access: HostAccess,
-    /// Its own policy, if it joins no service.
+    /// The attachment's own policy, which applies unless it joins a service.
     pub(in crate::worker) access: AccessPolicy,
     /// The service that it has asked to join.
     pub(in crate::worker) service: Option<String>,
@@ -74,7 +74,8 @@ impl LocalWorkload {
         }
     }
 
-    /// A workload that is not assigned gets no interfaces: its addresses may be released.
+    /// Builds the data plane's view of the workload. One that is no longer assigned is given no interfaces,
+    /// because its addresses may have been released.
     pub(super) fn describe(
         &self,
         id: TaskId,
@@ -111,7 +112,7 @@ impl LocalWorkload {
 }
 
 impl AttachmentSettings {
-    /// `None` means that it follows the policy of its service.
+    /// Returns the policy to enforce, or `None` if the service's policy applies.
     fn access(
         &self,
         id: TaskId,
@@ -127,7 +128,7 @@ impl AttachmentSettings {
             return None;
         }
 
-        // It has lost its service, or has started without a leader and is not a member yet.
+        // Either the service was removed, or the attachment started without a leader and is not a member yet.
         let former = attachment.and_then(|it| it.former_access.as_deref());
         let mut services = assignment.into_iter().flat_map(|it| &it.services);
         let wanted = services.find(|it| it.name == *name || it.id.as_str() == name);
@@ -193,7 +194,7 @@ fn add_task(workload: &mut Workload, assigned: &AssignedTask) {
 
 /// Where the host ports of a task are open; `None` means at all addresses.
 fn limit_of(assigned: &AssignedTask) -> Option<PublishOn> {
-    // The label of a removed service is unknown, so its ports are closed.
+    // We no longer know a removed service's restrictions, so fail closed.
     if assigned.is_service_removed {
         return Some(PublishOn::default());
     }
@@ -202,7 +203,7 @@ fn limit_of(assigned: &AssignedTask) -> Option<PublishOn> {
     publish_on(&label.parse().unwrap_or_default())
 }
 
-/// The servers of `--dns`.
+/// Returns the servers set with `--dns`.
 fn dns_servers(assigned: &AssignedTask) -> Vec<IpAddr> {
     let spec = assigned.task.spec.container_spec.as_ref();
     let Some(dns) = spec.and_then(|spec| spec.dns_config.as_ref()) else {
@@ -236,6 +237,6 @@ pub(super) fn port_limit(port: &HostPort) -> Option<PublishOn> {
     Some(limit)
 }
 
-/// The name of an attachment's interface on the gateway bridge. Runtimes ask for `eth1` later, and
-/// Nomad registers the address of the first interface in the order of their names.
+/// The name of an attachment's gateway interface. It is not `ethN` because a runtime may ask for that name
+/// later, and it sorts after `eth0` because Nomad registers the address of the first interface by name.
 pub(in crate::worker) const GATEWAY_INTERFACE: &str = "gw0";

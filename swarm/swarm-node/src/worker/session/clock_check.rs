@@ -36,5 +36,5 @@ pub(in crate::worker) async fn run(
     }
 }
 
-/// The leader answers all nodes, so they ask it less often than they run their other checks.
+/// Longer than for the other checks, because every node's request goes to the leader.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Tells certificate problems from other reasons for which a session fails.
+//! Distinguishes certificate problems from other session failures.
 
 use std::io;
 

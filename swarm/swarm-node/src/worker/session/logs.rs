@@ -24,7 +24,7 @@ pub(super) async fn serve(
     let open = |tasks, options: LogOptions| {
         let lines = stream::once(output(&config, node, tasks, options)).flatten();
 
-        // Only the client ends a request that follows the output, even if the tasks have exited.
+        // In follow mode, keep the stream open until the client stops it, even after the tasks have exited.
         lines.chain(stream::pending().take(usize::from(options.follow)))
     };
     logs::serve(requests, messages, open).await;

@@ -17,7 +17,7 @@ use crate::{
     security::{NodeIdentity, NodeKey},
 };
 
-/// Addresses of the managers, and the certificate that this node shows them.
+/// The managers' addresses, and the credentials that this node presents to them.
 pub(crate) struct ManagerAccess {
     addresses: Mutex<Vec<SocketAddr>>,
     credentials: watch::Sender<Credentials>,
@@ -55,8 +55,8 @@ impl ManagerAccess {
         *lock(&self.addresses) = addresses;
     }
 
-    /// Adds a manager that the session has found. With an expired certificate, this node gets no
-    /// assignment that names it.
+    /// Remembers a manager that the session has discovered. A node with an expired certificate receives no
+    /// assignment, so this is how it learns where to renew.
     pub(in crate::worker) fn add_address(&self, manager: SocketAddr) {
         let mut addresses = lock(&self.addresses);
         if !addresses.contains(&manager) {
@@ -68,8 +68,8 @@ impl ManagerAccess {
         self.credentials.borrow().clone()
     }
 
-    /// Waits until this node has its certificate from another authority than at the time of this
-    /// call, or trusts another root.
+    /// Waits for this node's issuer or trust root to change. The baseline is taken at the call, not at the
+    /// first poll.
     pub(in crate::worker) fn authority_changed(&self) -> impl Future<Output = ()> + use<> {
         let present = self.credentials().identity.tls_info();
         let mut credentials = self.credentials.subscribe();

@@ -1,5 +1,4 @@
-//! Connects [`WorkerSession`], the worker's side of its session with the leader, with the network,
-//! the gossip and the node's reports.
+//! Drives [`WorkerSession`], the state machine for a worker's session with the leader.
 
 pub(super) mod clock_check;
 mod failures;
@@ -50,12 +49,12 @@ use crate::{
     },
 };
 
-/// Minimum time between two reports of findings: each is an entry of the managers' log.
+/// Minimum interval between finding reports, since each one becomes a Raft entry.
 const FINDING_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The worker's side of its sessions, one after the other.
+/// The state that the worker keeps across successive sessions.
 pub(super) struct Session {
-    /// Receives the assignments and the leader's verdicts.
+    /// Where assignments, and news of removal or cloning, are published.
     pub(super) cluster: ClusterView,
     pub(super) managers: Arc<ManagerAccess>,
     pub(super) leader: LeaderRequests,
@@ -110,7 +109,7 @@ pub(crate) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
 }
 
 impl Session {
-    /// Keeps a session with the leader until the node is removed or the worker stops.
+    /// Maintains a session with the leader, reconnecting until the node is removed or the worker stops.
     pub(super) async fn keep_up(self) {
         loop {
             if let Some(agent) = self.cluster.gossip() {
@@ -127,6 +126,7 @@ impl Session {
                 continue;
             };
 
+            // The node's description is only sent at registration, so a new CA or engine requires a new session.
             let authority_changed = self.managers.authority_changed(); // before the certificate is used
             let engine_changed = self.network.config.node.engine_changed();
             let mut shutdown = self.reports.is_shutting_down.subscribe();
@@ -150,14 +150,14 @@ impl Session {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns when the gossip knows that the manager has failed or has another address.
+    /// Returns when gossip reports that the manager has failed or changed its address.
     async fn manager_lost(&self) {
         let agent = self.cluster.wait_for_gossip().await;
         let mut changed = agent.changed();
         let mut known = Arc::default();
 
         loop {
-            // Most changes concern only records.
+            // Most notifications are about records and leave the member list untouched.
             if !Arc::ptr_eq(&agent.members(), &known) {
                 known = agent.members();
                 self.machine()
@@ -196,7 +196,8 @@ impl Session {
     }
 
     fn record_failure(&self, manager: SocketAddr, failure: SessionFailure) {
-        // Other nodes are tried in case they have been promoted. Their silence is no news.
+        // We also dial workers in case they have been promoted, so failing to reach one is expected and not
+        // worth reporting.
         let managers = &self.managers;
         let is_guess = matches!(failure, SessionFailure::Unreachable(_))
             && !managers.addresses().contains(&manager);
@@ -223,7 +224,8 @@ impl Session {
     }
 
     async fn run(&self, connection: Connection) -> WorkerInput {
-        // A restored backup counts its releases from an earlier number again.
+        // A restored backup rewinds the release sequence, so our old acknowledgement would cover releases
+        // that we haven't seen.
         let epoch = self.managers.credentials().epoch.epoch();
         if self
             .cluster
@@ -297,7 +299,7 @@ impl Session {
                     self.set_assignment(*assignment).await;
                 }
                 LeaderMessage::AssignmentChanges(changes) => {
-                    // Changes refer to an assignment of this session, not to a saved one.
+                    // A delta is only valid against an assignment from this session, never against a saved one.
                     if !has_assignment {
                         return WorkerInput::Closed;
                     }
@@ -355,7 +357,7 @@ impl Session {
         queue
     }
 
-    /// Runs a helper of one session until that session's `end`.
+    /// Spawns a background task that is cancelled when the session ends.
     fn spawn_until(
         &self,
         end: &CancellationToken,
@@ -387,7 +389,7 @@ impl Session {
         }
     }
 
-    /// `time` is that of the cluster.
+    /// Passes the cluster's `time` to the data plane and announces the new session.
     async fn handle_registration(&self, time: Timestamp) {
         let data_plane = Arc::clone(&self.network.data_plane);
         blocking(move || data_plane.set_cluster_time(clock::system_time(time))).await;
@@ -401,14 +403,14 @@ impl Session {
         self.managers.set_addresses(manager_addresses(&assignment));
         self.machine().set_assignment(&assignment);
 
-        // All steps are in one closure, so that the end of the session cannot separate them.
+        // Do everything in one blocking closure, so that a dropped session cannot leave it half done.
         let (cluster, is_new_node) = (self.cluster.clone(), self.is_new_node);
         let apply = move |network: &NodeNetwork| {
-            // The data plane comes first, so that it knows the networks of each task that starts.
+            // Update the data plane first, so that a task's networks exist by the time it starts.
             network.set_assignment(&assignment);
             let former = cluster.assignment.send_replace(Some(assignment));
 
-            // A new node has no earlier state in the kernel, so it need not wait for the gossip.
+            // A new node has no kernel state to protect, so it need not wait for gossip.
             if former.is_none() && is_new_node {
                 network.enable();
             }

@@ -1,4 +1,4 @@
-//! Answers the questions of the managers.
+//! Answers the managers' diagnostic questions.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Removes the ended containers of tasks that the managers have deleted.
+//! Removes exited containers once the managers have deleted their tasks.
 //!
-//! A container keeps its volumes and its image in use. Assignments have no ended tasks, so the
-//! worker has to ask.
+//! An exited container still pins its volumes and image. Assignments don't list finished tasks, so the worker
+//! has to poll the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,8 @@ use crate::{
 /// Runs until the worker stops.
 pub(super) async fn run(runtime: Arc<dyn TaskRuntime>, leader: LeaderRequests) {
     loop {
-        // Ended processes only have a log, which can stay until newer ones replace it.
+        // Without an engine there is nothing to do: an exited process leaves only a log, which newer ones
+        // eventually replace.
         if runtime.engine().is_none() {
             runtime.engine_changed(None).await;
         }

@@ -1,4 +1,4 @@
-//! Connects the [`TaskSupervisor`] of one task with the runtime, the data plane and the gossip.
+//! Drives one task's [`TaskSupervisor`], connecting it to the runtime, the data plane and gossip.
 
 use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc};
 
@@ -89,12 +89,12 @@ struct Driver {
     tasks: Arc<Tasks>,
     id: TaskId,
     supervisor: TaskSupervisor,
-    /// Whether the supervisor knows that the gossip agent runs.
+    /// Whether the supervisor has been told that gossip is running.
     has_gossip: bool,
     endpoint: EndpointIo,
-    /// From the preparation until the start. It contains the task's secrets.
+    /// Held only between preparing and starting the task, as it contains the task's secrets.
     launch: Option<Box<LaunchSpec>>,
-    /// What the runtime tells the user about the task.
+    /// A remark from the runtime, shown as the task's status message.
     note: Option<String>,
     host_ports: Vec<PortConfig>,
     action: Option<Pending<Event>>,
@@ -239,7 +239,8 @@ impl Driver {
     }
 
     fn report(&mut self, mut status: TaskStatus) {
-        // Clients show the timestamp as the time since which the task has its state.
+        // Clients display this as the time the task entered its state, so keep it unless the state or error
+        // changes.
         let is_new = (status.state, &status.err) != (self.status.state, &self.status.err);
         status.timestamp = if is_new {
             clock::now()
@@ -269,7 +270,7 @@ impl Driver {
         self.tasks.reports.set_task_status(self.id, status);
     }
 
-    /// Waits for the end of a program that was started or adopted, and follows its health and ports.
+    /// Starts watching a started or adopted task's exit, health and listening ports.
     fn watch_program(&mut self, launch: &LaunchSpec, running: &RunningTask, was_healthy: bool) {
         let id = self.id;
         let runtime = Arc::clone(&self.tasks.runtime);
@@ -294,7 +295,7 @@ impl Driver {
         }
     }
 
-    /// `None` if nobody can connect to the task, or an earlier daemon has found its ports.
+    /// Returns `None` if nothing can connect to the task, or if a previous daemon has already found its ports.
     fn port_watcher(&self) -> Option<PortWatcher> {
         let task = &self.supervisor.assigned()?.task;
         let is_reachable = !task.networks.is_empty() || !task.endpoint_spec.ports.is_empty();

@@ -1,4 +1,4 @@
-//! Decides the error of a running task: a failure of the data plane, or else sockets that clients
+//! Determines the error shown for a running task: a data plane failure or, failing that, sockets that clients
 //! cannot reach.
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use super::Tasks;
 
-/// Reports the status `running` again whenever its error changes. The task keeps running, because
-/// its successor could be placed on the same node, or have the same sockets.
+/// Re-reports the `running` status whenever its error changes. The task is not failed, because a replacement
+/// could land on the same node or bind the same sockets.
 pub(super) async fn report_errors(
     tasks: Arc<Tasks>,
     id: TaskId,
@@ -41,7 +41,7 @@ pub(super) async fn report_errors(
     }
 }
 
-/// Empty if nothing is wrong.
+/// Returns the task's current error, or an empty string.
 fn error(tasks: &Tasks, id: TaskId) -> String {
     // A failure of the whole host affects at least the task's published ports or its traffic to
     // other networks.
@@ -60,5 +60,5 @@ fn error(tasks: &Tasks, id: TaskId) -> String {
         .unwrap_or_default()
 }
 
-/// Shorter failures are not written to the managers' log.
+/// Debounces errors, so that brief failures don't reach the Raft log.
 const MIN_FAILURE_DURATION: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ struct Source<'a> {
     is_template: bool,
 }
 
-/// An error is the reason why the task is rejected.
+/// Builds the task's secret and config files. An error is the reason for rejecting the task.
 pub(super) fn task_files(
     config: &NodeConfig,
     cluster: &ClusterView,
@@ -41,7 +41,7 @@ pub(super) fn task_files(
     let sources = sources(&assignment, container)?;
     let data = template_data(&sources, launch);
 
-    // As in Docker, the last file with a path counts.
+    // As in Docker, the last file wins if several have the same path.
     let mut files = BTreeMap::new();
     for source in sources {
         let path = source.target.path(source.is_secret)?;
@@ -125,7 +125,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// As in Docker, a template names the secrets and configs of its task by their targets.
+/// Collects the data available to templates. As in Docker, secrets and configs are looked up by target name.
 fn template_data(sources: &[Source<'_>], launch: &LaunchSpec) -> TemplateData {
     let mut data = TemplateData::default();
     if !sources.iter().any(|source| source.is_template) {

@@ -23,25 +23,25 @@ use crate::{
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct TaskHealth {
-    /// The check, merged from those of the service and the image.
+    /// The effective check, merged from the service's and the image's.
     pub check: HealthCheck,
     /// The result so far.
     pub status: HealthStatus,
-    /// The number of failed checks since the last success, without those of the start period.
+    /// The number of consecutive failures, not counting any during the start period.
     pub failing_streak: u64,
-    /// The last five checks, the oldest first.
+    /// The last five results, oldest first.
     pub log: VecDeque<HealthResult>,
 }
 
 /// The result of a task's health checks.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum HealthStatus {
-    /// No check has succeeded yet, so it gets no connections.
+    /// No check has passed yet, so the task receives no connections.
     #[default]
     Starting,
-    /// It gets connections.
+    /// The task has passed a check and receives connections.
     Healthy,
-    /// Too many checks in a row have failed. It is being replaced.
+    /// Too many consecutive checks have failed, and the task is being replaced.
     Unhealthy,
 }
 
@@ -49,13 +49,13 @@ pub enum HealthStatus {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct HealthResult {
-    /// The time of its start.
+    /// When the check started.
     pub start: Timestamp,
-    /// The time of its end.
+    /// When the check finished.
     pub end: Timestamp,
-    /// Its exit code; -1 after its timeout, as in Docker.
+    /// The exit code, or -1 if the check timed out, as in Docker.
     pub exit_code: i32,
-    /// The beginning of its output.
+    /// The check's output, which may be truncated.
     pub output: String,
 }
 
@@ -69,9 +69,9 @@ pub struct HealthChange {
     pub container_id: String,
     /// The name of that container.
     pub container_name: String,
-    /// Its image.
+    /// The container's image.
     pub image: String,
-    /// Its labels.
+    /// The container's labels.
     pub labels: Labels,
 }
 
@@ -89,11 +89,11 @@ pub(crate) struct HealthTable {
 #[derive(Debug, Default)]
 struct Entries {
     by_task: BTreeMap<TaskId, TaskHealth>,
-    /// The oldest first.
+    /// Finished tasks, oldest first.
     ended: VecDeque<TaskId>,
 }
 
-/// Checks one task.
+/// Runs the health checks of one task.
 pub(in crate::worker) struct HealthMonitor {
     tasks: Arc<Tasks>,
     id: TaskId,
@@ -104,7 +104,7 @@ pub(in crate::worker) struct HealthMonitor {
 }
 
 impl HealthStatus {
-    /// Docker's word for it.
+    /// Returns the status as Docker spells it.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -171,7 +171,7 @@ impl HealthTable {
 }
 
 impl HealthMonitor {
-    /// The status in `initial` is `Healthy` for a task that has been healthy under an earlier daemon.
+    /// Pass `Healthy` in `initial` for an adopted task that was already healthy.
     pub(in crate::worker) fn new(
         tasks: Arc<Tasks>,
         id: TaskId,
@@ -236,7 +236,7 @@ impl HealthMonitor {
             && age < self.health.check.start_period.duration()
     }
 
-    /// `counts` is false if a failure is tolerated.
+    /// Records a result. `counts` is false during the start period, when failures are tolerated.
     fn record(&mut self, start: Timestamp, result: ExecOutput, counts: bool) {
         let health = &mut self.health;
         if result.code == Some(0) {
@@ -273,7 +273,7 @@ impl HealthMonitor {
         let times = if count == 1 { "time" } else { "times" };
         let mut text = format!("its health check failed {count} {times}");
 
-        // The text is shown in one line of a terminal.
+        // Collapse whitespace, because the error is displayed on a single line.
         if let Some(last) = self.health.log.back() {
             let output = Vec::from_iter(last.output.split_whitespace()).join(" ");
             if output.is_empty() {

@@ -1,4 +1,4 @@
-//! Selects numbers for the ports that a task publishes on its own node only.
+//! Allocates the ports that a task publishes in `host` mode.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -13,7 +13,7 @@ use crate::{
     worker::network::NodeNetwork,
 };
 
-/// The ports with the mode `host`, each with its number on this node.
+/// Returns the `host`-mode ports, choosing a free number for any that lack one.
 pub(super) fn select_host_ports(
     network: &NodeNetwork,
     ports: &[PortConfig],
@@ -32,7 +32,7 @@ pub(super) fn select_host_ports(
     Ok(selected)
 }
 
-/// Numbers are taken in turn, so tasks that start at the same time get different ones.
+/// Finds a free port. The counter is shared so that tasks starting concurrently don't pick the same one.
 fn free_port(network: &NodeNetwork, kind: Protocol, requested: &[PortConfig]) -> Option<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
 
@@ -55,6 +55,6 @@ fn can_bind(protocol: Protocol, port: u16) -> bool {
     Socket::new(Domain::IPV4, kind, None).is_ok_and(|socket| socket.bind(&addr.into()).is_ok())
 }
 
-/// As in Docker, the numbers begin after those that the routing mesh selects.
+/// As in Docker, host ports start just above the range that the routing mesh allocates from.
 const FIRST: u16 = 32_768;
 const COUNT: u16 = 16_384;

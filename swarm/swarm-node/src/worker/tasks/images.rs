@@ -1,4 +1,4 @@
-//! Removes the images that this node has pulled, when no service can need them any more.
+//! Removes images that this node pulled once no service needs them.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,7 +16,8 @@ pub(super) async fn run(runtime: Arc<dyn TaskRuntime>, leader: LeaderRequests, i
     loop {
         sleep(interval).await;
 
-        // An image gets a whole interval, so `stack rm` followed by `stack deploy` pulls nothing.
+        // An image must be unused for a whole interval, so that `stack rm` followed by `stack deploy` doesn't
+        // pull it again.
         let obsolete = obsolete_images(&*runtime, &leader).await;
         for image in obsolete.intersection(&obsolete_before) {
             tracing::info!(image, "removing an image that no service uses");

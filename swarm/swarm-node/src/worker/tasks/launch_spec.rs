@@ -1,4 +1,4 @@
-//! What the runtime gets to know about a task.
+//! Builds the `LaunchSpec` that is passed to the runtime.
 
 use std::{fs, net::IpAddr};
 
@@ -15,7 +15,7 @@ use crate::{
     worker::{cluster::ClusterView, network::NodeNetwork},
 };
 
-/// The program of a task and its surroundings. It blocks.
+/// Builds a task's launch spec, expanding its templates. Does blocking I/O.
 pub(in crate::worker) fn launch_spec(
     config: &NodeConfig,
     assigned: &AssignedTask,
@@ -24,7 +24,8 @@ pub(in crate::worker) fn launch_spec(
     let mut spec = task.spec.container_spec.clone().unwrap_or_default();
     with_placeholders(config, assigned, |values| values.expand(&mut spec))?;
 
-    // DNS has the managers' result, which differs if a label has changed in the meantime.
+    // Prefer the hostname that the managers expanded, since that is the one in DNS. Ours could differ if a
+    // label has changed since.
     if let Some(hostname) = &task.filled_hostname {
         spec.hostname.clone_from(hostname);
     }
@@ -43,7 +44,7 @@ pub(in crate::worker) fn launch_spec(
         Task::default_hostname(task.id)
     };
 
-    // In the network `host`, a task resolves names as the node does.
+    // With host networking, the task inherits the host's name resolution.
     if host_network {
         let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
         spec.hosts.extend(hosts.lines().map(str::to_owned));
@@ -79,7 +80,7 @@ pub(in crate::worker) fn launch_spec(
     })
 }
 
-/// The labels of the specification, and those by which Docker's clients recognise a task.
+/// Returns the spec's container labels plus the ones that Docker clients use to recognize a task.
 pub(crate) fn container_labels(assigned: &AssignedTask) -> Labels {
     let task = &assigned.task;
     let container = task.spec.container_spec.as_ref();
@@ -99,8 +100,8 @@ pub(crate) fn container_labels(assigned: &AssignedTask) -> Labels {
     labels
 }
 
-/// Lets the task's host name resolve to its first address, also if it has no overlay network. The
-/// task must be attached.
+/// Adds the task's hostname to its hosts file, even if it has no overlay network. The task must already be
+/// attached.
 pub(in crate::worker) fn add_own_name(
     launch: &mut LaunchSpec,
     cluster: &ClusterView,

@@ -1,6 +1,6 @@
 //! Runs the tasks that the leader assigns to this node. Only a node with a runtime has this part.
 //!
-//! Without the feature `tasks`, `without_tasks.rs` takes the place of this folder.
+//! Without the `tasks` feature, this module is replaced by `without_tasks.rs`.
 
 mod deleted_tasks;
 mod driver;
@@ -47,15 +47,15 @@ use crate::{
     },
 };
 
-/// The tasks that an earlier daemon left running.
+/// The tasks that the previous daemon left running.
 pub(super) struct Adopted {
     runtime: Arc<dyn TaskRuntime>,
-    /// The assignment that the earlier daemon saved.
+    /// The assignment that the previous daemon saved.
     saved: Option<Arc<Assignment>>,
     tasks: BTreeMap<TaskId, AdoptedTask>,
 }
 
-/// What the drivers of all tasks work with.
+/// State shared by all task drivers.
 pub(super) struct Tasks {
     runtime: Arc<dyn TaskRuntime>,
     cluster: ClusterView,
@@ -83,7 +83,7 @@ impl Adopted {
                 continue;
             };
 
-            // Without the runtime's record, the task's last status tells which host ports it has.
+            // If the runtime's record is unreadable, recover the host ports from the task's last status.
             if found.launch_error.is_some()
                 && let Some(assigned) = saved.as_ref().and_then(|saved| saved.task(task))
             {
@@ -119,7 +119,7 @@ impl Adopted {
         Ok(())
     }
 
-    /// Starts to supervise these tasks, and those that are assigned later.
+    /// Starts supervising the adopted tasks and any that are assigned later.
     pub(super) fn supervise(
         self,
         worker: &Worker,
@@ -172,7 +172,7 @@ impl Adopted {
 impl Tasks {
     /// Stops and removes all tasks. Call it when their drivers have stopped.
     pub(super) async fn remove_all(&self) {
-        // Tasks in the host's network are not attached, but they have a status.
+        // Host-network tasks are unknown to the data plane, so find them through their statuses.
         let mut tasks = BTreeSet::from_iter(self.network.workloads());
         tasks.extend(self.reports.tasks.borrow().keys());
         join_all(tasks.into_iter().map(|task| async move {
@@ -225,14 +225,15 @@ pub(super) async fn remove_leftovers(config: &NodeConfig) {
     remove_task_dir(config).await;
 }
 
-/// Only a node with a runtime may do this: without the records, nobody could stop the tasks.
+/// Deletes the task records. Only a node with a runtime may do this, because any task still running could
+/// never be stopped afterwards.
 async fn remove_task_dir(config: &NodeConfig) {
     let _ = swarm_io::files::remove(&config.data_dir.join("tasks")).await;
     let _ = swarm_io::files::remove(&evacuation::interrupted_file(config)).await;
 }
 
-/// What the node adds to a task's `/etc/hosts`, and its `/etc/resolv.conf`; `None` if no such task is
-/// assigned. It blocks.
+/// Returns a task's `/etc/hosts` additions and its `/etc/resolv.conf`, or `None` if it is not assigned. Does
+/// blocking I/O.
 pub(super) fn name_files(
     cluster: &ClusterView,
     network: &NodeNetwork,

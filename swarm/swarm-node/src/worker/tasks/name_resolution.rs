@@ -11,8 +11,8 @@ use crate::{
     worker::network::NodeNetwork,
 };
 
-/// As in Docker, each of servers, search domains and options comes from the service if that has any,
-/// and otherwise from the engine. It blocks.
+/// Falls back on the engine's DNS servers, search domains and options where the service sets none, as Docker
+/// does. Does blocking I/O.
 pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> LaunchSpec {
     let spec = launch.spec.container_spec.as_ref();
     let own = spec
@@ -22,7 +22,7 @@ pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> L
     let options = own_or(own.options, defaults.options);
 
     if launch.host_network {
-        // These tasks ask the servers directly, without ours in between.
+        // Host-network tasks bypass our DNS server and query these directly.
         let servers = defaults.servers.iter().map(IpAddr::to_string).collect();
         let servers = own_or(own.nameservers, servers);
         launch.resolv_conf = override_settings(&launch.resolv_conf, &servers, &search, &options);
@@ -35,8 +35,7 @@ pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> L
     launch
 }
 
-/// Lets `host-gateway` stand for the task's own gateway if the engine had no address for it. The task
-/// must be connected.
+/// Resolves any remaining `host-gateway` entries to the task's own gateway. The task must already be connected.
 pub(super) fn resolve_host_gateway(launch: &mut LaunchSpec, network: &NodeNetwork) {
     let settings = network.data_plane.settings(launch.task.as_str());
     let gateway = settings.and_then(|it| it.gateways.first().copied());
@@ -78,7 +77,7 @@ fn own_or(own: Vec<String>, default: Vec<String>) -> Vec<String> {
     if own.is_empty() { default } else { own }
 }
 
-/// The host's `resolv.conf`, in which each setting that is not empty replaces the host's.
+/// Returns the host's `resolv.conf` with each non-empty setting overridden.
 fn override_settings(
     host: &str,
     servers: &[String],
@@ -103,7 +102,7 @@ fn override_settings(
     lines.join("\n") + "\n"
 }
 
-/// Turns each line `host-gateway NAME` into one line per address. Without addresses it stays.
+/// Expands each `host-gateway NAME` line into one line per address, or leaves it alone if there are none.
 fn replace_host_gateway(hosts: &mut Vec<String>, addresses: &[IpAddr]) {
     for line in std::mem::take(hosts) {
         match line.trim_start().split_once([' ', '\t']) {

@@ -1,5 +1,5 @@
-//! The two steps before a task runs. The first gets its image, while its predecessor may still run
-//! and have its host ports. The second connects it and starts its program.
+//! Prepares and starts tasks. These are separate steps so that the image can be pulled while the task's
+//! predecessor is still running and holding its host ports.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,11 +28,11 @@ use crate::{
 /// A task that can start.
 pub(super) struct Prepared {
     pub(super) launch: LaunchSpec,
-    /// What the runtime tells the user about it.
+    /// A remark from the runtime, shown as the task's status message.
     pub(super) note: Option<String>,
 }
 
-/// An error is the reason why the task is rejected.
+/// Validates the task, builds its files and pulls its image. An error is the reason for rejecting the task.
 pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Prepared, String> {
     let spec = &assigned.task.spec;
     let Some(container) = &spec.container_spec else {
@@ -51,6 +51,7 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     {
         return Err(error.to_string());
     }
+
     launch.files = task_files(
         &tasks.network.config.node,
         &tasks.cluster,
@@ -81,7 +82,7 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     })
 }
 
-/// Shows the latest text as the task's message.
+/// Periodically reports the runtime's latest progress as the task's status message.
 async fn report_progress(
     tasks: &Tasks,
     id: TaskId,
@@ -134,5 +135,5 @@ pub(super) async fn start(
     running.map_err(|error| error.to_string())
 }
 
-/// Each report is an entry of the managers' log.
+/// Progress is rate-limited because each report becomes a Raft entry.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

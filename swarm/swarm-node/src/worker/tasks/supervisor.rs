@@ -1,4 +1,4 @@
-//! Connects [`LocalTasks`], which decides which tasks of this node get a driver, with the runtime.
+//! Drives [`LocalTasks`], which decides which tasks to start drivers for and which to remove.
 
 use std::{
     borrow::Cow,

@@ -10,8 +10,7 @@ use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::view::{NetworkView, SubnetView};
 
-/// Returns the networks of this node, and those of the swarm: on a manager all, on a worker those
-/// of its tasks.
+/// Returns this node's local networks plus the swarm's. A worker only knows the swarm networks that it uses.
 pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
     let mut networks: Vec<NetworkView> = app
         .node
@@ -38,14 +37,14 @@ pub(crate) fn find_own(app: &AppState, term: &str) -> Option<NetworkView> {
     find(all(app), term, "").ok()
 }
 
-/// Finds a network by ID, or else by name, or else by the beginning of its ID. An empty `scope`
-/// means all scopes.
+/// Finds a network by ID, then by name, then by ID prefix. An empty `scope` matches all scopes.
 pub(super) fn find(
     all: Vec<NetworkView>,
     term: &str,
     scope: &str,
 ) -> Result<NetworkView, ApiError> {
-    // The `docker` command looks for the networks of a service in this way, and prints the error.
+    // The Docker CLI resolves a service's networks with this query and prints our error, so explain why a
+    // local network won't do.
     let mut named = all.iter().filter(|network| network.name == term).peekable();
     let is_local = named.peek().is_some() && named.all(|it| it.scope != "swarm");
     if scope == "swarm" && is_local && term != NetworkTarget::HOST {
@@ -84,8 +83,7 @@ pub(super) fn find(
     }
 }
 
-/// Returns the target of a service's network as in the swarm's state: the ID of a network, or
-/// `host`.
+/// Resolves a service's network to the form stored in the cluster state: a network ID, or `host`.
 pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiError> {
     let in_swarm = app.read(|state| {
         let network = state.find_network(term).ok()?;
@@ -103,14 +101,14 @@ pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiE
         return Ok(NetworkTarget::HOST.to_owned());
     }
 
-    // Local networks have IDs of another format.
+    // Only swarm networks have IDs that parse as a `NetworkId`.
     let Ok(id) = network.id.parse::<NetworkId>() else {
         return Err(ApiError::forbidden(not_for_services(term)));
     };
     Ok(id.to_string())
 }
 
-/// Why a service cannot use a network of this node. The first two sentences are Docker's.
+/// Explains why a service cannot use a local network. The first two sentences are Docker's.
 fn not_for_services(name: &str) -> String {
     let remedy = if name == "none" {
         "To isolate the tasks, use a network from \"docker network create -d overlay --internal NAME\""
@@ -159,10 +157,10 @@ pub(super) fn gateway_options() -> Labels {
     }))
 }
 
-/// Name of the bridge that connects tasks with networks outside of the swarm.
+/// The bridge that connects tasks to networks outside the swarm.
 pub(crate) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
-/// Names and drivers.
+/// Docker's predefined networks, as (name, driver).
 const PREDEFINED: [(&str, &str); 3] = [("none", "null"), ("host", "host"), ("bridge", "bridge")];
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Handlers below `/networks`. Beside the networks of the swarm, there are those that exist on
-//! every Docker host.
+//! Handlers for `/networks`, covering both swarm networks and the predefined ones that every Docker host has.
 
 mod gateway;
 pub(crate) mod lookup;
@@ -64,8 +63,7 @@ pub(crate) async fn inspect(
     Path(term): Path<String>,
     params: Params,
 ) -> Result<Json<NetworkView>, ApiError> {
-    // Services can use the host's network, so the `docker` command looks for it in the scope of the
-    // swarm.
+    // Services can use the `host` network, so the Docker CLI expects to find it in the swarm scope.
     let is_host_network = term == NetworkTarget::HOST && app.read(|_| ()).is_ok();
     let scope = if is_host_network {
         ""
@@ -79,7 +77,7 @@ pub(crate) async fn inspect(
         return Ok(Json(view.with_gateway_endpoints(endpoints)));
     }
 
-    // The other local networks have IDs of another format, and no details.
+    // The remaining local networks, whose IDs don't parse, have no details to add.
     let Ok(id) = view.id.parse::<NetworkId>() else {
         return Ok(Json(view));
     };
@@ -129,7 +127,7 @@ pub(crate) async fn remove(
         return Ok(StatusCode::NO_CONTENT);
     }
 
-    // Only the gateway bridge is left of the local networks, and the swarm uses it.
+    // The only local network that gets this far is the gateway bridge, which the swarm is using.
     let Ok(id) = network.id.parse::<NetworkId>() else {
         let text = format!("error while removing network: network {name} has active endpoints");
         return Err(ApiError::forbidden(text));
@@ -139,9 +137,8 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `POST /networks/{id}/rotate-keys`: starts to replace the keys of an encrypted network. The
-/// parameter `grace` is the time between two steps, in seconds. An extension: in Docker, keys are
-/// only replaced periodically.
+/// `POST /networks/{id}/rotate-keys`: starts a key rotation on an encrypted network, with `grace` seconds
+/// between its steps. This is an extension, as Docker only rotates keys on a schedule.
 pub(crate) async fn rotate_keys(
     State(app): State<AppState>,
     Path(term): Path<String>,
@@ -218,7 +215,7 @@ pub(crate) async fn prune(
     Ok(Json(PruneResponse { networks_deleted }))
 }
 
-/// `docker network connect`. Always fails, because there are no containers.
+/// `docker network connect` on a node without a container engine, where it can only fail.
 pub(crate) async fn connect(
     State(app): State<AppState>,
     Path(term): Path<String>,
@@ -235,7 +232,7 @@ pub(crate) async fn connect(
     Err(no_container(&body))
 }
 
-/// `docker network disconnect`. Always fails, because there are no containers.
+/// `docker network disconnect` on a node without a container engine, where it can only fail.
 pub(crate) async fn disconnect(
     State(app): State<AppState>,
     Path(term): Path<String>,
@@ -258,7 +255,7 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
         })
     });
 
-    // A worker has no state, but it has an assignment.
+    // A worker has no cluster state, so fall back on its assignment.
     let mut view = match (details, app.node.assignment()) {
         (Ok(Some(details)), _) => details,
         (_, Some(assignment)) => NetworkView {
@@ -280,7 +277,7 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
     view
 }
 
-/// Fails if a network of the swarm cannot have this name, because each node has such a network.
+/// Rejects names that are reserved for each node's predefined networks.
 pub(crate) fn check_not_predefined(name: &str) -> Result<(), ApiError> {
     if lookup::is_predefined(name) || name == "default" {
         return Err(ApiError::forbidden(format!(
@@ -358,7 +355,7 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
     Ok(spec)
 }
 
-/// Docker ignores unknown options, so a typing error leaves a network without encryption.
+/// Rejects unknown driver options. Docker ignores them, so a typo there can silently leave a network unencrypted.
 fn check_options(spec: &NetworkSpec) -> Result<(), ApiError> {
     let mut names = spec.options.keys();
     match names.find(|name| !NETWORK_OPTIONS.contains(&name.as_str())) {
@@ -371,7 +368,7 @@ fn check_options(spec: &NetworkSpec) -> Result<(), ApiError> {
     }
 }
 
-/// Refuses an MTU that is invalid or too small for the network's IP versions.
+/// Rejects an MTU that is invalid or too small for the network's IP versions.
 fn check_mtu(spec: &NetworkSpec) -> Result<(), String> {
     let Some(mtu) = max_mtu(&spec.options)? else {
         return Ok(());
@@ -423,7 +420,7 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
     Ok((!deleted.is_empty()).then_some(deleted))
 }
 
-/// The error of a prune that has removed some networks.
+/// Extends a prune error with the networks that had already been removed.
 pub(crate) fn incomplete_prune(mut error: ApiError, deleted: &[impl Borrow<str>]) -> ApiError {
     if !deleted.is_empty() {
         let names = deleted.join(", ");
@@ -435,7 +432,7 @@ pub(crate) fn incomplete_prune(mut error: ApiError, deleted: &[impl Borrow<str>]
     error
 }
 
-/// A network is in use again, or somebody else has removed it.
+/// Errors that mean a network came back into use, or was removed, after we found it unused.
 const CHANGED_SINCE_CHECK: [RequestErrorKind; 2] = [
     RequestErrorKind::FailedPrecondition,
     RequestErrorKind::NotFound,
@@ -466,15 +463,15 @@ pub(crate) struct ConnectRequest {
     container: String,
 }
 
-/// The answer to [`grow`].
+/// The response from [`grow`].
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct GrowResponse {
-    /// Corrections of the request, such as removed host bits.
+    /// Describes any correction made to the request, such as clearing host bits.
     warning: String,
 }
 
-/// The answer to [`create`].
+/// The response from [`create`].
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct CreateResponse {
@@ -482,7 +479,7 @@ pub(crate) struct CreateResponse {
     warning: String,
 }
 
-/// The answer to [`prune`].
+/// The response from [`prune`].
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct PruneResponse {
