@@ -1,4 +1,4 @@
-//! Which daemon a command means: options, environment variables and Docker's contexts.
+//! Selects the daemon to connect to from options, environment variables and Docker contexts.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -30,7 +30,7 @@ pub struct ConnectionArgs {
     tlskey: Option<PathBuf>,
 }
 
-/// Why it is not clear which daemon a client shall use.
+/// Why the daemon's address could not be determined.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 #[non_exhaustive]
@@ -53,7 +53,7 @@ pub enum ConnectionArgsError {
 }
 
 impl ConnectionArgs {
-    /// The files that the options name; `None` without TLS options.
+    /// Returns the TLS files to use, with defaults filled in, or `None` if no TLS option was given.
     pub fn tls_files(&self) -> Option<TlsFiles> {
         let files = [&self.tlscacert, &self.tlscert, &self.tlskey];
         if !self.tlsverify && files.iter().all(|file| file.is_none()) {
@@ -68,7 +68,7 @@ impl ConnectionArgs {
         })
     }
 
-    /// The daemon of a client: that of `-H`, `DOCKER_HOST` or `DOCKER_CONTEXT`, in this order.
+    /// Returns the daemon's address from `-H`, `DOCKER_HOST` or `DOCKER_CONTEXT`, in that order of precedence.
     ///
     /// # Errors
     ///
@@ -145,7 +145,7 @@ fn default_tls_files() -> TlsFiles {
     TlsFiles::in_directory(&directory)
 }
 
-/// The directory with the settings of the `docker` command.
+/// Returns the Docker CLI's configuration directory.
 fn config_directory() -> PathBuf {
     match variable("DOCKER_CONFIG") {
         Some(directory) => directory.into(),
@@ -153,7 +153,7 @@ fn config_directory() -> PathBuf {
     }
 }
 
-/// As in Docker, an empty variable is the same as none.
+/// Reads an environment variable, treating an empty one as unset, as Docker does.
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -24,11 +24,11 @@ pub enum DaemonAddress {
 /// The PEM files of one side of a connection with mutual TLS.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TlsFiles {
-    /// The authority that has signed the certificate of the other side.
+    /// The CA that signed the peer's certificate.
     pub ca: PathBuf,
-    /// The certificate of this side.
+    /// Our own certificate.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The private key for `certificate`.
     pub key: PathBuf,
 }
 
@@ -41,7 +41,7 @@ pub struct SshAddress {
     pub(crate) socket: String,
 }
 
-/// The text is not the address of a daemon.
+/// The error from parsing an invalid [`DaemonAddress`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
     "{text:?} is not the address of a daemon; write unix:///path/to/socket, tcp://HOST:PORT or ssh://USER@HOST"
@@ -51,7 +51,7 @@ pub struct DaemonAddressError {
 }
 
 impl TlsFiles {
-    /// The files with Docker's names in a directory.
+    /// Uses Docker's conventional `ca.pem`, `cert.pem` and `key.pem` in `directory`.
     pub fn in_directory(directory: &Path) -> Self {
         Self {
             ca: directory.join("ca.pem"),
@@ -62,9 +62,10 @@ impl TlsFiles {
 }
 
 impl SshAddress {
-    /// Parses the text behind `ssh://`.
+    /// Parses the part after `ssh://`.
     fn parse(text: &str) -> Option<Self> {
-        // The remote shell interprets the path, and `ssh` would take a leading `-` for an option.
+        // Guard against injection: the path goes through the remote shell, and `ssh` would read a leading `-`
+        // as an option.
         let is_plain = text
             .chars()
             .all(|it| it.is_alphanumeric() || "@:[]/._-+".contains(it));

@@ -1,4 +1,4 @@
-//! The client commands of `swarm-bin`, and what its other commands share with them.
+//! The client commands of `swarm-bin`, along with the API client and output helpers that its other commands share.
 //!
 //! ```text
 //!   arguments ─▶ cli ─▶ api::Client ── Engine API ──▶ daemon

@@ -25,7 +25,8 @@ pub async fn read_secret(prompt: &str) -> io::Result<String> {
         None
     };
 
-    // The read blocks and cannot be cancelled, so it gets a thread that nobody has to wait for.
+    // A blocking read cannot be cancelled, so use a detached thread. Runtime shutdown would wait for
+    // `spawn_blocking`.
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(read_line()));
     receiver.await.map_err(io::Error::other)?

@@ -10,7 +10,7 @@ pub struct SystemError {
     source: io::Error,
 }
 
-/// Adds to an [`io::Error`] what the program tried to do.
+/// Annotates an [`io::Error`] with the action that failed.
 pub trait Context<T> {
     /// `action` completes the sentence "cannot …", such as "mount /proc".
     fn context(self, action: &'static str) -> Result<T, SystemError>;

@@ -15,19 +15,19 @@ use tokio::sync::Mutex;
 use super::{ApiError, transport, with_own_commands};
 use crate::daemon_address::DaemonAddress;
 
-/// A client of one daemon.
+/// An Engine API client for one daemon.
 #[derive(Clone, Debug)]
 pub struct Client {
     host: DaemonAddress,
-    /// The connection of the last request over SSH, where a new one may ask for a password. Other
-    /// requests have their own connections.
+    /// The last SSH connection, kept for reuse because opening another may prompt for a password. Other
+    /// transports open one connection per request.
     idle: Arc<Mutex<Option<SendRequest<Full<Bytes>>>>>,
-    /// Whether the server has yet to show that it is a daemon of this project.
+    /// Whether we still have to check that the server is one of our daemons.
     needs_verification: Arc<AtomicBool>,
 }
 
 impl Client {
-    /// Creates a client of the daemon that listens at `host`. It connects with the first request.
+    /// Creates a client for the daemon at `host`. No connection is made until the first request.
     pub fn new(host: DaemonAddress) -> Self {
         Self {
             host,
@@ -39,8 +39,8 @@ impl Client {
     /// Like [`new`](Self::new), but all requests fail with [`ApiError::ForeignEngine`] unless the
     /// server is a daemon of this project.
     ///
-    /// Use this for addresses from the user: `DOCKER_HOST` often names Docker or Podman, which would
-    /// execute many of our requests on their own objects.
+    /// Use this for user-supplied addresses. `DOCKER_HOST` often points at Docker or Podman, which would
+    /// carry out many of our requests on their own objects.
     pub fn verified(host: DaemonAddress) -> Self {
         Self {
             needs_verification: Arc::new(AtomicBool::new(true)),
@@ -48,7 +48,7 @@ impl Client {
         }
     }
 
-    /// Reads an object; `Null` if the answer is empty or not JSON.
+    /// Sends a GET request and returns its JSON body, or `Null` if the body is empty or not JSON.
     ///
     /// # Errors
     ///
@@ -57,7 +57,7 @@ impl Client {
         self.request(Method::GET, path, None).await
     }
 
-    /// Creates or changes an object.
+    /// Sends a POST request with a JSON body.
     ///
     /// # Errors
     ///
@@ -76,7 +76,7 @@ impl Client {
         self.request(Method::POST, path, Some(body.into())).await
     }
 
-    /// Removes an object.
+    /// Sends a DELETE request.
     ///
     /// # Errors
     ///
@@ -85,7 +85,7 @@ impl Client {
         self.request(Method::DELETE, path, None).await.map(drop)
     }
 
-    /// Returns the body of an answer that is read while it arrives.
+    /// Sends a GET request and returns the response body as a stream.
     ///
     /// # Errors
     ///
@@ -110,7 +110,7 @@ impl Client {
             return Ok(response.into_body());
         }
 
-        // With this status, reading fails with the daemon's message.
+        // For an error status, `read` returns the daemon's message as the error.
         self.read(&method, path, response).await?;
         Err(self.malformed(&method, path, "neither a stream nor an error"))
     }
@@ -150,7 +150,7 @@ impl Client {
         let (mut sender, connection) =
             handshake.map_err(|source| self.broken(method, path, source))?;
 
-        // This task does the connection's I/O. It ends with the sender and the last body.
+        // This task drives the connection, and exits once the sender and the last body are dropped.
         tokio::spawn(connection);
 
         if self.needs_verification.load(Ordering::Relaxed) {
@@ -160,14 +160,15 @@ impl Client {
         Ok(sender)
     }
 
-    /// Asks the server who it is, on the connection that will carry the request.
+    /// Checks the server's identity on the same connection that will carry the request.
     async fn verify(&self, sender: &mut SendRequest<Full<Bytes>>) -> Result<(), ApiError> {
         let (method, path) = (&Method::GET, "/_ping");
         let response = self.send(sender, method, path, None).await?;
         let server = response.headers().get("server");
         let server = server.and_then(|value| value.to_str().ok()).unwrap_or("");
 
-        // An error without any name may come from our own listener, such as one that expects TLS.
+        // An error with no `Server` header may come from our own listener, for example if it expects TLS, so
+        // report that error instead.
         let is_anonymous_error = server.is_empty() && !response.status().is_success();
         if !server.starts_with(SERVER_PREFIX) && !is_anonymous_error {
             return Err(ApiError::ForeignEngine {
@@ -274,7 +275,7 @@ fn build_request(
     }
 }
 
-/// The start of the header `Server` in all responses of `swarm-docker`.
+/// The prefix of the `Server` header that `swarm-docker` sends.
 const SERVER_PREFIX: &str = "swarm-docker/";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Errors of requests to a daemon.
+//! Errors from requests to a daemon.
 
 use std::io;
 
@@ -16,14 +16,14 @@ pub enum ApiError {
         host: DaemonAddress,
         source: io::Error,
     },
-    /// The request was not sent. `server` is the name that the other engine reports, if any.
+    /// The server is not one of our daemons, so the request was not sent. `server` is the name it reported, if any.
     #[error(
         "{host} is {}, not a daemon of swarm-bin; nothing was changed\n\
          unset DOCKER_HOST and DOCKER_CONTEXT if they name it, or select the daemon with -H unix://{DEFAULT_SOCKET}",
         if server.is_empty() { "another server" } else { server.as_str() }
     )]
     ForeignEngine { host: DaemonAddress, server: String },
-    /// The daemon answered with an error. The docker command prints the same prefix.
+    /// The daemon returned an error. The message has the same prefix as in the Docker CLI.
     #[error("Error response from daemon: {message}")]
     Refused { status: u16, message: String },
     #[error("{request}: the connection to {host} broke: {}", cause(host, source))]
@@ -59,7 +59,7 @@ fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
     }
 }
 
-/// Why a connection broke. The errors of TLS and SSH appear only after the first request.
+/// Explains a broken connection. TLS and SSH failures end up here, because they only surface on the first request.
 fn cause(host: &DaemonAddress, error: &hyper::Error) -> String {
     let cause =
         std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
@@ -79,8 +79,8 @@ fn cause(host: &DaemonAddress, error: &hyper::Error) -> String {
     }
 }
 
-/// Replaces the commands of `docker` in a message of the daemon by ours, which have the same syntax.
-/// The daemon has Docker's texts, but the reader may not have that program.
+/// Rewrites the `docker` commands in a daemon message as the equivalent `swarm-bin` commands, because the
+/// user may not have Docker installed.
 pub fn with_own_commands(message: &str) -> String {
     let mut result = String::with_capacity(message.len());
     let mut parts = message.split("docker ");

@@ -1,4 +1,4 @@
-//! A small client of the Engine API; requests and answers are JSON values.
+//! A small, untyped Engine API client whose requests and responses are JSON values.
 
 mod client;
 mod error;

@@ -74,8 +74,8 @@ fn invalid(path: &Path, reason: &dyn std::error::Error) -> io::Error {
     io::Error::other(format!("cannot use {} for TLS: {reason}", path.display()))
 }
 
-/// Runs `swarm-bin system dial-stdio` on the host, and returns the other end of its input and output.
-/// The errors of `ssh` go to the user.
+/// Runs `swarm-bin system dial-stdio` on the remote host and returns a socket connected to its stdin and
+/// stdout. Stderr is inherited, so the user sees any errors from `ssh`.
 fn start_ssh(address: &SshAddress) -> io::Result<UnixStream> {
     let mut ssh = Command::new("ssh");
     ssh.args(["-T", "-o", "ConnectTimeout=30", "--"]);
@@ -93,7 +93,7 @@ fn start_ssh(address: &SshAddress) -> io::Result<UnixStream> {
         .spawn()
         .map_err(|error| io::Error::other(format!("cannot run ssh: {error}")))?;
 
-    // It ends when our end is closed.
+    // Reap the child, which exits when we close our end.
     std::thread::spawn(move || child.wait());
 
     ours.set_nonblocking(true)?;

@@ -1,10 +1,10 @@
-//! Access to JSON answers, and encoding of queries.
+//! Helpers for reading JSON responses and building query strings.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// The text at a JSON pointer such as `/Spec/Name`; empty if there is none.
+/// Returns the string at a JSON pointer such as `/Spec/Name`, or an empty string if there is none.
 pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value
         .pointer(pointer)
@@ -42,7 +42,7 @@ pub fn encode(part: &str) -> String {
     encoded
 }
 
-/// Returns the query `filters=…` for pairs of a key and a value.
+/// Builds a `filters=…` query from key-value pairs.
 pub fn filters(pairs: &[(&str, &str)]) -> String {
     let mut filters: BTreeMap<&str, BTreeMap<&str, bool>> = BTreeMap::new();
     for (key, value) in pairs {

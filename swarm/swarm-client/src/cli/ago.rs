@@ -1,8 +1,8 @@
-//! Ages of objects in the words of the docker command.
+//! Formats ages the way the Docker CLI does.
 
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// Returns `4 minutes ago` for an RFC 3339 time in UTC; an empty text if `time` is not one.
+/// Formats an RFC 3339 time as, for example, `4 minutes ago`. Returns an empty string if `time` is invalid.
 pub(super) fn ago(time: &str, now: u64) -> String {
     let Some(then) = parse_unix_seconds(time) else {
         return String::new();

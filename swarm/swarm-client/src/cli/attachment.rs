@@ -132,7 +132,7 @@ impl AttachmentCommand {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Ls { output } => output.print(&client.get("/attachments").await?, table),
@@ -163,7 +163,7 @@ impl AttachmentCommand {
 
 impl AddArgs {
     fn body(&self) -> Result<Value, ClientError> {
-        // The daemon has another working directory.
+        // Send an absolute path, because the daemon has a different working directory.
         let device = match &self.netns {
             Some(netns) => {
                 let path = path::absolute(netns).unwrap_or_else(|_| netns.clone());
@@ -274,7 +274,7 @@ fn table(attachments: &Value) -> String {
     table.render()
 }
 
-/// What the workload needs to know.
+/// Formats the network settings that the workload needs.
 fn settings(attachment: &Value) -> String {
     let fields = [
         ("Interface:", text(attachment, "/Interface").to_owned()),
@@ -297,5 +297,5 @@ fn list(attachment: &Value, pointer: &str) -> String {
     texts.collect::<Vec<_>>().join(", ")
 }
 
-/// The fields by which users name an attachment.
+/// The fields that a command-line argument is matched against.
 const KEYS: &[&str] = &["/Options/Name", "/Owner", "/Id"];

@@ -50,7 +50,7 @@ impl BackupArgs {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         let answer = client.post_stream("/swarm/backup").await?.collect().await;
         let backup = answer
@@ -58,7 +58,7 @@ impl BackupArgs {
             .to_bytes();
         write_private(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
 
-        // The backup itself may go to standard output.
+        // Use stderr, because the backup itself may be going to stdout.
         out::stderr_line(format_args!(
             "saved the swarm in {}; keep this file secret",
             self.file.display()
@@ -81,7 +81,7 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
         Err(_) => path.to_owned(),
     };
 
-    // Write a draft, fsync it and rename it, so that a crash cannot destroy the former backup.
+    // Write a temporary file, fsync it and rename it, so that a crash cannot destroy the previous backup.
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
     let _ = fs::remove_file(&draft); // it could have other permissions
@@ -101,7 +101,7 @@ impl RestoreArgs {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         let backup = fs::read(&self.file).map_err(|error| file_error(&self.file, error))?;
         let path = format!("/swarm/restore?advertiseAddr={}", self.advertise_addr);

@@ -35,18 +35,18 @@ fn relay(host: &DaemonAddress) -> io::Result<()> {
     let socket = UnixStream::connect(path)?;
     let writer = socket.try_clone()?;
 
-    // The end of the input is passed on, because `docker exec -i` still expects output after it.
+    // Pass EOF on as a half-close, because `docker exec -i` still expects output afterwards.
     std::thread::spawn(move || {
         let _ = copy(io::stdin(), &writer);
         let _ = writer.shutdown(Shutdown::Write);
     });
 
-    // After an error, the client notices that the answer is incomplete.
+    // Errors need no reporting here, since the client will see a truncated response.
     let _ = copy(&socket, io::stdout());
     Ok(())
 }
 
-/// Unlike `io::copy`, it flushes after each read. Standard output would wait for the end of a line.
+/// Like `io::copy`, but flushes after every read because stdout is line-buffered.
 fn copy(mut reader: impl Read, mut writer: impl Write) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {

@@ -53,7 +53,7 @@ impl IpamCommand {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Audit { output } => {

@@ -33,7 +33,7 @@ pub struct ListArgs {
 }
 
 impl FilterArgs {
-    /// Returns the query `filters=…` with the user's filters and those of the command.
+    /// Builds the `filters=…` query from the user's filters plus the command's `own`.
     pub(super) fn query(&self, own: &[(&str, &str)]) -> String {
         let mut pairs = own.to_vec();
         pairs.extend(
@@ -51,7 +51,7 @@ impl ListArgs {
         self.filter.query(own)
     }
 
-    /// Prints the daemon's answer or its table, in the selected format.
+    /// Prints the raw response or its table, depending on the selected format.
     pub(super) fn print<const N: usize>(
         &self,
         answer: &Value,
@@ -75,7 +75,7 @@ impl ListArgs {
     }
 }
 
-/// Returns one line for each row. Of Go's templates, only fields such as `{{.Name}}` are supported.
+/// Renders `template` once per row. Only the field syntax of Go templates, such as `{{.Name}}`, is supported.
 fn expand<const N: usize>(template: &str, table: &Table<N>) -> Result<Vec<String>, ClientError> {
     let fields: Vec<String> = table.header().map(field_name).collect();
     let invalid = || ClientError::Template {
@@ -124,7 +124,7 @@ fn field_name(heading: &str) -> String {
     name
 }
 
-/// Removes what only helps to read a table: the star of the own node, and the indentation of old tasks.
+/// Strips table decorations: the `*` that marks the current node, and the indentation of old tasks.
 fn without_marks(cell: &str) -> &str {
     cell.trim_start_matches(" \\_ ")
         .trim_end_matches(" *")

@@ -40,7 +40,7 @@ impl LogsArgs {
             by_task: BTreeMap::new(),
         };
 
-        // The details name each line's task and node, which the prefix needs.
+        // Ask for details, because the prefix needs each line's task and node.
         let path = format!(
             "/services/{}/logs?stdout=1&stderr=1&details=1&follow={}&timestamps={}&tail={}",
             text(&found, "/ID"),
@@ -50,7 +50,7 @@ impl LogsArgs {
         );
         let mut body = client.stream(&path).await?;
 
-        // The chunks of the HTTP body do not end where the frames of the log end.
+        // HTTP chunks are not aligned with log frames, so buffer until a frame is complete.
         let mut pending = BytesMut::new();
         while let Some(chunk) = body.frame().await {
             let chunk = chunk.map_err(|error| self.error(error))?;
@@ -87,7 +87,7 @@ impl LogsArgs {
     }
 }
 
-/// The daemon would take any other text for `all`.
+/// Validates `--tail` here, because the daemon treats anything that isn't a number as `all`.
 fn parse_tail(text: &str) -> Result<String, &'static str> {
     if text != "all" && text.parse::<u32>().is_err() {
         return Err("write a number of lines, or `all`");
@@ -194,11 +194,11 @@ impl TaskPrefixes<'_> {
     }
 }
 
-/// Number of the stream, three zeros, length.
+/// A frame header is the stream number, three zero bytes, and the big-endian length.
 const HEADER_LEN: usize = 8;
-/// Number of the stream of standard error.
+/// The stream number for stderr.
 const STDERR: u8 = 2;
-/// Number of the stream in which the daemon says what is missing.
+/// The stream number for daemon errors, such as missing output.
 const SYSTEM_ERROR: u8 = 3;
 const MAX_FRAME_LEN: usize = 4 << 20;
 

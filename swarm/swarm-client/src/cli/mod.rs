@@ -1,4 +1,4 @@
-//! Client commands, with the syntax of the docker command and over the same API.
+//! The client commands, which use the Docker CLI's syntax and the same API.
 
 mod ago;
 mod attachment;
@@ -139,7 +139,7 @@ enum Format {
 }
 
 impl OutputArgs {
-    /// Prints the answer as JSON, or as the text that `table` returns.
+    /// Prints the response as JSON, or formatted by `table`.
     fn print(self, answer: &Value, table: impl FnOnce(&Value) -> String) {
         if self.json || self.format == Format::Json {
             out::line(answer);
@@ -149,7 +149,7 @@ impl OutputArgs {
     }
 }
 
-/// Prints the warnings in a response: the text `Warning`, and the list `Warnings`.
+/// Prints a response's warnings, which the API puts in either a `Warning` string or a `Warnings` list.
 fn print_warnings(response: &Value) {
     let listed = items(response, "/Warnings")
         .iter()

@@ -155,7 +155,7 @@ impl NetworkCommand {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Ls { list } => {
@@ -235,7 +235,8 @@ impl NetworkCommand {
     }
 }
 
-/// Says how to use an exposed network. The host's resolver belongs to its administrator.
+/// Explains how to use an exposed network. We only suggest the resolver settings, as they are the
+/// administrator's to change.
 fn host_access(attachment: &Value) -> String {
     let network = text(attachment, "/Network");
     let addresses = items(attachment, "/Addresses").iter();

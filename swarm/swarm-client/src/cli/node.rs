@@ -98,7 +98,7 @@ impl NodeCommand {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Ps {
@@ -170,7 +170,7 @@ async fn set_role(client: &Client, nodes: Vec<String>, role: Role) -> Result<(),
     Ok(())
 }
 
-/// `info` is the answer to `GET /info`.
+/// Builds the `node ls` table. `info` is the response to `GET /info`.
 fn table(nodes: &Value, info: &Value) -> Table<6> {
     let own_id = text(info, "/Swarm/NodeID");
     let issuer = text(info, "/Swarm/Cluster/TLSInfo/CertIssuerPublicKey");
@@ -216,7 +216,7 @@ fn table(nodes: &Value, info: &Value) -> Table<6> {
     table
 }
 
-/// Prints the findings of the first nodes that have some, like the warnings of other commands.
+/// Prints the findings of the first few affected nodes as warnings.
 fn print_findings(nodes: &Value) {
     let mut reporting = items(nodes, "").iter().filter(|node| has_findings(node));
     for node in reporting.by_ref().take(MAX_NODES_WITH_FINDINGS) {
@@ -230,7 +230,7 @@ fn print_findings(nodes: &Value) {
     }
 }
 
-/// The message of a node that is not ready says why it is not.
+/// The status message holds findings only while the node is ready. Otherwise it says why the node isn't.
 fn has_findings(node: &Value) -> bool {
     text(node, "/Status/State") == "ready" && !text(node, "/Status/Message").is_empty()
 }

@@ -9,8 +9,7 @@ use super::{ClientError, print_warnings};
 use crate::api::{Client, number, text};
 use crate::{clock, out, prompt};
 
-/// Changes the swarm's specification, and returns the swarm as it is afterwards. `query` has
-/// further parameters, each after an `&`.
+/// Updates the swarm spec and returns the resulting swarm. `query` holds extra parameters, each prefixed with `&`.
 pub(super) async fn update_swarm(
     client: &Client,
     query: &str,
@@ -78,9 +77,9 @@ pub(super) async fn unlock_key(
     Ok(())
 }
 
-/// `swarm unlock`. The key is not an argument, because other users can read those.
+/// `swarm unlock`. The key is read from stdin, because other users can see command-line arguments.
 pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
-    // Nobody should type a key that is not needed.
+    // Don't prompt for the key unless it is needed.
     let info = client.get("/info").await?;
     if text(&info, "/Swarm/LocalNodeState") != "locked" {
         return Err(ClientError::NotLocked);
@@ -116,7 +115,7 @@ pub(super) async fn ca(client: &Client, rotate: bool, detach: bool) -> Result<()
     let begin = clock::now();
     while rotate && swarm.get("RootRotationInProgress") == Some(&Value::Bool(true)) {
         if begin.elapsed() > ROTATION_TIMEOUT {
-            // A warning names the nodes that are down.
+            // The daemon's warnings list any nodes that are down and holding up the rotation.
             print_warnings(&client.get("/info").await?);
             return Err(ClientError::StillRotating);
         }

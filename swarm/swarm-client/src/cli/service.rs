@@ -80,7 +80,7 @@ impl ServiceCommand {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Create(args) => args.run(&client).await?,
@@ -167,7 +167,7 @@ fn parse_scale(text: &str) -> Result<(&str, u64), ClientError> {
     })
 }
 
-/// Lists the tasks and members whose `service` or `node`, as `key` says, has one of these IDs or names.
+/// Lists the tasks and members of the given services or nodes. `key` is either `service` or `node`.
 pub(super) async fn ps(
     client: &Client,
     key: &str,
@@ -194,7 +194,7 @@ pub(super) async fn ps(
         }
     }
 
-    // By slot; within a slot the newest first.
+    // Sort by service and slot. The sort is stable, so the newest task in each slot stays first.
     let mut tasks = items(&answer, "").to_vec();
     tasks.sort_by_key(|task| Reverse(text(task, "/CreatedAt").to_owned()));
     tasks.sort_by_key(|task| (text(task, "/ServiceID").to_owned(), number(task, "/Slot")));
@@ -256,8 +256,8 @@ fn without_digest(image: &str) -> &str {
     image.split_once("@sha256:").map_or(image, |(name, _)| name)
 }
 
-/// The ports of the routing mesh, with consecutive ones joined as `*:80-81->8080-8081/tcp`. Those in
-/// the mode `host` belong to the tasks.
+/// Formats the routing mesh ports, merging consecutive ones as in `*:80-81->8080-8081/tcp`. Host-mode ports
+/// are shown per task instead.
 fn ingress_ports(service: &Value) -> String {
     let mut ports: Vec<(&str, u64, u64)> = items(service, "/Endpoint/Ports")
         .iter()

@@ -90,8 +90,8 @@ impl ServiceOptions {
             set_field(spec, &path, json!(bytes));
         }
 
-        // The daemon has defaults only for a section that is absent altogether. In one that exists,
-        // a missing `Parallelism` would mean that all tasks are replaced at once.
+        // The daemon applies defaults only if the whole section is missing, so we must supply them. A section
+        // without `Parallelism` would replace all tasks simultaneously.
         if let Some(monitor) = self.update_monitor {
             let defaults =
                 json!({"Parallelism": 1, "FailureAction": "pause", "Order": "stop-first"});

@@ -24,7 +24,7 @@ pub(super) fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// Sets a field of a specification, and creates the objects on the way to it.
+/// Sets a nested field, creating parent objects as needed.
 pub(super) fn set_field(spec: &mut Value, path: &[&str], value: Value) {
     let Some((name, rest)) = path.split_first() else {
         *spec = value;
@@ -132,7 +132,7 @@ pub(super) fn split_words(text: &str) -> Result<Vec<String>, ClientError> {
     Ok(words)
 }
 
-/// Parses a port of one node: `8080:80`, `127.0.0.1:53:53/udp` or `[::1]:8080:80`.
+/// Parses a host port: `8080:80`, `127.0.0.1:53:53/udp` or `[::1]:8080:80`.
 pub(super) fn parse_host_port(text: &str) -> Result<Value, ClientError> {
     host_port_object(text).ok_or_else(|| ClientError::HostPort {
         text: text.to_owned(),
@@ -154,8 +154,7 @@ fn host_port_object(text: &str) -> Option<Value> {
     )
 }
 
-/// Combines the subnets, gateways and ranges of the same index. A gateway without a subnet gets its
-/// own entry, which the daemon refuses.
+/// Pairs up subnets, gateways and ranges by position. A surplus gateway is kept so that the daemon rejects it.
 pub(super) fn ipam_config(subnets: &[String], gateways: &[String], ranges: &[String]) -> Value {
     let count = subnets.len().max(gateways.len()).max(ranges.len());
     let entries = (0..count).map(|i| {
@@ -202,7 +201,7 @@ fn is_in_subnet(address: &str, subnet: &str) -> bool {
 ///
 /// # Errors
 ///
-/// The text has another form.
+/// The input matches none of these forms.
 pub(super) fn parse_ports(text: &str) -> Result<Vec<Value>, ClientError> {
     port_objects(text).ok_or_else(|| ClientError::Publish {
         text: text.to_owned(),
@@ -240,7 +239,7 @@ fn port_objects(text: &str) -> Option<Vec<Value>> {
         return None;
     }
 
-    // Two ranges are paired, and a single target receives all ports of a range.
+    // Ranges of equal length are paired port by port, and a single target receives the whole published range.
     let pairs: Vec<(u16, u16)> = if published == (0..=0) {
         targets.map(|target| (0, target)).collect()
     } else if targets.len() == 1 || targets.len() == published.len() {

@@ -169,7 +169,7 @@ impl SwarmCommand {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         match self {
             Self::Init {
@@ -231,7 +231,7 @@ impl SwarmCommand {
     }
 }
 
-/// The swarm specification that `docker swarm init` sends: the daemon uses its defaults.
+/// Returns the spec that `docker swarm init` sends, which leaves every setting at the daemon's default.
 pub fn default_spec() -> Value {
     json!({
         "Labels": null, "Orchestration": {}, "Raft": {"ElectionTick": 0, "HeartbeatTick": 0}, "Dispatcher": {},

@@ -24,7 +24,7 @@ impl InfoArgs {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         self.output.print(&client.get("/info").await?, format_info);
         Ok(())
@@ -36,7 +36,7 @@ impl VersionArgs {
     ///
     /// # Errors
     ///
-    /// The daemon does not answer, or the command failed.
+    /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         // The client's version is printed even if the daemon does not answer.
         let answer = client.get("/version").await;
@@ -96,7 +96,7 @@ fn format_info(info: &Value) -> String {
     lines.join("\n")
 }
 
-/// Describes the container engine in an answer of `GET /info`.
+/// Describes the container engine, given the response to `GET /info`.
 pub fn describe_engine(info: &Value) -> String {
     let Some(engine) = info.get("ContainerEngine") else {
         return "none; for images of registries, install Docker or Podman and restart the daemon"

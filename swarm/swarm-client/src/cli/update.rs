@@ -105,6 +105,7 @@ impl Changes {
                 service: service.to_owned(),
             })?;
         }
+
         self.change_tasks(&mut spec)?;
         self.change_networks(client, &mut spec).await?;
         self.options.apply(&mut spec);
@@ -114,7 +115,7 @@ impl Changes {
         }
         change_labels(&mut spec, &self.label_add, &self.label_rm)?;
 
-        // With the version, the daemon refuses the update if the service has changed since it was read.
+        // Passing the version makes the daemon reject the update if the service has changed since we read it.
         let id = text(&found, "/ID");
         let version = number(&found, "/Version/Index");
         let path = format!("/services/{id}/update?version={version}&registryAuthFrom=spec");
@@ -189,7 +190,7 @@ impl Changes {
             networks.push(added);
         }
 
-        // `docker` sorts them too, and another order would count as a change of the tasks.
+        // Sort as the Docker CLI does, because a different order would count as a change and replace the tasks.
         networks.sort_by_key(|network| text(network, "/Target").to_owned());
         set_field(spec, &["TaskTemplate", "Networks"], networks.into());
         Ok(())

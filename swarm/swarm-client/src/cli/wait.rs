@@ -11,8 +11,8 @@ use super::lookup::find;
 use crate::api::{Client, filters, items, number, text, with_own_commands};
 use crate::{clock, escape, out};
 
-/// Prints the progress until all up-to-date tasks of the service run. A task runs when it gets
-/// connections. For a job, it waits until the tasks have completed.
+/// Prints progress until all of the service's up-to-date tasks are running, which means that they receive
+/// connections. For a job, waits until they have completed.
 ///
 /// # Errors
 ///
@@ -37,13 +37,13 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
             last_line = line;
         }
 
-        // A job may take any time, as long as one of its tasks is working.
+        // A job may take arbitrarily long, so any running task counts as progress.
         if progress.running > most_running || progress.has_working_job {
             most_running = progress.running;
             last_progress = clock::now();
         }
 
-        // A change of the service clears the status, so a rollback is that of this update.
+        // Updating a service clears its update status, so any rollback that we see belongs to our update.
         let update_state = text(&found, "/UpdateStatus/State");
         if update_state == "rollback_completed" {
             let service = text(&found, "/Spec/Name").to_owned();
@@ -79,7 +79,7 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
     }
 }
 
-/// How long the number of running tasks may stay the same.
+/// Returns how long to wait without progress, allowing for the service's own update delays.
 fn timeout(service: &Value) -> Duration {
     let delay = Duration::from_nanos(number(service, "/Spec/UpdateConfig/Delay"));
     let monitor = Duration::from_nanos(number(service, "/Spec/UpdateConfig/Monitor"));
@@ -88,13 +88,13 @@ fn timeout(service: &Value) -> Duration {
 
 #[derive(Debug, Eq, PartialEq)]
 struct Progress {
-    /// The tasks that run, or those of a job that have completed.
+    /// The number of running tasks or, for a job, completed ones.
     running: usize,
     has_working_job: bool,
     desired: usize,
     /// The last error of a task.
     error: String,
-    /// What running tasks say, such as that a published port is closed.
+    /// Status messages from running tasks, such as a published port not being open.
     notes: BTreeSet<String>,
 }
 
