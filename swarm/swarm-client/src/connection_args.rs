@@ -35,9 +35,9 @@ pub struct ConnectionArgs {
 #[expect(missing_docs, reason = "the messages describe the variants")]
 #[non_exhaustive]
 pub enum ConnectionArgsError {
-    #[error("a client uses one daemon; name only one with -H")]
+    #[error("a client can connect to only one daemon; specify -H only once")]
     SeveralHosts,
-    #[error("the TLS options need an address such as -H tcp://HOST:2376, but it is {host}")]
+    #[error("the TLS options need an address such as -H tcp://HOST:2376, but the address is {host}")]
     TlsWithoutTcp { host: DaemonAddress },
     #[error("{variable}: {source}")]
     Variable {

@@ -44,7 +44,7 @@ pub struct SshAddress {
 /// The error from parsing an invalid [`DaemonAddress`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "{text:?} is not the address of a daemon; write unix:///path/to/socket, tcp://HOST:PORT or ssh://USER@HOST"
+    "{text:?} is not the address of a daemon; use unix:///path/to/socket, tcp://HOST:PORT or ssh://USER@HOST"
 )]
 pub struct DaemonAddressError {
     text: String,

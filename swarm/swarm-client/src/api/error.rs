@@ -19,7 +19,7 @@ pub enum ApiError {
     /// The server is not one of our daemons, so the request was not sent. `server` is the name it reported, if any.
     #[error(
         "{host} is {}, not a daemon of swarm-bin; nothing was changed\n\
-         unset DOCKER_HOST and DOCKER_CONTEXT if they name it, or select the daemon with -H unix://{DEFAULT_SOCKET}",
+         unset DOCKER_HOST and DOCKER_CONTEXT if they point to it, or select the daemon with -H unix://{DEFAULT_SOCKET}",
         if server.is_empty() { "another server" } else { server.as_str() }
     )]
     ForeignEngine { host: DaemonAddress, server: String },
@@ -32,7 +32,7 @@ pub enum ApiError {
         host: DaemonAddress,
         source: hyper::Error,
     },
-    #[error("{request}: the server at {host} does not answer as a docker daemon does: {reason}")]
+    #[error("{request}: the server at {host} does not respond like a Docker daemon: {reason}")]
     Malformed {
         request: String,
         host: DaemonAddress,
@@ -48,14 +48,14 @@ fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
             path.display()
         ),
         (DaemonAddress::Unix(_), _) => format!(
-            "start one with `sudo swarm-bin daemon --host {host}`, or name another with -H or DOCKER_HOST; \
+            "start one with `sudo swarm-bin daemon --host {host}`, or select another with -H or DOCKER_HOST; \
              `swarm-bin demo --keep` starts a whole swarm without root"
         ),
         (DaemonAddress::Tcp(_) | DaemonAddress::Tls(..), _) => format!(
-            "the daemon needs `-H {host}`, and both sides need certificates of one authority; \
+            "the daemon needs `-H {host}`, and both sides need certificates from the same CA; \
              -H ssh://USER@HOST needs neither"
         ),
-        (DaemonAddress::Ssh(_), _) => "ssh:// needs the program ssh".to_owned(),
+        (DaemonAddress::Ssh(_), _) => "ssh:// requires the ssh command to be installed".to_owned(),
     }
 }
 

@@ -90,7 +90,7 @@ impl LogsArgs {
 /// Validates `--tail` here, because the daemon treats anything that isn't a number as `all`.
 fn parse_tail(text: &str) -> Result<String, &'static str> {
     if text != "all" && text.parse::<u32>().is_err() {
-        return Err("write a number of lines, or `all`");
+        return Err("expected a number of lines, or `all`");
     }
     Ok(text.to_owned())
 }

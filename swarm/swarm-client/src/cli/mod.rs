@@ -55,7 +55,7 @@ pub enum ClientError {
     #[error("{0}")]
     Api(#[from] ApiError),
     #[error(
-        "{text:?} is not a published port; write PUBLISHED:TARGET, such as 8080:80, 5353:53/udp or 8000-8009:8000-8009"
+        "{text:?} is not a published port; use PUBLISHED:TARGET, such as 8080:80, 5353:53/udp or 8000-8009:8000-8009"
     )]
     Publish { text: String },
     #[error("{text:?} is not SERVICE=REPLICAS, such as web=3")]
@@ -67,7 +67,7 @@ pub enum ClientError {
     #[error("no such attachment on this node: {attachment}; `swarm-bin attachment ls` lists them")]
     NoSuchAttachment { attachment: String },
     #[error(
-        "{text:?} is not a port of the node; write [IP:]PORT:TARGET[/PROTOCOL], such as 8080:80"
+        "{text:?} is not a valid host port; use [IP:]PORT:TARGET[/PROTOCOL], such as 8080:80"
     )]
     HostPort { text: String },
     #[error("no published port has the target {text}; `swarm-bin service ls` shows the ports")]
@@ -76,7 +76,7 @@ pub enum ClientError {
     NoSuchLabel { key: String },
     #[error("service is already attached to network {network}")]
     AlreadyAttached { network: String },
-    #[error("a quotation mark in {text:?} is not closed")]
+    #[error("unterminated quote in {text:?}")]
     UnclosedQuote { text: String },
     #[error("nothing to change; --help lists the options")]
     NothingToChange,
@@ -109,11 +109,11 @@ pub enum ClientError {
         "the update of {service} has failed and was rolled back; see `swarm-bin service ps {service}`"
     )]
     RolledBack { service: String },
-    #[error("the format {template:?} is not supported; use table, json, or a text with {fields}")]
+    #[error("the format {template:?} is not supported; use table, json, or a template with {fields}")]
     Template { template: String, fields: String },
-    #[error("the auxiliary address {address} is in none of the subnets; add one with --subnet")]
+    #[error("the auxiliary address {address} is not in any of the subnets; add one with --subnet")]
     AuxAddress { address: String },
-    #[error("this removes all networks that nothing uses; confirm it with --force")]
+    #[error("this removes all unused networks; confirm with --force")]
     PruneNotConfirmed,
     #[error("cannot read the events: {reason}")]
     Events { reason: String },

@@ -71,7 +71,7 @@ pub(super) async fn unlock_key(
         key => out::line(format_args!(
             "To unlock a manager after it restarts, run `swarm-bin swarm unlock` and enter this key:\n\n    \
              {key}\n\n\
-             Store the key outside of the swarm. Without it, no manager can restart."
+             Store the key outside the swarm. Without it, no manager can restart."
         )),
     }
     Ok(())

@@ -42,7 +42,7 @@ impl NetworkOption {
     /// Parses `NETWORK` or `name=NETWORK,alias=ALIAS,…`.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
         const SYNTAX: &str =
-            "write NETWORK, or name=NETWORK,alias=ALIAS with any number of aliases";
+            "expected NETWORK, or name=NETWORK,alias=ALIAS with any number of aliases";
 
         let mut option = Self::default();
         if !text.contains('=') {

@@ -20,7 +20,7 @@ pub(super) fn labels(pairs: &[String]) -> Value {
 
 /// Parses `KEY=VALUE`.
 pub(super) fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -79,7 +79,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     let total: Option<Duration> = parts.sum();
     total
         .filter(|total| !total.is_zero())
-        .ok_or("write hours, minutes and seconds, such as 720h or 1m30s")
+        .ok_or("expected hours, minutes and seconds, such as 720h or 1m30s")
 }
 
 /// Parses a size in bytes such as `512M` or `2GiB`. As in Docker, all units are powers of 1024.
@@ -100,7 +100,7 @@ pub(super) fn parse_size(text: &str) -> Result<u64, &'static str> {
     let size = factor
         .zip(number.parse().ok())
         .and_then(|(factor, number)| u64::checked_mul(factor, number));
-    size.ok_or("write a whole number with the unit K, M or G, such as 512M")
+    size.ok_or("expected a whole number with the unit K, M or G, such as 512M")
 }
 
 /// Splits a command line into words at the spaces that are neither quoted nor escaped.

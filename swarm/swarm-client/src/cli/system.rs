@@ -99,7 +99,7 @@ fn format_info(info: &Value) -> String {
 /// Describes the container engine, given the response to `GET /info`.
 pub fn describe_engine(info: &Value) -> String {
     let Some(engine) = info.get("ContainerEngine") else {
-        return "none; for images of registries, install Docker or Podman and restart the daemon"
+        return "none; to run registry images, install Docker or Podman and restart the daemon"
             .to_owned();
     };
 

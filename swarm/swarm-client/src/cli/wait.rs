@@ -67,7 +67,7 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
             ]
             .into_iter()
             .find(|reason| !reason.is_empty())
-            .unwrap_or("its tasks do not run yet");
+            .unwrap_or("its tasks are not running yet");
             return Err(ClientError::NotConverged {
                 service: text(&found, "/Spec/Name").to_owned(),
                 seconds: begin.elapsed().as_secs(),

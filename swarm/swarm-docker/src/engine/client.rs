@@ -231,7 +231,7 @@ fn unless_not_found(answer: Result<Value, ApiError>) -> Result<Option<Value>, Ap
 }
 
 fn bad_answer(what: &str) -> ApiError {
-    let text = format!("the answer of the container engine is {what}");
+    let text = format!("the container engine's response is {what}");
     ApiError::new(StatusCode::BAD_GATEWAY, text)
 }
 

@@ -155,7 +155,7 @@ fn check_subnets(app: &AppState, body: &Value) -> Result<(), ApiError> {
         {
             return Err(ApiError::forbidden(format!(
                 "Pool overlaps with other one on this address space: {GATEWAY_BRIDGE} has the \
-                 subnet {gateway}; use another --subnet than {subnet}"
+                 subnet {gateway}; use a --subnet other than {subnet}"
             )));
         }
     }

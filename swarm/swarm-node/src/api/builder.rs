@@ -107,7 +107,7 @@ impl Builder {
             .map_err(|error| Error::new(ErrorKind::InvalidArgument, error.plain_message()))?;
 
         if self.config.manager_port == 0 || self.config.gossip_port == 0 {
-            let message = "port 0 is not possible, because other nodes must know the port";
+            let message = "port 0 is not allowed, because other nodes must know the port";
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
 

@@ -29,9 +29,9 @@ impl FailedCommand {
 
         // Any leader change can interrupt a command, and persistent causes are reported as findings.
         if error.kind == RequestErrorKind::Unavailable {
-            tracing::info!(%command, error = %error.message, "a command of the leader was interrupted");
+            tracing::info!(%command, error = %error.message, "a leader command was interrupted");
         } else {
-            tracing::warn!(%command, error = %error.message, "a command of the leader failed");
+            tracing::warn!(%command, error = %error.message, "a leader command failed");
         }
     }
 }
@@ -50,7 +50,7 @@ pub(super) async fn run(manager: Arc<ManagerCore>) {
 
         // Apply everything that previous leaders committed first, or we would plan from stale state.
         if is_leader && manager.raft.read_barrier().await.is_ok() {
-            tracing::info!(node = %manager.node, "this manager leads the swarm");
+            tracing::info!(node = %manager.node, "this manager is now the leader");
             if let Err(failure) = lead(&manager).await {
                 failure.log();
             }

@@ -110,7 +110,7 @@ pub(super) async fn check_process(manager: &ManagerCore, node: NodeId) {
         match timeout(CHECK_TIMEOUT, target.connect()).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-                tracing::info!(%addr, "the leader has ended");
+                tracing::info!(%addr, "the leader's process has exited");
                 manager.raft.report_ended(id);
                 return;
             }
@@ -174,7 +174,7 @@ async fn send_to_peer(
                 () = manager.distrusts(&certificates, None) => {
                     tracing::info!(
                         node = %member.node,
-                        "closed a connection: the manager has no certificate of the new authority"
+                        "closed a connection: the manager has no certificate from the new CA"
                     );
                 }
             }

@@ -38,7 +38,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut worker: Connection, nod
         return;
     };
 
-    tracing::info!(%node, "relaying the session of a node that does not reach the leader");
+    tracing::info!(%node, "relaying the session of a node that cannot reach the leader");
     let (from_worker, to_worker) = worker.split();
     let (from_leader, to_leader) = leader.split();
     let timeout = manager.read(|state| session_timeout(state.nodes().len()));

@@ -2,11 +2,11 @@
 //! can pick up where the old one stopped.
 //!
 //! ```text
-//!   operator: another value of ForceRotate
-//!   leader:   StartRootRotation   new authority; the present one issues a certificate to it
-//!   nodes:    request certificates of the new authority, and report their issuer in a new session
-//!   leader:   FinishRootRotation  when all nodes have one: new join tokens, new keys of networks and gossip
-//!   nodes:    trust only the new authority; close connections of peers that have no certificate of it
+//!   operator: changes ForceRotate
+//!   leader:   StartRootRotation   creates a new CA, cross-signed by the current one
+//!   nodes:    request certificates from the new CA and report their issuer in a new session
+//!   leader:   FinishRootRotation  when all nodes have one: new join tokens, network keys and gossip keys
+//!   nodes:    trust only the new CA, and disconnect peers that it has not certified
 //! ```
 //!
 //! During the rotation, nodes with old and new certificates trust each other because every new certificate is
@@ -71,7 +71,7 @@ async fn take_step(manager: &ManagerCore) -> Result<(), Box<dyn Error + Send + S
         }
     } else if have_all_renewed && let Some(successor) = cluster.root_ca.successor {
         tracing::info!(
-            "all nodes have new certificates: the old certificate authority is not trusted any more"
+            "all nodes have new certificates: the old certificate authority is no longer trusted"
         );
 
         // Join tokens pin the digest of the root certificate, so they have to change with it.

@@ -308,7 +308,7 @@ fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> boo
             %node,
             removed,
             demoted,
-            "rejected a connection: the node has lost this right"
+            "rejected a connection: the node has been removed or demoted"
         );
     }
     allowed

@@ -58,7 +58,7 @@ impl ReplicatedState {
 /// from a newer version would stop this leader when applied.
 pub(super) fn admit(entry: Bytes) -> Option<Bytes> {
     let mut command = Command::from_json(&entry)
-        .inspect_err(|error| tracing::warn!(%error, "refused a command of a newer manager"))
+        .inspect_err(|error| tracing::warn!(%error, "rejected a command from a newer manager"))
         .ok()?;
 
     // Restamp it with the leader's clock. A follower whose clock is ahead would otherwise release quarantined

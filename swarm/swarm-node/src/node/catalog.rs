@@ -33,7 +33,7 @@ impl RawNode {
     ) -> Result<Option<Catalog>, RequestError> {
         let response = self.ask_leader(Request::Catalog { known }, limit).await?;
         let Response::Catalog(catalog) = response else {
-            return Err(internal("the leader has answered another request"));
+            return Err(internal("unexpected response from the leader"));
         };
         Ok(catalog)
     }
@@ -281,12 +281,12 @@ fn ignore_not_found(result: Result<(), RequestError>) -> Result<(), RequestError
 }
 
 fn differs(difference: String) -> RequestError {
-    let text = format!("{difference}; use another name, or the options that it has");
+    let text = format!("{difference}; use a different name, or match its options");
     RequestError::new(RequestErrorKind::AlreadyExists, text)
 }
 
 fn changed_meanwhile(name: &str) -> RequestError {
-    unavailable(format!("{name} was changed meanwhile; try again"))
+    unavailable(format!("{name} was modified concurrently; try again"))
 }
 
 /// How long the leader is given to confirm a network that the node already knows.

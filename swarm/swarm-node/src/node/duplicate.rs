@@ -148,7 +148,7 @@ fn describe(data_dir: &Path, original: IpAddr) -> Finding {
         ),
         format!(
             "Run \"docker swarm leave --force\" here, and join as a new node; the original keeps its \
-             state. Only if the original is gone for good and this host shall replace it, delete {} \
+             state. Only if the original is gone for good and this host should replace it, delete {} \
              instead",
             verdict_file(data_dir).display()
         ),
@@ -159,7 +159,7 @@ fn describe_waiting(original: IpAddr) -> String {
     format!(
         "this host seems to be a clone of the node at {original}: it has a copy of that node's \
          data directory, and that host still has the node's networks, although its daemon does \
-         not answer. If this host shall replace the original, turn that one off; the node then \
+         not answer. If this host should replace the original, turn the original off; the node then \
          starts by itself. Only if the original runs again and has its data directory, run \
          \"docker swarm leave --force\" here, and join as a new node"
     )
@@ -283,6 +283,6 @@ async fn load_verdict(data_dir: &Path) -> Result<Option<IpAddr>, RequestError> {
 pub(super) async fn save_verdict(data_dir: &Path, original: IpAddr) {
     let file = verdict_file(data_dir);
     if let Err(error) = files::replace(&file, format!("{original}\n").into(), 0o644).await {
-        tracing::warn!(file = %file.display(), %error, "cannot save that this host is a clone");
+        tracing::warn!(file = %file.display(), %error, "cannot record that this host is a clone");
     }
 }

@@ -61,10 +61,10 @@ fn unkept_sockets(reason: &str) -> Finding {
     Finding::new(
         Cause::SocketsNotKept,
         format!(
-            "the keeper of sockets has failed ({reason}), so a restart of the daemon can lose DNS \
-             queries and packets of encrypted networks"
+            "the socket-keeper helper failed ({reason}), so restarting the daemon may drop DNS \
+             queries and encrypted traffic"
         ),
-        "Give the daemon /bin/sh, sleep, CAP_SYS_PTRACE and a higher limit of open files, and restart it",
+        "Check that the daemon has /bin/sh, sleep, CAP_SYS_PTRACE and a high enough open-file limit, then restart it",
     )
 }
 

@@ -370,7 +370,7 @@ fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(
     for (option, own, of_manager) in pairs {
         if own.advertised.is_ipv4() != of_manager.is_ipv4() {
             return Err(option.is_needed(&format!(
-                "this node's address {} has another IP version than the manager's {of_manager} - \
+                "this node's address {} has a different IP version from the manager's {of_manager} - \
                  specify one of that version",
                 own.advertised
             )));
@@ -399,7 +399,7 @@ const JOIN_TIMEOUT: &str = "Timeout was reached before node joined. The attempt 
     status of your node.";
 
 const MANAGER_IS_BUSY: &str =
-    "The manager accepts connections, but is too busy to answer or does not run.";
+    "The manager accepts connections, but is too busy to answer or is not running.";
 
 const DEFAULT_SUBNETS: [(Ipv4Net, &str); 2] = [
     (

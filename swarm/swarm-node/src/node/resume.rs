@@ -54,7 +54,7 @@ impl RawNode {
                 if !self.has_failed_with(&error.message) {
                     tracing::error!(
                         reason = error.message,
-                        "cannot continue the node's membership; trying again every second"
+                        "cannot resume the node's membership; trying again every second"
                     );
                 }
                 self.set_membership(Membership::Failed(error));
@@ -88,7 +88,7 @@ impl RawNode {
             tracing::warn!(
                 former = %state.addresses.control.local,
                 present = %moved.addresses.control.local,
-                "the host has another address; the node continues with it"
+                "the host's address has changed; switching to the new one"
             );
             moved.save(data_dir).await?;
             state = moved;

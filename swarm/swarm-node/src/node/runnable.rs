@@ -24,7 +24,7 @@ impl RawNode {
         {
             return Some(format!(
                 "no node can run this service: {image:.200} runs without a container, so it does \
-                 not support {options}; use an image of a registry, or remove these options"
+                 not support {options}; use an image from a registry, or remove these options"
             ));
         }
 

@@ -283,7 +283,7 @@ enum AcceptError {
     Handshake(#[source] io::Error),
     #[error("unsupported ALPN protocol")]
     Protocol,
-    #[error("the client's certificate is not valid now")]
+    #[error("the client's certificate has expired or is not yet valid")]
     NotValid,
     #[error("no complete handshake within {:?}", Listener::HANDSHAKE_TIMEOUT)]
     Timeout,

@@ -293,7 +293,7 @@ pub enum CaError {
     #[error("the root key does not belong to the root certificate")]
     KeyMismatch,
     /// The supplied root certificate is not a CA certificate.
-    #[error("the root certificate is not that of a certificate authority")]
+    #[error("the root certificate is not a CA certificate")]
     NotAnAuthority,
     /// The request is too long.
     #[error("certificate request of {len} bytes, the maximum is {max}")]
@@ -305,7 +305,7 @@ pub enum CaError {
     #[error("bad certificate request: the key is not ECDSA P-256")]
     CsrKey,
     /// The validity period is outside the years 1970 to 9999.
-    #[error("the validity is outside of the years 1970 to 9999")]
+    #[error("the validity period is outside the years 1970 to 9999")]
     Validity,
     /// The cryptographic library failed.
     #[error("cannot sign: {0}")]

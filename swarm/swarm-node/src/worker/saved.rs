@@ -138,7 +138,7 @@ pub(super) async fn next_generation(data_dir: &Path, now: Timestamp) -> u64 {
 fn advance_generation(path: &Path, now: Timestamp) -> u64 {
     // The file contains a number padded with spaces, which is valid JSON.
     let last: Option<u64> = files::sync::load(path).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the generation of the gossip relies on the clock");
+        tracing::warn!(%error, "cannot load the gossip generation; falling back to the clock");
         None
     });
     let generation = now.as_millis().max(last.unwrap_or(0).saturating_add(1));
@@ -154,7 +154,7 @@ fn advance_generation(path: &Path, now: Timestamp) -> u64 {
             file.sync_all()
         });
     if let Err(error) = saved {
-        tracing::warn!(file = %path.display(), %error, "cannot save the generation; the gossip relies on the clock at the next start");
+        tracing::warn!(file = %path.display(), %error, "cannot save the gossip generation; the next start will rely on the clock");
     }
     generation
 }

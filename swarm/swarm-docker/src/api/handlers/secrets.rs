@@ -93,7 +93,7 @@ pub(crate) fn immutable_error(kind: &str, name: &str, changes_data: bool) -> Api
         return ApiError::bad_request(format!("{text}: a {kind} cannot be renamed"));
     }
     ApiError::bad_request(format!(
-        "{text}: the {kind} {name} exists with other content, and new content needs a new name. \
+        "{text}: the {kind} {name} exists with different content, and new content needs a new name. \
          In a stack file, set `name: {name}_v2` for this {kind}"
     ))
 }

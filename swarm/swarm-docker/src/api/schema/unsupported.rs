@@ -95,9 +95,9 @@ const SCOPES: &[&str] = &[r#""swarm""#, r#""local""#, r#""global""#];
 const GOLANG: &[&str] = &[r#""golang""#];
 
 const SWARM_NAME: &str = "a swarm is always named default; use a label";
-const RAFT_TICKS: &str = "the timeouts of Raft cannot be configured; leave it out";
+const RAFT_TICKS: &str = "Raft timeouts cannot be configured; leave it out";
 const DEFAULT_LOG_DRIVER: &str = "give each service its --log-driver and --log-opt";
-const ENDPOINT_OPTIONS: &str = "leave out driver-opt; use --sysctl for the settings of interfaces";
+const ENDPOINT_OPTIONS: &str = "leave out driver-opt; use --sysctl for interface settings";
 const SECRET_DRIVER: &str = "there are no secret plugins; leave out --driver and pass the value";
 const TEMPLATE_DRIVER: &str = "the only template driver is golang, and it has no options";
 

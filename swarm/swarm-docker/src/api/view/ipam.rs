@@ -263,13 +263,13 @@ impl ExplanationView {
                 )
             }
             AddressStateView::Free if out_of_range => {
-                format!("{place}: free, but outside of the range for dynamic allocation")
+                format!("{place}: free, but outside the range for dynamic allocation")
             }
             AddressStateView::Free => format!("{place}: free"),
             AddressStateView::Unassignable => {
                 format!("{place}: reserved, because it is the subnet's first or last address")
             }
-            AddressStateView::Outside => format!("{address} is in no network of the swarm"),
+            AddressStateView::Outside => format!("{address} is not in any swarm network"),
         }
     }
 }

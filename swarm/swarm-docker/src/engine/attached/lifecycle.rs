@@ -148,7 +148,7 @@ async fn connect(
         namespace = pause::of(app, record).path().await.ok();
     }
     let Some(namespace) = namespace.or_else(|| namespace_of(details)) else {
-        let text = "cannot open the network namespace of the container, because it has ended or this \
+        let text = "cannot open the network namespace of the container, because it has exited or this \
             daemon cannot see its process. Create the container with --network instead";
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     };

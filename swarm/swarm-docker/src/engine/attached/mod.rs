@@ -4,8 +4,8 @@
 //!
 //! | command | namespace | connected |
 //! |---|---|---|
-//! | `docker run --network NET` | that of a [pause] container | before the program starts |
-//! | `docker network connect` of a container that was created without overlay networks | its own | at once; at a later start before its [first DNS lookup](resolver_gate) |
+//! | `docker run --network NET` | a [pause] container's | before the program starts |
+//! | `docker network connect` of a container that was created without overlay networks | its own | immediately; on later starts, before its [first DNS lookup](resolver_gate) |
 //!
 //! Each such container has a [`Record`](crate::api::app::records::Record) in the data directory, and
 //! [`lifecycle`] reconciles its attachments with that record and the container's state. Client requests

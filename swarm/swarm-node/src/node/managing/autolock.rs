@@ -140,7 +140,7 @@ pub(in crate::node) async fn maintain(config: &NodeConfig, worker: &Worker, mana
         let wanted = unlock_key(manager);
         if present != Some(wanted) {
             if let Err(error) = change_lock(config, worker, manager, wanted).await {
-                tracing::error!(%error, "cannot change the lock of this manager; trying again");
+                tracing::error!(%error, "cannot update this manager's autolock key; trying again");
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }

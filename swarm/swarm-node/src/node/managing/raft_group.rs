@@ -288,7 +288,7 @@ async fn announce_to_group(manager: &ManagerCore, member: RaftMember) {
     let join = member.join_request(manager.node);
     for peer in peers {
         if let Some(ControlReply::Done) = request(&manager.credentials(), peer, &join).await {
-            tracing::info!(addr = %member.addr, "the managers know the new address of this one");
+            tracing::info!(addr = %member.addr, "registered this manager's new address");
             return;
         }
     }
@@ -423,7 +423,7 @@ async fn become_voter(manager: &Manager, member: RaftMember) -> Result<(), Reque
         .map_err(|_| internal("the new manager has stopped"))?;
 
     if !manager.has_vote() {
-        return Err(unavailable("this node was demoted while it joined"));
+        return Err(unavailable("this node was demoted while it was joining"));
     }
     Ok(())
 }

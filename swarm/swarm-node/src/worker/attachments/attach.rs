@@ -307,7 +307,7 @@ async fn wait_until_saved(attachments: &Attachments, id: TaskId) {
 }
 
 fn lost() -> RequestError {
-    let text = "the managers have removed the attachment meanwhile; try again";
+    let text = "the managers removed the attachment in the meantime; try again";
     RequestError::new(RequestErrorKind::Unavailable, text)
 }
 

@@ -166,7 +166,7 @@ fn handle_refusal(attachments: &Attachments, id: TaskId, error: RequestError) ->
         if state.status.is_some() {
             if state.refusal.as_ref() != Some(&error) {
                 let attachment = &entry.options.name;
-                tracing::warn!(attachment, %error, "the managers reject the request of a running attachment");
+                tracing::warn!(attachment, %error, "the managers rejected a running attachment");
             }
             pause = if error.kind == RequestErrorKind::Unavailable {
                 SLOW_RETRY_INTERVAL

@@ -154,7 +154,7 @@ async fn find(
     let existing = blocking(move || found.filter(|it| !it.device.is_gone())).await;
     existing.ok_or_else(|| {
         let AttachmentStatus { owner, network, .. } = attachment;
-        let text = format!("{owner} is not attached to network {network} any more");
+        let text = format!("{owner} is no longer attached to network {network}");
         RequestError::new(RequestErrorKind::NotFound, text)
     })
 }

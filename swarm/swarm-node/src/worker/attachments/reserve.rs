@@ -186,7 +186,7 @@ fn select_slot(
         (Some(_), name) => Some(select_interface(name.as_deref(), &links)?),
         (None, None) => None,
         (None, Some(_)) => {
-            let text = "the guest of a virtual machine names its interface itself";
+            let text = "cannot set an interface name for a virtual machine; the guest chooses it";
             return Err(invalid(text.to_owned()));
         }
     };
@@ -216,7 +216,7 @@ fn select_interface(
 
     if name == GATEWAY_INTERFACE {
         return Err(invalid(format!(
-            "the interface name {name} is reserved for the way out of the swarm"
+            "the interface name {name} is reserved for the gateway interface"
         )));
     }
     if links.contains(name) {

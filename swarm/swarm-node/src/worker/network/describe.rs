@@ -93,7 +93,7 @@ pub(super) fn set_networks(state: &mut State, assignment: &Assignment) {
             Err(error) => Err(error.to_string()),
         };
         if let Err(error) = result {
-            tracing::warn!(network = %assigned.id, error, "the data plane refuses a network");
+            tracing::warn!(network = %assigned.id, error, "the data plane rejected a network");
         }
     }
 }

@@ -334,7 +334,7 @@ impl Endpoints {
         };
 
         if let Err(error) = state.set_endpoint(record.key.as_str(), endpoint) {
-            tracing::debug!(task = record.key, %error, "the data plane refuses an endpoint");
+            tracing::debug!(task = record.key, %error, "the data plane rejected an endpoint");
         }
     }
 

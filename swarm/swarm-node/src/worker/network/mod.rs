@@ -294,7 +294,7 @@ impl NodeNetwork {
 
             let plane = &network.data_plane;
             if let Err(error) = plane.update(|state| state.set_workload(id.as_str(), workload)) {
-                tracing::warn!(workload = %id, %error, "the data plane refuses a workload");
+                tracing::warn!(workload = %id, %error, "the data plane rejected a workload");
             }
         })
         .await;
@@ -510,7 +510,7 @@ impl Described {
         for (task, local) in &self.workloads {
             let workload = local.describe(*task, Some(assignment), state);
             if let Err(error) = state.set_workload(task.as_str(), workload) {
-                tracing::warn!(%task, %error, "the data plane refuses a workload");
+                tracing::warn!(%task, %error, "the data plane rejected a workload");
             }
         }
     }

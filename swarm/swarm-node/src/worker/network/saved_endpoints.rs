@@ -47,7 +47,7 @@ pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
         Ok(Some(saved)) => saved,
         Ok(None) => return,
         Err(error) => {
-            tracing::warn!(%error, "DNS queries wait until the gossip has sent the endpoints");
+            tracing::warn!(%error, "DNS queries wait until gossip has delivered the endpoints");
             return;
         }
     };

@@ -27,7 +27,7 @@ pub(crate) struct ManagerAccess {
 /// No manager has issued a certificate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenewError {
-    #[error("no address of a manager is known")]
+    #[error("no manager address is known")]
     NoManager,
     #[error("this node was removed from the swarm")]
     Removed,

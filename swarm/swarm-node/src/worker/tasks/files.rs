@@ -114,7 +114,7 @@ impl<'a> Source<'a> {
     ) -> Result<Self, String> {
         let content = STANDARD
             .decode(base64)
-            .map_err(|_| format!("the data of {} is not base 64", target.name))?;
+            .map_err(|_| format!("the data of {} is not valid base64", target.name))?;
 
         Ok(Self {
             is_secret,
