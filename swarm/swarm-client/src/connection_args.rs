@@ -37,7 +37,9 @@ pub struct ConnectionArgs {
 pub enum ConnectionArgsError {
     #[error("a client can connect to only one daemon; specify -H only once")]
     SeveralHosts,
-    #[error("the TLS options need an address such as -H tcp://HOST:2376, but the address is {host}")]
+    #[error(
+        "the TLS options need an address such as -H tcp://HOST:2376, but the address is {host}"
+    )]
     TlsWithoutTcp { host: DaemonAddress },
     #[error("{variable}: {source}")]
     Variable {

@@ -67,7 +67,8 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
         return Ok(seconds);
     }
 
-    let age = parse_duration(text).map_err(|_| "expected a Unix time, or a duration such as 10m")?;
+    let age =
+        parse_duration(text).map_err(|_| "expected a Unix time, or a duration such as 10m")?;
     Ok(clock::unix_seconds().saturating_sub(age.as_secs()))
 }
 

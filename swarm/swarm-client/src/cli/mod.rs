@@ -66,9 +66,7 @@ pub enum ClientError {
     NoSuchService { service: String },
     #[error("no such attachment on this node: {attachment}; `swarm-bin attachment ls` lists them")]
     NoSuchAttachment { attachment: String },
-    #[error(
-        "{text:?} is not a valid host port; use [IP:]PORT:TARGET[/PROTOCOL], such as 8080:80"
-    )]
+    #[error("{text:?} is not a valid host port; use [IP:]PORT:TARGET[/PROTOCOL], such as 8080:80")]
     HostPort { text: String },
     #[error("no published port has the target {text}; `swarm-bin service ls` shows the ports")]
     NoSuchPort { text: String },
@@ -109,7 +107,9 @@ pub enum ClientError {
         "the update of {service} has failed and was rolled back; see `swarm-bin service ps {service}`"
     )]
     RolledBack { service: String },
-    #[error("the format {template:?} is not supported; use table, json, or a template with {fields}")]
+    #[error(
+        "the format {template:?} is not supported; use table, json, or a template with {fields}"
+    )]
     Template { template: String, fields: String },
     #[error("the auxiliary address {address} is not in any of the subnets; add one with --subnet")]
     AuxAddress { address: String },

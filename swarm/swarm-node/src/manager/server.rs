@@ -317,7 +317,7 @@ fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> boo
 /// What the state says about the rights of a node.
 struct Standing {
     removed: bool,
-    /// Whether its desired role is that of a worker.
+    /// Whether the node's desired role is `worker`.
     demoted: bool,
     in_raft_group: bool,
 }

@@ -21,7 +21,7 @@ pub struct GatewayEndpoint {
     pub task: TaskId,
     /// The name of its container, such as `web.1.<task id>`.
     pub name: String,
-    /// Its IPv4 address, followed by an IPv6 one while ports are published over IPv6.
+    /// The interface's IPv4 address, followed by an IPv6 address if ports are published over IPv6.
     pub addresses: Vec<IpAddr>,
 }
 

@@ -24,7 +24,7 @@ use crate::{
 pub struct OwnTask {
     /// The task, with the newest status.
     pub task: Task,
-    /// Its container or process.
+    /// The task's container or process.
     pub container: ContainerStatus,
     /// The labels of its container, with Docker's `com.docker.swarm.*`.
     pub labels: Labels,

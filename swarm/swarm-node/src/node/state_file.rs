@@ -37,7 +37,7 @@ pub(super) struct StateFile {
     /// The interface that held the local control address when the node joined. If the address disappears, the
     /// node switches to this interface's new one.
     pub(super) interface: String,
-    /// The same for the data path.
+    /// Like `interface`, but for the data path address.
     pub(super) data_path_interface: String,
     /// The previous advertised address. If the node is still running there, this host is a clone.
     #[serde(default)]

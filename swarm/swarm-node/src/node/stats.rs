@@ -50,8 +50,8 @@ pub struct GossipStats {
 impl RawNode {
     /// The counters since the node became active; `None` while it is not.
     ///
-    /// It reads two files in the namespace of each task. With hundreds of tasks it blocks for tens
-    /// of milliseconds, so call it with `spawn_blocking`.
+    /// This reads two files in each task's namespace, which blocks for tens of milliseconds with hundreds of
+    /// tasks, so call it through `spawn_blocking`.
     #[must_use]
     pub fn stats(&self) -> Option<NodeStats> {
         let node = self.active()?;

@@ -70,8 +70,7 @@ pub async fn locate(
 /// request with the same `csr_pem` adds no second node.
 ///
 /// # Errors
-/// The manager cannot be reached or refuses, or the certificate does not belong to the key and the
-/// root.
+/// The manager is unreachable or rejects the request, or the certificate doesn't match the key and the root.
 pub async fn request_certificate(
     addr: impl Into<DialTarget>,
     ca_pem: &str,
@@ -93,7 +92,7 @@ pub async fn request_certificate(
 /// `identity`. The new certificate carries the role recorded in the cluster state.
 ///
 /// # Errors
-/// The manager cannot be reached or refuses, or the certificate does not belong to this node.
+/// The manager is unreachable or rejects the request, or the certificate is for a different node.
 pub async fn renew_certificate(
     addr: impl Into<DialTarget>,
     identity: &NodeIdentity,

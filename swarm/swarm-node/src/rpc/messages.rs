@@ -88,8 +88,7 @@ pub struct IssueRequest {
     pub token: String,
     /// Whether the scheduler may assign tasks to the node.
     pub availability: Availability,
-    /// The node's addresses and gateway bridge. The manager refuses those that conflict with the
-    /// swarm.
+    /// The node's addresses and gateway bridge subnet. The request is rejected if they conflict with the swarm.
     #[serde(default)]
     pub networks: Box<HostNetworks>,
     /// The version of the node.

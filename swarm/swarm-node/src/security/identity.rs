@@ -281,7 +281,7 @@ impl fmt::Debug for NodeIdentity {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// The text or the bytes are not an X.509 certificate.
+    /// The input is not an X.509 certificate.
     #[error("not a certificate")]
     NotACertificate,
     /// The root certificate cannot be read.

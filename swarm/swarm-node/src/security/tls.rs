@@ -2,7 +2,7 @@
 //!
 //! | function | own certificate | accepted peers |
 //! |---|---|---|
-//! | [`server_config`] | node's | clients of this cluster, also with expired and future certificates, and clients without one |
+//! | [`server_config`] | node's | members of this cluster, even if their certificate is out of date, and anonymous clients |
 //! | [`client_config`] | node's | managers of this cluster |
 //! | [`client_config_anonymous`] | none | managers with the given root |
 //!

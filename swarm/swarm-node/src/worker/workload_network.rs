@@ -23,7 +23,8 @@ impl Worker {
             Some(netns) => (Some(netns.as_fd().as_raw_fd()), netns.inode()),
             None if is_on_host => (None, NetNs::current().ok()?.inode()),
             None => {
-                let text = format!("{name} has no network namespace because it is a virtual machine");
+                let text =
+                    format!("{name} has no network namespace because it is a virtual machine");
                 let kind = RequestErrorKind::InvalidArgument;
                 return Some(Err(RequestError::new(kind, text)));
             }

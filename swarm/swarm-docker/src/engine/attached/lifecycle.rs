@@ -143,27 +143,10 @@ async fn connect(
         }
     }
 
-    let mut namespace = None;
-    if record.has_pause() {
-        namespace = pause::of(app, record).path().await.ok();
-    }
-    let Some(namespace) = namespace.or_else(|| namespace_of(details)) else {
-        let text = "cannot open the network namespace of the container, because it has exited or this \
-            daemon cannot see its process. Create the container with --network instead";
-        return Err(ApiError::new(StatusCode::CONFLICT, text));
-    };
-
-    for attachment in attachments(app, record) {
-        if record
-            .endpoints
-            .iter()
-            .all(|it| it.network.name != attachment.network)
-        {
-            attachment.detach().await?;
-        }
-    }
-
+    let namespace = find_namespace(app, record, details).await?;
+    detach_disconnected(app, record).await?;
     engine_networks::remove_dead_ends(engine, record, details, &namespace).await?;
+
     let mut engine_dns = engine_networks::dns_servers(engine, record, details);
 
     // Internal networks don't resolve external names, but the container can still reach the outside through
@@ -204,6 +187,38 @@ async fn connect(
 
     if *record != before {
         locked.save().await?;
+    }
+    Ok(())
+}
+
+/// Returns the path of the container's network namespace, going through its pause container if it has one.
+async fn find_namespace(
+    app: &AppState,
+    record: &Record,
+    details: &Value,
+) -> Result<PathBuf, ApiError> {
+    let mut namespace = None;
+    if record.has_pause() {
+        namespace = pause::of(app, record).path().await.ok();
+    }
+    let Some(namespace) = namespace.or_else(|| namespace_of(details)) else {
+        let text = "cannot open the network namespace of the container, because it has exited or this \
+            daemon cannot see its process. Create the container with --network instead";
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    };
+    Ok(namespace)
+}
+
+/// Detaches the container from any network that is no longer in its record.
+async fn detach_disconnected(app: &AppState, record: &Record) -> Result<(), ApiError> {
+    for attachment in attachments(app, record) {
+        if record
+            .endpoints
+            .iter()
+            .all(|it| it.network.name != attachment.network)
+        {
+            attachment.detach().await?;
+        }
     }
     Ok(())
 }

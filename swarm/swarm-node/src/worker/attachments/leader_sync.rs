@@ -212,7 +212,7 @@ fn subject(change: &GrantChange) -> Id {
     }
 }
 
-/// The version of the grant that a change concerns; for spares, that of the node's newest grant.
+/// Returns the version of the grant that a change applies to. Spares use the node's newest grant.
 fn version(change: &GrantChange, assignment: &Assignment) -> Option<u64> {
     let grant = match change {
         GrantChange::Release(id) | GrantChange::Keep(id) => assignment.attachment(*id),

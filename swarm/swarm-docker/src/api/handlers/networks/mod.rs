@@ -302,16 +302,7 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
         )));
     }
 
-    let local = app.node.local_status();
-    if local.state == LocalState::Active && !local.is_manager {
-        return Err(ApiError::forbidden(NOT_ON_WORKERS));
-    }
-    if let Err(error) = app.node.read(|_| ()) {
-        return Err(ApiError::new(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            error.message,
-        ));
-    }
+    check_is_manager(app)?;
 
     if name == lookup::GATEWAY_BRIDGE {
         return Err(ApiError::new(
@@ -336,7 +327,26 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
     check_options(&spec)?;
     check_mtu(&spec).map_err(ApiError::bad_request)?;
 
-    // These fields belong to the request, not to the network, so they are not stored.
+    remove_request_fields(&mut spec)?;
+    Ok(spec)
+}
+
+fn check_is_manager(app: &AppState) -> Result<(), ApiError> {
+    let local = app.node.local_status();
+    if local.state == LocalState::Active && !local.is_manager {
+        return Err(ApiError::forbidden(NOT_ON_WORKERS));
+    }
+    if let Err(error) = app.node.read(|_| ()) {
+        return Err(ApiError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            error.message,
+        ));
+    }
+    Ok(())
+}
+
+/// Removes the fields that describe the request rather than the network, so that they are not stored.
+fn remove_request_fields(spec: &mut NetworkSpec) -> Result<(), ApiError> {
     spec.extra.remove("CheckDuplicate");
     let config_only = spec
         .extra
@@ -351,8 +361,7 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
             "configuration-only networks are not supported; leave out --config-only and --config-from",
         ));
     }
-
-    Ok(spec)
+    Ok(())
 }
 
 /// Rejects unknown driver options. Docker ignores them, so a typo there can silently leave a network unencrypted.
