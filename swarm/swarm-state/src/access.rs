@@ -25,7 +25,7 @@ impl State {
         policy
     }
 
-    /// The names in the `allow-from` of a service that mean no service.
+    /// Returns the names in a service's `allow-from` that do not match any service.
     pub fn unknown_clients(&self, service: &Service) -> Vec<String> {
         let clients = self.access_of(service).allow_from.unwrap_or_default();
         let names = clients.entries().iter().map(|entry| entry.peer.clone());

@@ -1,4 +1,4 @@
-//! The request of a node for an attachment.
+//! A node's request to attach a workload to a network.
 
 use std::net::IpAddr;
 
@@ -8,22 +8,23 @@ use serde::{Deserialize, Serialize};
 use crate::object::Attachment;
 use crate::{RequestError, RequestErrorKind, TaskId};
 
-/// A part of [`Operation::UpdateAttachments`](crate::Operation::UpdateAttachments).
+/// A request for one attachment, sent in
+/// [`Operation::UpdateAttachments`](crate::Operation::UpdateAttachments).
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AttachRequest {
-    /// A new id, or that of one of the node's reservations, whose addresses the workload then gets.
-    /// If the node has this attachment already, nothing changes unless `is_running` is set.
+    /// A new id, or the id of one of the node's reservations, whose addresses the workload then takes
+    /// over. Repeating the request for an existing attachment has no effect unless `is_running` is set.
     pub id: TaskId,
     /// Name or id of an attachable network.
     pub network: String,
-    /// What identifies the workload on its node; at most 256 bytes. An owner gets the addresses of
-    /// its last attachment to this network again, unless another one has got them meanwhile.
+    /// Identifies the workload on its node, in at most 256 bytes. An owner that attaches to the same
+    /// network again receives its previous addresses, unless they have been reassigned in the meantime.
     pub owner: String,
-    /// Its DNS name.
+    /// The workload's DNS name.
     pub name: String,
-    /// Further DNS names; at most 64.
+    /// Up to 64 additional DNS names.
     pub aliases: Vec<String>,
-    /// Whether an alias that belongs to a service is left out. Otherwise the request is rejected.
+    /// Skips aliases that belong to a service instead of rejecting the request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub aliases_are_optional: bool,
     /// Requested addresses, at most one of each IP version.
@@ -34,14 +35,15 @@ pub struct AttachRequest {
     pub service: Option<String>,
     /// An attachment of the node that is removed if this request succeeds.
     pub replaces: Option<TaskId>,
-    /// The node has started the workload on the addresses of `id` without waiting for a leader. It
-    /// is too late to reject it, so it only loses the names and the service that it cannot have.
+    /// Set if the node has already started the workload on the addresses of `id` because there was no
+    /// leader. It is too late to reject the request, so only conflicting names and memberships are
+    /// dropped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_running: bool,
 }
 
 impl AttachRequest {
-    /// The most requests, and the most ids to detach, that a node may send at once.
+    /// The maximum number of requests, and of ids to detach, in one operation.
     pub const MAX_PER_OPERATION: usize = 32;
 
     /// The owner of the attachments through which a node's host reaches networks.
@@ -49,7 +51,7 @@ impl AttachRequest {
     /// The name of those attachments. No service can have it.
     pub const HOST_NAME: &str = "swarm.host";
 
-    /// Whether it is for the node's host, and asks for nothing but addresses.
+    /// Whether the request is on behalf of the node's host and asks only for addresses.
     #[must_use]
     pub fn is_for_host(&self) -> bool {
         self.owner == Self::HOST_OWNER
@@ -132,7 +134,8 @@ impl AttachRequest {
     }
 }
 
-/// Accepts all names of containers, although DNS cannot ask for a label of more than 63 bytes.
+/// Accepts any valid container name, even though a label of more than 63 bytes cannot be looked up in
+/// DNS.
 fn check_dns_name(name: &str) -> Result<(), RequestError> {
     let has_valid_bytes = name
         .bytes()
@@ -149,7 +152,7 @@ fn check_dns_name(name: &str) -> Result<(), RequestError> {
     )))
 }
 
-/// These texts are shown in terminals.
+/// Rejects control characters, because these strings end up in terminals.
 fn check_text(field: &str, text: &str) -> Result<(), RequestError> {
     if (1..=MAX_TEXT_LEN).contains(&text.len()) && !text.contains(char::is_control) {
         return Ok(());
@@ -165,6 +168,6 @@ fn invalid(text: String) -> RequestError {
 }
 
 const MAX_ALIASES: usize = 64;
-/// The limit of DNS.
+/// The maximum length of a DNS name.
 const MAX_NAME_LEN: usize = 253;
 const MAX_TEXT_LEN: usize = 256;

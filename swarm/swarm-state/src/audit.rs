@@ -10,10 +10,10 @@ use crate::apply::{DYNAMIC_PORTS, network_key, node_owner, task_owner, vip_owner
 use crate::spec::PublishMode;
 
 impl State {
-    /// All inconsistencies of the state, as texts. Any of them is a bug.
+    /// Describes every inconsistency in the state. Any entry indicates a bug.
     ///
-    /// It checks addresses ([`audit_addresses`](Self::audit_addresses)), VNIs and published ports,
-    /// and that reported routes and acknowledgements belong to existing nodes.
+    /// This covers addresses ([`audit_addresses`](Self::audit_addresses)), VNIs and published ports,
+    /// and checks that reported routes and acknowledgements belong to existing nodes.
     pub fn audit(&self) -> Vec<String> {
         let mut findings = self.audit_addresses();
         self.audit_vnis(&mut findings);
@@ -22,9 +22,9 @@ impl State {
         findings
     }
 
-    /// Hosts with routes that overlap a subnet of the swarm, as texts. Such a network cannot be
-    /// created, but a host can get the route later. Tasks of the network and those hosts cannot
-    /// reach each other.
+    /// Describes the host routes that overlap a subnet of the swarm, which keeps the network's tasks
+    /// from reaching the machines behind them. Overlaps are rejected when a network is created, but a
+    /// host can add the route later.
     pub fn route_conflicts(&self) -> Vec<String> {
         let mut conflicts = Vec::new();
         for (by, routes) in self.ipam.exclusions() {
@@ -42,11 +42,11 @@ impl State {
         conflicts
     }
 
-    /// All inconsistencies of addresses, as texts. Any of them is a bug.
+    /// Describes every inconsistency in address allocation. Any entry indicates a bug.
     ///
-    /// The allocator checks itself ([`overlay_ipam::Ipam::audit`]). Then its leases are compared
-    /// with the objects in both directions: each address of a node, task, container or service is a
-    /// lease of that owner, and each lease belongs to an object that has the address.
+    /// After the allocator's own audit ([`overlay_ipam::Ipam::audit`]), leases and objects are compared
+    /// in both directions: every address of a node, task, container or service must be leased to it,
+    /// and every lease must be in use by its owner.
     pub fn audit_addresses(&self) -> Vec<String> {
         let mut findings = Vec::new();
         if let Err(error) = self.ipam.audit() {

@@ -19,11 +19,11 @@ use crate::{AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, Tas
 
 /// An entry of the replicated log, in JSON.
 ///
-/// It contains everything that managers cannot compute: time, ids, random bytes.
+/// A command carries every input that is not deterministic (time, ids and random bytes), so that all
+/// managers compute the same result from it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// The time by the clock of the leader that wrote it to the log, see
-    /// [`State::time_at`](crate::State::time_at).
+    /// The leader's clock when it proposed the command. See [`State::time_at`](crate::State::time_at).
     pub at: Timestamp,
     /// The change.
     pub operation: Operation,
@@ -33,9 +33,8 @@ pub struct Command {
 }
 
 impl Command {
-    /// How many of the first `items` belong into one command: as many as fit into 512 KiB, but at
-    /// least one. Lists that grow with the cluster are split this way, because the length of a log
-    /// entry is limited.
+    /// Returns how many of the leading `items` fit into one command of 512 KiB, but at least one. Log
+    /// entries are limited in size, so lists that grow with the cluster are split into batches.
     #[must_use]
     pub fn batch_len<T: Serialize>(items: &[T]) -> usize {
         let mut total = 0;
@@ -59,8 +58,8 @@ impl Command {
     ///
     /// # Errors
     ///
-    /// An unknown field, which specifications and descriptions keep, is nested too deeply or has a
-    /// number that JSON does not preserve.
+    /// One of the unknown fields that specifications and descriptions preserve is nested too deeply, or
+    /// contains a number that does not survive a round trip through JSON.
     pub fn to_entry(&self) -> Result<Vec<u8>, CommandError> {
         let json = self.to_json();
         if nesting(&json) > MAX_NESTING {
@@ -80,8 +79,8 @@ impl Command {
     ///
     /// # Errors
     ///
-    /// A newer version has written the command, and this one does not know all parts of it. Without
-    /// them, the states of the managers would differ.
+    /// The command was written by a newer version and has parts that this one does not understand.
+    /// Ignoring them would make the managers' states diverge.
     pub fn from_json(bytes: &[u8]) -> Result<Self, CommandError> {
         let command: Self =
             serde_json::from_slice(bytes).map_err(|error| CommandError::Unknown { error })?;
@@ -104,7 +103,8 @@ impl Command {
     }
 }
 
-/// Why a manager cannot apply a command. It must stop.
+/// Why a command cannot be encoded or decoded. A manager that cannot decode a committed entry must
+/// stop.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -141,12 +141,12 @@ fn nesting(json: &[u8]) -> usize {
     deepest
 }
 
-/// `serde_json` reads 127 levels. Snapshots and assignments contain the values of commands a few
-/// levels deeper.
+/// `serde_json` gives up beyond 127 levels. This leaves room for snapshots and assignments, which nest
+/// a command's values a few levels deeper.
 const MAX_NESTING: usize = 100;
 
-/// The path of the first value in `written` that is missing or different in `known`. It contains no
-/// values, because they can be secret.
+/// Returns the path of the first value in `written` that is missing or different in `known`. The value
+/// itself is not included, because it may be a secret.
 fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
     match (written, known) {
         (Value::Object(written), Value::Object(known)) => {
@@ -169,12 +169,12 @@ fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
     }
 }
 
-/// A change of the state.
+/// A change to the cluster state.
 ///
-/// Managers of different versions can work together until one of them uses a new operation or a new
-/// field of an operation. Then the older ones stop, see [`Command::from_json`]. Specifications keep
-/// unknown fields, because Docker's clients send them: if applying an operation depends on a new
-/// field of a specification, give the operation a new field, too.
+/// Managers of different versions can work together until one of them uses a new operation or field, at
+/// which point the older ones stop (see [`Command::from_json`]). That safeguard does not cover
+/// specifications, which preserve whatever unknown fields Docker's clients send. So if applying an
+/// operation comes to depend on a new field of a specification, add a field to the operation as well.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are named as those of the objects")]
 pub enum Operation {
@@ -184,7 +184,7 @@ pub enum Operation {
         node: NewNode,
         ingress: NetworkId,
     },
-    /// Changes settings or replaces join tokens (`None`: keep).
+    /// Changes the cluster's settings, and replaces the join tokens if `tokens` is set.
     UpdateCluster {
         version: u64,
         spec: Box<SwarmSpec>,
@@ -192,17 +192,17 @@ pub enum Operation {
     },
     /// Replaces the key that unlocks restarted managers.
     RotateUnlockKey {},
-    /// Replaces the keys of the gossip.
+    /// Replaces the gossip encryption keys.
     SetGossipKeys {
         keys: Vec<GossipKey>,
     },
-    /// Starts to replace the certificate authority. An earlier successor is dropped.
+    /// Starts rotating the certificate authority, abandoning any rotation in progress.
     StartRootRotation {
         successor: Box<RootCa>,
     },
-    /// All nodes have certificates of the successor with this certificate: it becomes the
-    /// certificate authority. Also replaces the join tokens, which contain the digest of the
-    /// certificate, and the keys of the networks and of the gossip, which former managers know.
+    /// Makes the successor with this certificate the certificate authority, once all nodes have a
+    /// certificate from it. This also replaces the join tokens, which contain the certificate's digest,
+    /// and the network and gossip keys, which past managers may still have.
     FinishRootRotation {
         certificate: String,
         tokens: JoinTokens,
@@ -211,7 +211,7 @@ pub enum Operation {
     JoinNode {
         node: NewNode,
     },
-    /// A worker has connected: its node is ready.
+    /// Marks a node as ready after its worker has connected.
     RegisterNode {
         id: NodeId,
         description: Box<NodeDescription>,
@@ -234,18 +234,19 @@ pub enum Operation {
         node: NodeId,
         networks: HostNetworks,
     },
-    /// Nodes have no state about released addresses any more, up to a release sequence, see
-    /// [`Assignment::release_seq`](crate::Assignment::release_seq) and
+    /// Records, for each node, the release sequence up to which it no longer uses any released address.
+    /// See [`Assignment::release_seq`](crate::Assignment::release_seq) and
     /// [`State::acks_to_commit`](crate::State::acks_to_commit).
     AckAddresses {
         acks: BTreeMap<NodeId, u64>,
     },
-    /// Removes a node for ever. Its certificate is not accepted any more.
+    /// Removes a node permanently. Its certificate is no longer accepted.
     RemoveNode {
         id: NodeId,
         force: bool,
     },
-    /// The node requests its next certificate with the one that is valid since this time.
+    /// Records which certificate a node presented to request its next one, identified by the start of
+    /// its validity.
     RenewCertificate {
         node: NodeId,
         valid_since: Timestamp,
@@ -260,8 +261,8 @@ pub enum Operation {
     UnsetManager {
         node: NodeId,
     },
-    /// The node continues the cluster as its only manager, because the quorum was lost. The other
-    /// managers become workers, and the state of all ready nodes is unknown until they register.
+    /// Makes the node the cluster's only manager after quorum was lost. The other managers become
+    /// workers, and nodes that were ready are in an unknown state until they register again.
     ForceNewCluster {
         node: NodeId,
         raft_id: u64,
@@ -281,8 +282,8 @@ pub enum Operation {
     RemoveNetwork {
         id: NetworkId,
     },
-    /// Starts to replace the keys of an encrypted network, with this time between two steps
-    /// (`None`: [`KeyRotation::DEFAULT_GRACE`](crate::object::KeyRotation::DEFAULT_GRACE)).
+    /// Starts rotating the keys of an encrypted network. `grace` is the time between steps, and
+    /// defaults to [`KeyRotation::DEFAULT_GRACE`](crate::object::KeyRotation::DEFAULT_GRACE).
     RotateNetworkKeys {
         id: NetworkId,
         grace: Option<Duration>,
@@ -291,7 +292,8 @@ pub enum Operation {
         id: ServiceId,
         spec: Box<ServiceSpec>,
     },
-    /// With `rollback`, the service gets its previous specification, and `spec` is ignored.
+    /// Updates a service. With `rollback`, it reverts to its previous specification and `spec` is
+    /// ignored.
     UpdateService {
         id: ServiceId,
         version: u64,
@@ -301,13 +303,13 @@ pub enum Operation {
     RemoveService {
         id: ServiceId,
     },
-    /// Reports of a node about its tasks. Earlier states and unknown tasks are skipped.
+    /// Applies a node's task reports, skipping outdated states and unknown tasks.
     UpdateTaskStatuses {
         node: NodeId,
         updates: Vec<TaskStatusUpdate>,
     },
-    /// The result of [`reconcile::plan`](crate::reconcile::plan). Steps that do not fit the state
-    /// any more are skipped.
+    /// Applies the result of [`reconcile::plan`](crate::reconcile::plan), skipping steps that have
+    /// become outdated.
     Plan {
         steps: Vec<PlanStep>,
     },
@@ -318,9 +320,9 @@ pub enum Operation {
         detach: Vec<TaskId>,
         attach: Vec<AttachRequest>,
     },
-    /// Turns attachments of a node into [reservations](crate::object::Reservation), and gives it
-    /// spares with new ids. What is not possible is skipped. `UpdateAttachments` activates and
-    /// releases reservations.
+    /// Turns attachments of a node into [reservations](crate::object::Reservation) and allocates spares
+    /// with new ids, skipping whatever cannot be granted. Reservations are activated and released by
+    /// `UpdateAttachments`.
     Reserve {
         node: NodeId,
         dormant: Vec<TaskId>,
@@ -357,12 +359,13 @@ pub enum Operation {
     RemoveConfig {
         id: ConfigId,
     },
-    /// Changes only the time of the state.
+    /// Advances the state's clock.
     Tick {},
 }
 
 impl Operation {
-    /// A command with this time. Operations that create keys also need [`Command::with_random`].
+    /// Wraps the operation in a command with this timestamp. Operations that create keys also need
+    /// [`Command::with_random`].
     pub const fn at(self, at: Timestamp) -> Command {
         Command {
             at,
@@ -390,17 +393,17 @@ impl Operation {
 /// The fields of [`Operation::JoinNode`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct NewNode {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its role.
+    /// The node's role.
     pub role: NodeRole,
-    /// Whether it runs tasks.
+    /// Whether the node runs tasks.
     pub availability: Availability,
-    /// Its host name, if known.
+    /// The node's host name, if known.
     pub hostname: String,
-    /// Its address, if known.
+    /// The node's address, if known.
     pub addr: Option<IpAddr>,
-    /// What its host uses, as far as known.
+    /// The networks that the node's host uses outside the swarm, as far as they are known.
     #[serde(default)]
     pub networks: Box<HostNetworks>,
 }
@@ -410,18 +413,18 @@ pub struct NewNode {
 pub struct NodeStatusUpdate {
     /// The node.
     pub id: NodeId,
-    /// Its state.
+    /// The node's state.
     pub state: NodeState,
     /// The reason.
     pub message: String,
 }
 
-/// The report of a node about a task.
+/// A node's report about one task.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct TaskStatusUpdate {
     /// The task.
     pub task: TaskId,
-    /// Its status.
+    /// The task's status.
     pub status: TaskStatus,
 }
 
@@ -429,16 +432,16 @@ pub struct TaskStatusUpdate {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are named as those of the task")]
 pub enum PlanStep {
-    /// Creates a task with the service's current specification, unless its slot has one.
+    /// Creates a task from the service's current specification, unless the slot is already filled.
     Create(CreateTask),
     /// Allocates the addresses of a task for which none were free when it was created.
     Allocate { task: TaskId },
     /// Assigns a pending task to a node.
     Assign { task: TaskId, node: NodeId },
-    /// Sets a later desired state.
+    /// Advances a task's desired state.
     SetDesired { task: TaskId, state: TaskState },
-    /// Sets the status of a task that no node reports: why it waits, or that it has ended.
-    /// `state: None` keeps the state.
+    /// Sets the status of a task that no node reports on, to explain why it is waiting or to terminate
+    /// it. With `state: None`, only the messages change.
     SetStatus {
         task: TaskId,
         state: Option<TaskState>,

@@ -4,7 +4,7 @@ use ipnet::IpNet;
 
 use crate::object::Node;
 
-/// A condition for the nodes of a service's tasks.
+/// A condition that a node must meet to run a service's tasks.
 ///
 /// ```
 /// assert!(swarm_state::reconcile::parse_constraint("node.role == manager").is_ok());
@@ -17,7 +17,7 @@ pub struct Constraint {
     value: String,
 }
 
-/// The text is not a constraint. The messages are Docker's.
+/// Why a constraint cannot be parsed. The messages match Docker's.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -34,7 +34,7 @@ pub enum ConstraintError {
 ///
 /// # Errors
 ///
-/// The text is not a constraint.
+/// The operator is missing, or the key or value is invalid.
 pub fn parse_constraint(text: &str) -> Result<Constraint, ConstraintError> {
     // If the text contains both operators, the first one separates key and value.
     let (key, equal, value) = match (text.split_once("=="), text.split_once("!=")) {
@@ -104,8 +104,8 @@ impl Constraint {
     }
 }
 
-/// The value of `node.labels.x` or `engine.labels.x`: empty if the node does not have it, `None`
-/// for other keys. The name of the label is case-sensitive, the rest of the key is not. As Docker.
+/// Looks up `node.labels.x` or `engine.labels.x`. Returns an empty string if the node lacks the label,
+/// and `None` for any other key. As in Docker, only the label's name is case-sensitive.
 pub(crate) fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
     let (labels, name) = if let Some(name) = strip_prefix_ignore_case(key, "node.labels.") {
         (&node.spec.labels, name)

@@ -1,4 +1,4 @@
-//! Ids of objects: 25 characters of base 36, as in Docker.
+//! Object ids, which are 25 base-36 digits as in Docker.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,8 +22,8 @@ impl Id {
     /// Characters in an id.
     pub const LEN: usize = 25;
 
-    /// 128 random bits as a number of base 36. The proposer of a command generates them, not
-    /// [`State::apply`](crate::State::apply).
+    /// Encodes 128 random bits in base 36. Whoever proposes a command supplies the bits, so that
+    /// [`State::apply`](crate::State::apply) stays deterministic.
     pub fn from_random(bytes: [u8; 16]) -> Self {
         let mut number = u128::from_be_bytes(bytes);
         let mut text = [b'0'; Self::LEN];
@@ -40,7 +40,7 @@ impl Id {
     }
 }
 
-/// The text is not 25 characters of `0-9a-z`.
+/// The input is not a valid id.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{text:?} is not an id of 25 characters 0-9, a-z")]
 pub struct IdError {

@@ -10,11 +10,13 @@
 //!                                └── Leader ◀── reconcile::plan(state, now, ids)
 //! ```
 //!
-//! All managers apply the same log and have the same [`State`], since `apply` reads no clock and
-//! generates no random numbers. The [`Leader`](leader::Leader) proposes the result of
-//! [`reconcile::plan`], until there is nothing left to do. `apply` also allocates addresses, VNIs
-//! and ports, so the caller gets an error if none is free. Released ones are in quarantine for 30 s
-//! (virtual IPs, subnets and VNIs: 60 s), or until all ready nodes have acknowledged the release.
+//! `apply` never reads a clock or generates random numbers, so managers that apply the same log arrive
+//! at the same [`State`]. The [`Leader`](leader::Leader) drives the cluster towards its desired state
+//! by proposing the result of [`reconcile::plan`] until there is nothing left to do.
+//!
+//! Addresses, VNIs and ports are allocated inside `apply`, so the caller gets an error right away if
+//! none is free. A released address is quarantined until all ready nodes have acknowledged the release,
+//! or for at most 30 s (60 s for virtual IPs, subnets and VNIs).
 //!
 //! | module | content |
 //! |---|---|

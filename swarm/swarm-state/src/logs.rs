@@ -1,4 +1,5 @@
-//! Requests for the output of tasks. Every node relays them, even one that has no runtime.
+//! Requests for task logs. They are defined here because every node relays them, even one without a
+//! runtime.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct LogOptions {
     /// Whether to wait for further lines after the last one.
     pub follow: bool,
-    /// Number of lines to read from the end of the output so far; `None`: all.
+    /// How many of the most recent lines to start with, or `None` for all of them.
     pub tail: Option<usize>,
     /// Skips lines older than this, in nanoseconds since 1970.
     pub since_ns: u64,
@@ -17,7 +18,7 @@ pub struct LogOptions {
     pub stderr: bool,
 }
 
-/// The stream of a line.
+/// The output stream that a line was written to.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Stream {
     /// Standard output.

@@ -16,23 +16,23 @@ pub struct QuarantinedAddress {
     pub network: NetworkId,
     /// The address.
     pub addr: IpAddr,
-    /// The release sequence of its release.
+    /// The sequence number of the release.
     pub release_seq: u64,
 }
 
-/// A network that was detached from the node: it was removed, or the node has no task in it any
-/// more.
+/// A network that a node has left, either because the network was removed or because the node no longer
+/// has a task in it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DetachedNetwork {
     /// The network.
     pub network: NetworkId,
-    /// Its VNIs, if it was removed. Another network will get them.
+    /// The network's VNIs if it was removed, since they will be reused.
     pub vnis: Vec<Vni>,
-    /// The release sequence of its release.
+    /// The sequence number of the release.
     pub release_seq: u64,
 }
 
-/// The releases that a node has not acknowledged: parts of its [`Assignment`](crate::Assignment).
+/// The releases that a node has yet to acknowledge, as listed in its [`Assignment`](crate::Assignment).
 #[derive(Default)]
 pub(crate) struct PendingReleases {
     pub(crate) addresses: Vec<QuarantinedAddress>,
@@ -41,7 +41,8 @@ pub(crate) struct PendingReleases {
 }
 
 impl PendingReleases {
-    /// The releases that the node has to acknowledge; none if no acknowledgement of it is needed.
+    /// Collects the node's pending releases. There are none if the allocator is not waiting for this
+    /// node.
     pub(crate) fn of_node(state: &State, node: NodeId) -> Self {
         let mut pending = Self::default();
         let Some(acked) = state.ipam.acked_seq(&node_key(node)) else {

@@ -1,4 +1,4 @@
-//! Queries.
+//! Read-only queries of the cluster state.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use crate::{
     ServiceId, State, TaskId, reconcile,
 };
 
-/// Numbers of a service's tasks.
+/// Task counts for one service.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct TaskCounts {
     /// Tasks that run.
@@ -33,10 +33,10 @@ pub enum NetworkUser {
     Task(TaskId),
 }
 
-/// Lookups by a term of the user: an id, else a name, else a unique prefix of an id. The texts of
-/// errors are Docker's.
+/// The `find_` methods resolve user input as Docker does, with the same error messages: first as an id,
+/// then as a name, and finally as a unique id prefix.
 impl State {
-    /// Finds a node; its name is its host name.
+    /// Finds a node by id or host name.
     ///
     /// # Errors
     ///
@@ -150,7 +150,8 @@ impl State {
         candidates.filter(move |it| it.service_id == Some(id))
     }
 
-    /// Why a member receives no connections of its service; `None` if it does.
+    /// Explains why a member receives none of its service's connections, or returns `None` if it
+    /// receives them.
     pub fn member_obstacle(&self, member: &Attachment) -> Option<&'static str> {
         let node = self.node(member.node_id);
         if node.is_none_or(|node| node.status.state == NodeState::Down) {
@@ -172,32 +173,32 @@ impl State {
         self.attachments.find(&Key::Network(network))
     }
 
-    /// The node of that id.
+    /// Returns the node with this id.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
-    /// The service of that id.
+    /// Returns the service with this id.
     pub fn service(&self, id: ServiceId) -> Option<&Service> {
         self.services.get(&id)
     }
 
-    /// The task of that id.
+    /// Returns the task with this id.
     pub fn task(&self, id: TaskId) -> Option<&Task> {
         self.tasks.get(&id)
     }
 
-    /// The network of that id.
+    /// Returns the network with this id.
     pub fn network(&self, id: NetworkId) -> Option<&Network> {
         self.networks.get(&id)
     }
 
-    /// The secret of that id.
+    /// Returns the secret with this id.
     pub fn secret(&self, id: SecretId) -> Option<&Secret> {
         self.secrets.get(&id)
     }
 
-    /// The config of that id.
+    /// Returns the config with this id.
     pub fn config(&self, id: ConfigId) -> Option<&Config> {
         self.configs.get(&id)
     }
@@ -207,7 +208,7 @@ impl State {
         self.nodes.find(&Key::Engine).next().is_some()
     }
 
-    /// Whether the present or the previous specification of a service names this image.
+    /// Whether any service uses this image in its current or previous specification.
     pub fn needs_image(&self, image: &str) -> bool {
         let services = self.services.values();
         let specs = services.flat_map(|it| std::iter::once(&it.spec).chain(&it.previous_spec));
@@ -238,15 +239,15 @@ impl State {
             .filter(|node| node.spec.role == NodeRole::Manager)
     }
 
-    /// Ended tasks that are kept per slot; `None`: all.
+    /// How many finished tasks are kept per slot, or `None` if there is no limit.
     pub fn history_limit(&self) -> Option<usize> {
         self.cluster
             .as_ref()
             .map_or(Some(5), |cluster: &Cluster| cluster.spec.history_limit())
     }
 
-    /// The numbers of a service's tasks and members, as `docker service ls` shows them. A member counts
-    /// as running only while it receives connections.
+    /// Counts a service's tasks and members as `docker service ls` shows them. A member is considered
+    /// running only while it receives connections.
     pub fn replica_counts(&self, service: &Service) -> TaskCounts {
         let mut counts = self.task_counts(service);
         for member in self.members_of(service) {
@@ -256,7 +257,7 @@ impl State {
         counts
     }
 
-    /// The numbers of a service's tasks.
+    /// Counts a service's tasks.
     pub fn task_counts(&self, service: &Service) -> TaskCounts {
         let mut counts = TaskCounts::default();
         for task in self.tasks_of(service.id) {
@@ -264,7 +265,8 @@ impl State {
                 continue;
             }
 
-            // The leader learns one step later that a completed task need not run any more.
+            // A completed task's desired state is only updated by the next plan, so don't count it as
+            // desired.
             let is_completed =
                 service.spec.mode.is_job() && task.status.state == TaskState::Complete;
             if task.should_run() && !is_completed {
@@ -278,7 +280,7 @@ impl State {
             }
         }
 
-        // Only the desired number of a global service follows from its tasks.
+        // Replicated services specify their desired count; only global ones derive it from their tasks.
         match &service.spec.mode {
             ServiceMode::Replicated(mode) => counts.desired = mode.replicas.unwrap_or(1),
             ServiceMode::ReplicatedJob(mode) => counts.desired = mode.max_concurrent.unwrap_or(1),
@@ -325,7 +327,8 @@ fn named<'a, I: Copy + Ord, T: Indexed>(table: &'a Table<I, T>, name: &str) -> V
     table.find(&Key::Name(name.to_owned())).collect()
 }
 
-/// Programs name their objects. A short name must not match the id of another one by chance.
+/// Looks up an object by its full id or name. Unlike `find`, this is meant for programs, whose short
+/// names must not accidentally match the prefix of another object's id.
 fn find_exactly<'a, I, T>(
     kind: ObjectKind,
     term: &str,

@@ -1,16 +1,16 @@
-//! What the last entries of the log have changed.
+//! Tracks what recent log entries changed, so that assignments can be updated incrementally.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::table::Affected;
 
-/// The services and nodes that the last entries of the log have affected. It follows from the log:
-/// a copy of the state starts without it, and it does not count in comparisons.
+/// The services and nodes affected by recent log entries. This is only a cache, so a clone of the state
+/// starts with an empty one and comparisons ignore it.
 #[derive(Debug, Default)]
 pub(crate) struct RecentChanges {
-    /// Everything after this index is contained; `None` before the first entry.
+    /// All changes after this log index are recorded. `None` until the first entry is applied.
     complete_after: Option<u64>,
-    /// With the index of the entry.
+    /// Each change with the index of its log entry, oldest first.
     changes: VecDeque<(u64, Affected)>,
 }
 
@@ -25,7 +25,8 @@ impl RecentChanges {
         }
     }
 
-    /// What has changed after the entry `index`; `None` if that is not known any more.
+    /// Returns what has changed since the entry `index`, or `None` if the history does not go back that
+    /// far.
     pub(crate) fn after(&self, index: u64) -> Option<BTreeSet<Affected>> {
         if index < self.complete_after? {
             return None;

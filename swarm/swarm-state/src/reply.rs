@@ -21,9 +21,9 @@ pub enum ReplyValue {
     /// No data.
     #[default]
     Done,
-    /// Corrections of the request, as a text for the user; empty: none.
+    /// Tells the user how the request was adjusted. Empty if it was not.
     Warning(String),
-    /// The number of skipped steps or reports; 0: all were applied.
+    /// How many steps or reports were skipped.
     SkippedCount(usize),
     /// The attachments that were not created, with the reasons.
     Refused(Vec<(TaskId, RequestError)>),
@@ -32,11 +32,11 @@ pub enum ReplyValue {
 /// A changed object.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// Its kind.
+    /// The object's kind.
     pub kind: ObjectKind,
-    /// Its id.
+    /// The object's id.
     pub id: String,
-    /// Its name.
+    /// The object's name.
     pub name: String,
     /// The kind of change.
     pub event: ChangeEvent,
@@ -138,21 +138,23 @@ impl ChangeEvent {
     }
 }
 
-/// A request was refused, and changed no object. Its text is Docker's, if Docker has one.
+/// A rejected request, which has left all objects unchanged. The message matches Docker's wherever
+/// Docker has one.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct RequestError {
-    /// Its kind, which determines the HTTP status.
+    /// The error's kind, which determines the HTTP status.
     pub kind: RequestErrorKind,
-    /// The complete text.
+    /// The full error message.
     pub message: String,
-    /// The text for programs that embed a node, if `message` has Docker's wording or commands.
+    /// An alternative for applications that embed a node, set if `message` uses Docker's wording or
+    /// commands.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plain_message: Option<String>,
 }
 
 impl RequestError {
-    /// An error with this text.
+    /// Creates an error with this message.
     pub fn new(kind: RequestErrorKind, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -161,21 +163,21 @@ impl RequestError {
         }
     }
 
-    /// An error whose text begins with `rpc error: code = … desc = `, as errors of Docker's
-    /// managers do.
+    /// Creates an error whose message starts with `rpc error: code = … desc = `, like the errors of
+    /// Docker's managers.
     pub fn rpc(kind: RequestErrorKind, text: impl fmt::Display) -> Self {
         let message = format!("rpc error: code = {} desc = {text}", kind.code());
         Self::new(kind, message).in_plain_words(text.to_string())
     }
 
-    /// Adds a text that makes sense to someone who does not use the Docker CLI.
+    /// Adds an alternative message for callers that do not use the Docker CLI.
     #[must_use]
     pub fn in_plain_words(mut self, text: impl Into<String>) -> Self {
         self.plain_message = Some(text.into());
         self
     }
 
-    /// The text without Docker's wording and commands.
+    /// The message without Docker-specific wording or commands.
     pub fn plain_message(&self) -> &str {
         self.plain_message.as_deref().unwrap_or(&self.message)
     }
@@ -188,13 +190,13 @@ pub enum RequestErrorKind {
     InvalidArgument,
     /// The state does not allow the request. 400.
     FailedPrecondition,
-    /// 404.
+    /// The object does not exist. 404.
     NotFound,
-    /// 409.
+    /// The name or resource is already taken. 409.
     AlreadyExists,
-    /// 403.
+    /// The caller is not allowed to do this. 403.
     PermissionDenied,
-    /// The object has changed since the caller read it. 500, as Docker.
+    /// The object has changed since the caller read it. 500, as in Docker.
     OutOfSequence,
     /// The request can succeed later. 503.
     Unavailable,
@@ -202,21 +204,22 @@ pub enum RequestErrorKind {
     ResourceExhausted,
     /// Not supported, as in Docker. 501.
     Unimplemented,
-    /// 500.
+    /// An unexpected failure. 500.
     Internal,
-    /// The node is in no swarm. 503, as Docker; but like the next five, waiting does not help.
+    /// The node is not part of a swarm. 503 as in Docker, although retrying helps neither here nor with
+    /// the next five kinds.
     NotInSwarm,
     /// The node is already in a swarm. 503.
     AlreadyInSwarm,
     /// The request needs a manager, and the node is a worker. 503.
     NotManager,
-    /// The node needs its unlock key, or the caller has to insist with `force`. 503.
+    /// The node needs its unlock key, or the caller has to confirm with `force`. 503.
     NeedsOperator,
     /// The node belongs to a swarm, but cannot run. 503.
     NodeFailed,
     /// The node has been shut down. 503.
     Closed,
-    /// The join token belongs to another swarm. 500, as Docker.
+    /// The join token belongs to another swarm. 500, as in Docker.
     WrongSwarm,
 }
 

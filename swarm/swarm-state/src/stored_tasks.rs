@@ -1,5 +1,5 @@
-//! The tasks in a snapshot. Those with the same specification are stored together, with one copy of
-//! it.
+//! How tasks are stored in a snapshot. They are grouped by specification, so that a service with many
+//! replicas stores only one copy of it.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Collections of objects with an index.
+//! Collections of objects with a secondary index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Index;
@@ -13,7 +13,7 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 /// A property by which objects can be found.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Key {
-    /// The name of an object; for an attachment, that of the service that it has asked to join.
+    /// An object's name. Attachments are indexed by the name of the service that they asked to join.
     Name(String),
     /// The ingress network.
     Ingress,
@@ -62,18 +62,18 @@ pub(crate) struct Affected {
     pub(crate) node: Option<NodeId>,
 }
 
-/// Objects by id. A clone shares them until they are changed.
+/// A copy-on-write collection of objects, keyed by id.
 #[derive(Clone, Debug)]
 pub struct Table<I, T> {
     objects: BTreeMap<I, Arc<T>>,
     index: BTreeMap<Key, Ids<I>>,
-    /// What changes have affected since the last [`take_affected`](Self::take_affected).
+    /// The services and nodes affected since the last [`take_affected`](Self::take_affected).
     affected: BTreeSet<Affected>,
     /// The number of changes.
     version: u64,
 }
 
-/// The objects with the same key. Most keys have one.
+/// The ids of the objects that share a key. Most keys have only one, which then needs no allocation.
 #[derive(Clone, Debug)]
 enum Ids<I> {
     One(I),
@@ -81,12 +81,12 @@ enum Ids<I> {
 }
 
 impl<I: Ord, T> Table<I, T> {
-    /// The object of that id.
+    /// Returns the object with this id.
     pub fn get(&self, id: &I) -> Option<&T> {
         self.objects.get(id).map(|object| &**object)
     }
 
-    /// Whether there is an object of that id.
+    /// Whether an object with this id exists.
     pub fn contains_key(&self, id: &I) -> bool {
         self.objects.contains_key(id)
     }
@@ -123,17 +123,17 @@ impl<I: Ord, T> Table<I, T> {
             .map(|(id, object)| (id, &**object))
     }
 
-    /// The object of that id, for a copy that does not change.
+    /// Returns a snapshot of an object, which later changes do not affect.
     pub(crate) fn share(&self, id: &I) -> Option<Arc<T>> {
         self.objects.get(id).cloned()
     }
 
-    /// A number that is different after each change.
+    /// A counter that increases with every change.
     pub(crate) const fn version(&self) -> u64 {
         self.version
     }
 
-    /// What changes have affected since the last call.
+    /// Returns the services and nodes affected since the last call.
     pub(crate) fn take_affected(&mut self) -> BTreeSet<Affected> {
         std::mem::take(&mut self.affected)
     }
@@ -150,7 +150,7 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
         }
     }
 
-    /// A table with these objects. This is faster than inserting one after the other.
+    /// Builds a table in bulk, which is faster than inserting the objects one at a time.
     pub(crate) fn with(objects: Vec<(I, Arc<T>)>) -> Self {
         let objects: BTreeMap<I, Arc<T>> = objects.into_iter().collect();
 
@@ -187,7 +187,7 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
             .filter_map(|id| self.get(id))
     }
 
-    /// The same, for copies that do not change.
+    /// Like [`find`](Self::find), but returns handles that can be kept as snapshots.
     pub(crate) fn find_shared<'a>(
         &'a self,
         key: &Key,
@@ -200,7 +200,7 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
         self.index.contains_key(&Key::Name(name.to_owned()))
     }
 
-    /// A copy that shares the objects and finds none of them by their keys. It is cheap.
+    /// Makes a cheap copy that shares the objects but cannot look them up by key.
     pub(crate) fn without_index(&self) -> Self {
         Self {
             objects: self.objects.clone(),
@@ -232,7 +232,8 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
         let keys_after = object.keys();
         let affected_after = object.affected();
 
-        // Record both: a task that gets a node affects another one than before.
+        // The edit may have assigned a task to a node, so record what it affected both before and
+        // after.
         self.changed(affected_before);
         self.changed(affected_after);
         if keys_before != keys_after {
@@ -243,14 +244,15 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
         Some(result)
     }
 
-    /// An object for a change that does not concern its keys.
+    /// Borrows an object mutably and marks it as changed. The index is not updated, so the caller must
+    /// leave the object's keys alone.
     pub(crate) fn get_mut(&mut self, id: &I) -> Option<&mut T> {
         let affected = self.get(id)?.affected();
         self.changed(affected);
         self.objects.get_mut(id).map(Arc::make_mut)
     }
 
-    /// All objects for changes that do not concern their keys.
+    /// Like [`get_mut`](Self::get_mut), for all objects.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.affected
             .extend(self.objects.values().map(|object| object.affected()));
@@ -306,7 +308,7 @@ impl<I: Copy + Ord> Ids<I> {
         }
     }
 
-    /// Returns whether none is left.
+    /// Removes an id, and returns whether it was the last one.
     fn remove(&mut self, id: I) -> bool {
         match self {
             Self::One(first) => *first == id,
@@ -331,7 +333,7 @@ impl<I: Ord, T> Index<&I> for Table<I, T> {
 
     /// # Panics
     ///
-    /// There is no object of that id.
+    /// If no object has this id.
     fn index(&self, id: &I) -> &T {
         self.get(id).expect("the table has an object of this id")
     }

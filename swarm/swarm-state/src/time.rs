@@ -1,4 +1,4 @@
-//! Points in time, in the format of the API.
+//! Timestamps in the format of the Engine API.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,10 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Nanoseconds since 1970-01-01T00:00:00Z. Its text and its JSON are RFC 3339 with up to nine
-/// decimals.
+/// Nanoseconds since the Unix epoch, displayed and serialised as RFC 3339 with up to nine decimals.
 ///
-/// The proposer of a command sets the time; this crate reads no clock.
+/// This crate never reads a clock. Whoever proposes a command supplies the time.
 ///
 /// ```
 /// use swarm_state::Timestamp;
@@ -45,7 +44,7 @@ impl Timestamp {
         self.0
     }
 
-    /// Milliseconds since 1970; 0 before.
+    /// Milliseconds since 1970, or 0 for earlier times.
     pub fn as_millis(self) -> u64 {
         u64::try_from(self.0.div_euclid(1_000_000)).unwrap_or(0)
     }
@@ -63,7 +62,7 @@ impl Timestamp {
     }
 }
 
-/// The text is not a time in the format of RFC 3339, or not between the years 1677 and 2262.
+/// The input is not an RFC 3339 timestamp between the years 1677 and 2262.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{text:?} is not a time of RFC 3339")]
 pub struct TimestampError {

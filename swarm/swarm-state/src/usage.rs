@@ -1,4 +1,4 @@
-//! The usage of subnets.
+//! Statistics on how full each subnet is.
 
 use ipnet::IpNet;
 use overlay_ipam::UsageByOwner;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::apply::network_key;
 use crate::{NetworkId, State, Timestamp};
 
-/// The usage of a subnet: numbers of addresses.
+/// How many of a subnet's addresses are used for what.
 ///
 /// `capacity` is the sum of all other fields except `available`.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -49,8 +49,8 @@ impl State {
         self.network_usage_at_ms(network, self.now.as_millis())
     }
 
-    /// The same when the leader's clock shows `clock`: quarantines end although no command is
-    /// applied.
+    /// Like [`network_usage`](Self::network_usage), but at the given time on the leader's clock. This
+    /// accounts for quarantines that have expired since the last command.
     pub fn network_usage_at(&self, network: NetworkId, clock: Timestamp) -> Vec<SubnetUsage> {
         self.network_usage_at_ms(network, self.time_at(clock).as_millis())
     }

@@ -1,4 +1,5 @@
-//! Acknowledgements of releases: when a released address, subnet or VNI can be assigned again.
+//! Tracks which nodes have acknowledged a release, to decide when an address, subnet or VNI can be
+//! reused.
 //!
 //! ```text
 //!   release n ─▶ Assignment::{quarantined, detached_networks, release_seq} ─▶ worker: its tables contain none of them
@@ -6,8 +7,8 @@
 //!       └─▶ nodes that never had it: acknowledged here                           └─▶ AckAddresses ─▶ free again
 //! ```
 //!
-//! What is not acknowledged becomes free after its [quarantine
-//! time](overlay_ipam::QuarantineTimes).
+//! Without all acknowledgements, a resource becomes free when its
+//! [quarantine](overlay_ipam::QuarantineTimes) expires.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +21,8 @@ use crate::table::Key;
 use crate::{NetworkId, NodeId, Operation, ReplyValue, State};
 
 impl State {
-    /// Selects the acknowledgements for an [`Operation::AckAddresses`] from those that nodes have
-    /// sent: those of all nodes if together they free something, otherwise none.
+    /// Picks the acknowledgements worth committing in an [`Operation::AckAddresses`]. The result is
+    /// empty unless, taken together, they free something.
     ///
     /// The leader commits a result at most once per second, so the log grows slowly, and only while
     /// something is in quarantine.
@@ -90,13 +91,13 @@ impl State {
         }
     }
 
-    /// Ends the quarantines whose time is over.
+    /// Lets expired quarantines end.
     pub(super) fn tick(&mut self) -> ReplyValue {
         self.apply_to_ipam(&IpamCommand::Tick);
         ReplyValue::Done
     }
 
-    /// The node is attached to the network again.
+    /// Forgets a detachment because the node has rejoined the network.
     pub(super) fn cancel_detachment(&mut self, node: NodeId, network: NetworkId) {
         let Some(detached) = self.detached_networks.get_mut(&node) else {
             return;
@@ -108,7 +109,7 @@ impl State {
         }
     }
 
-    /// The network was detached from the node with the last release.
+    /// Records that the most recent release detached the node from the network.
     pub(super) fn record_detachment(&mut self, node: NodeId, network: NetworkId, vnis: &[Vni]) {
         let detachment = Detachment {
             release_seq: self.ipam.release_seq(),
@@ -144,8 +145,8 @@ impl State {
         self.quarantine_clock().now_ms.saturating_add(duration_ms)
     }
 
-    /// The allocator's clock at the time of the state. Its own time advances only with its
-    /// commands.
+    /// The allocator's clock, advanced to the state's time. Left alone, it only moves when the
+    /// allocator gets a command.
     pub(super) fn quarantine_clock(&self) -> QuarantineClock {
         let clock = self.ipam.quarantine_clock();
         QuarantineClock {
@@ -221,8 +222,8 @@ impl State {
         });
     }
 
-    /// The release sequence up to which the node uses nothing that was released, if it has
-    /// acknowledged `acked`.
+    /// The release sequence that a node has acknowledged in effect: `acked`, plus any later releases
+    /// that do not concern it.
     fn effective_ack(&self, node: NodeId, acked: u64) -> u64 {
         let now_ms = self.quarantine_clock().now_ms;
         let detached = self
@@ -232,8 +233,8 @@ impl State {
             .flatten()
             .filter(|(_, detachment)| detachment.is_pending(acked, now_ms));
 
-        // The node can know the addresses of its present networks, and of those that it has left
-        // without an acknowledgement. Releases in other networks do not concern it.
+        // The node's tables can only hold addresses from its current networks, and from those that it
+        // has left without acknowledging it yet.
         let attached = self
             .nodes
             .get(&node)

@@ -1,4 +1,4 @@
-//! Addresses of tasks, nodes and services: requests to the allocator.
+//! Allocates and releases the addresses of tasks, nodes and services.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -44,13 +44,13 @@ impl State {
             .check(now.as_millis(), &IpamCommand::Acquire { requests })
     }
 
-    /// Applies a command that the allocator cannot refuse, or whose refusal leaves nothing to do.
+    /// Applies an allocator command that cannot fail, or whose failure needs no handling.
     pub(super) fn apply_to_ipam(&mut self, command: &IpamCommand) {
         let _ = self.ipam.apply(self.now.as_millis(), command);
     }
 
-    /// The text of an error for users, with the network's name and the time at which an address
-    /// becomes free.
+    /// Turns an allocator error into a message for users, with names instead of ids and the time at
+    /// which an address becomes free.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the others concern the creation of networks"
@@ -163,8 +163,7 @@ impl State {
             .collect()
     }
 
-    /// Stores the leases of a node in the node. Returns whether there were any; leases of other
-    /// owners are ignored.
+    /// Copies a node's own leases into its object, and returns whether there were any.
     pub(super) fn store_attachments(
         &mut self,
         node: NodeId,
@@ -250,8 +249,8 @@ pub(crate) fn task_requests(state: &State, service: &Service, task: &Task) -> Ve
     requests.collect()
 }
 
-/// The same, and one address for a node in each network that no node is attached to. Otherwise
-/// tasks could take all addresses of a network, and no node could run them.
+/// Like [`task_requests`], plus a node address in each network that has no node yet. Otherwise tasks
+/// could use up a network and leave no address for a node to run them on.
 pub(crate) fn task_and_node_requests(
     state: &State,
     service: &Service,
@@ -291,7 +290,7 @@ pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork
     }
 
     for target in service.spec.task_networks() {
-        // The target `host` is no overlay network.
+        // This skips the target `host`, which is not an overlay network.
         let Ok(id) = target.target.parse::<NetworkId>() else {
             continue;
         };
@@ -355,7 +354,7 @@ pub(super) fn virtual_ips(state: &State, leases: &[Lease]) -> Vec<VirtualIp> {
     virtual_ips
 }
 
-/// The end of an error's text that names a free address or subnet, if there is one.
+/// A suffix for an error message that suggests a free address or subnet, if there is one.
 pub(super) fn free_hint(next_free: Option<impl Display>) -> String {
     match next_free {
         Some(free) => format!("; {free} is free"),

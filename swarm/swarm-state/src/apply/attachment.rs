@@ -1,4 +1,4 @@
-//! Creates and removes attachments. Each request is carried out completely or not at all.
+//! Creates and removes attachments. Each request is atomic.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -54,7 +54,8 @@ impl State {
             }
         }
 
-        // Only now, so that the node stays in a network whose only attachment is replaced.
+        // This comes last, so that replacing its only attachment doesn't take the node out of a
+        // network.
         if self.detach_node(node) {
             self.push_node_change(changes, node);
         }
@@ -67,7 +68,8 @@ impl State {
         reports: &[(TaskId, AttachmentReport)],
     ) -> ReplyValue {
         for (id, report) in reports {
-            // The version stays, because it tells the node whether its grant has a new meaning.
+            // Don't bump the version: the node relies on it to tell whether a grant has been
+            // repurposed.
             if self.attachment_of(node, *id).is_some()
                 && let Some(attachment) = self.attachments.get_mut(id)
             {
@@ -250,7 +252,7 @@ impl State {
             let text = "the ingress network cannot be exposed; use its published ports";
             return Err(RequestError::new(refusal.kind, text));
         }
-        // An older manager would refuse the same entry of the log.
+        // An older manager would reject this log entry, and the states would diverge.
         if !self.uses_reservations() {
             let text = "a manager's version cannot expose a network that is not attachable; update it first";
             return Err(RequestError::new(refusal.kind, text));
@@ -278,7 +280,7 @@ impl State {
             .find(checked.node, checked.network, owner)
             .cloned();
 
-        // Only these two cases change the allocator before the last step that can fail.
+        // Cloning the allocator is only needed when we change it before the last fallible step.
         let has_several_steps = former.is_some() || checked.replaced.is_some();
         let ipam_before = has_several_steps.then(|| self.ipam.clone());
 
@@ -306,8 +308,8 @@ impl State {
         leases
     }
 
-    /// Adds the former addresses that nobody else has had since, and ends their quarantine. What
-    /// other nodes still know about them leads to this node, so it is correct again.
+    /// Requests the owner's previous addresses if they have not been reassigned. Their quarantine can
+    /// be cut short, because any stale entries on other nodes still point to this node.
     fn reclaim(&mut self, network: NetworkId, former: &FormerAttachment, wanted: &mut Vec<IpAddr>) {
         let key = network_key(network);
         for &addr in &former.addresses {
@@ -332,7 +334,7 @@ impl State {
         }
     }
 
-    /// A requested MAC address must not get the frames of another endpoint of the present subnets.
+    /// Rejects a requested MAC address that another endpoint has, or would be given by default.
     fn check_mac(&self, checked: &Checked<'_>, addresses: &[IpAddr]) -> Result<(), RequestError> {
         let (Some(mac), Some(network)) = (checked.request.mac, self.network(checked.network))
         else {

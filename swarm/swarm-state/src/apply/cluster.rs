@@ -95,7 +95,8 @@ impl State {
         })
     }
 
-    /// The version of the specification stays, so that updates by users stay in sequence.
+    /// Leaves the specification's version alone, so that concurrent user updates don't fail as out of
+    /// sequence.
     pub(super) fn rotate_unlock_key(
         &mut self,
         changes: &mut Vec<Change>,
@@ -159,14 +160,13 @@ impl State {
             }
         };
 
-        // Changes the version of the specification: updates that contain the present tokens must
-        // fail.
+        // Bump the specification's version, so that an update carrying the old tokens is rejected.
         self.change_cluster(changes, None, |cluster| {
             cluster.root_ca = *successor;
             cluster.tokens = tokens.clone();
         })?;
 
-        // Former managers know the keys of the networks and of the gossip, too.
+        // Past managers also had the network and gossip keys.
         self.revoke_keys();
         Ok(ReplyValue::Done)
     }
@@ -296,8 +296,8 @@ fn unique_local(cluster: ClusterId) -> IpNet {
     IpNet::V6(Ipv6Net::new_assert(addr, 48))
 }
 
-/// Docker's pool, and a reserve for hosts that use all of it, such as those in a company's VPN.
-/// Docker's local bridges and the gateway bridge begin behind the reserve.
+/// Docker's default pool, and a fallback for hosts that use all of it, as in a corporate VPN. Docker's
+/// local bridges and the gateway bridge start above the fallback.
 const DEFAULT_POOLS: [Ipv4Net; 2] = [
     Cluster::DEFAULT_POOL,
     Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 16),
@@ -306,8 +306,8 @@ const DEFAULT_POOLS: [Ipv4Net; 2] = [
 /// The longest quarantine of released addresses. It ends earlier when all ready nodes have
 /// acknowledged the release.
 ///
-/// Addresses of tasks and nodes: 30 s, as AWS's VPC CNI. Virtual IPs: 60 s, since clients cache
-/// names. Subnets and VNIs: 60 s.
+/// The 30 s for tasks and nodes match AWS's VPC CNI. Virtual IPs get longer because clients cache DNS
+/// answers.
 const QUARANTINE: QuarantineTimes = QuarantineTimes {
     address_ms: 30_000,
     vip_ms: 60_000,

@@ -1,6 +1,6 @@
-//! On which ports a new task is expected to listen. The specification does not say it: a service
-//! need not publish its ports, and may publish some that its program never opens. So a task
-//! inherits them from the tasks that ran before it.
+//! Predicts which ports a new task will listen on. The specification doesn't tell us, since a service
+//! need not publish its ports and may publish some that it never opens. So a task inherits the ports of
+//! the tasks that ran before it.
 
 use std::collections::BTreeSet;
 
@@ -27,10 +27,10 @@ impl State {
             return;
         };
 
-        // In some services only the active task or the leader opens a port. A peer that has been
-        // running without it for long enough shows that. A younger one may just be slow, and one of
-        // an older version may never have had the port, so those only make it possible. Peers that
-        // are told to stop count too, because an update can replace all tasks at once.
+        // In some services, only the active replica opens a port. A peer that has run without the port
+        // for long enough proves that. A younger peer may just be slow, and an older version may never
+        // have had the port, so those merely suggest it. Stopping peers count too, because an update
+        // can replace all tasks at the same time.
         let mut common = model.expected_ports.clone();
         for peer in &running {
             let running_for = self.now.since(peer.running_since.unwrap_or(self.now));
@@ -55,7 +55,8 @@ impl State {
 
     /// Whether a running task has had the time to open its ports.
     fn has_opened_ports(&self, task: &Task) -> bool {
-        // One without any port may be old and still have just started, as after a long pull.
+        // A task without ports may have been created long ago and only just started, as after a slow
+        // pull.
         let since = match task.running_since {
             Some(running_since) if task.expected_ports.is_empty() => running_since,
             _ => task.meta.created_at,
@@ -84,8 +85,8 @@ fn is_comparable(task: &Task, model: &Task) -> bool {
     !is_older && task.endpoint_spec == model.endpoint_spec
 }
 
-/// Translates ports of `model` for `new`. Those behind published ports follow the changes of the
-/// specification.
+/// Maps the open ports of `model` to those expected of `new`, following any change of a published
+/// port's target.
 fn inherit(open: BTreeSet<TaskPort>, model: &Task, new: &Task) -> BTreeSet<TaskPort> {
     if model.endpoint_spec == new.endpoint_spec {
         return open;
@@ -101,7 +102,7 @@ fn inherit(open: BTreeSet<TaskPort>, model: &Task, new: &Task) -> BTreeSet<TaskP
         }
     }
 
-    // A published port that has answered must continue to, also with another target.
+    // A published port that used to work is expected to keep working, even if its target has changed.
     for published in &new.endpoint_spec.ports {
         let target = TaskPort::target_of(published);
         let has_answered = published.published_port != 0

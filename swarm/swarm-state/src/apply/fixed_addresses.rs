@@ -1,4 +1,5 @@
-//! Gives services the addresses that their labels name, and keeps everyone else away from them.
+//! Assigns the addresses in the labels `virtual-ip` and `task-addresses`, and keeps other workloads off
+//! them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -133,7 +134,8 @@ impl State {
         network.is_some_and(|it| it.subnets.iter().any(|subnet| subnet.net.contains(&addr)))
     }
 
-    /// The virtual IPs to request in a network. Unlike the steps before it, this changes the allocator.
+    /// Returns the virtual IPs to request in a network, and makes them available. This changes the
+    /// allocator, so the caller must restore it after an error.
     pub(super) fn prepare_fixed_vips(
         &mut self,
         service: &Service,
@@ -151,7 +153,7 @@ impl State {
             return wanted;
         }
 
-        // An owner's addresses in a network are released together, so it asks for the other one again.
+        // Releasing drops the VIPs of both IP versions, so request the one that stays again.
         self.release(network, vip_owner(service.id));
         for addr in present {
             if wanted.iter().all(|it| it.is_ipv4() != addr.is_ipv4()) {
@@ -159,8 +161,8 @@ impl State {
             }
         }
 
-        // A stack that is removed and deployed again must get its address at once. That is safe for a
-        // VIP: no frame is ever sent to it, so what a node still knows about it misleads nobody.
+        // A redeployed stack needs its VIP back immediately. Skipping the quarantine is safe, because
+        // no frame is ever addressed to a VIP, so stale entries cannot misdirect traffic.
         for &addr in &wanted {
             if let AddressState::Quarantined { release_seq, .. } = self.ipam.explain(addr).state {
                 let network = network_key(network);
@@ -174,7 +176,7 @@ impl State {
         wanted
     }
 
-    /// Keeps dynamic allocation away from the addresses of replicas, also of those that do not run.
+    /// Keeps dynamic allocation out of all `task-addresses` ranges, even where no replica is running.
     pub(super) fn avoid_fixed_addresses(&self, requests: &mut [AddressRequest]) {
         let ranges = self.fixed_task_ranges();
         for request in requests {

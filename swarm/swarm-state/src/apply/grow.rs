@@ -90,8 +90,8 @@ impl State {
         Ok(ReplyValue::Warning(warnings.join("; ")))
     }
 
-    /// The operation that doubles a crowded subnet, if the managers have selected it and the
-    /// addresses next to it are free.
+    /// Returns an operation that doubles a nearly full subnet, provided that it was allocated
+    /// automatically and the adjacent addresses are free.
     pub(crate) fn next_growth(&self) -> Option<Operation> {
         self.networks.values().find_map(|network| {
             let subnet = self.crowded_subnet(network)?;
@@ -107,7 +107,7 @@ impl State {
     }
 
     fn crowded_subnet(&self, network: &Network) -> Option<IpNet> {
-        // Subnets that a user has named or added, and small ones, have their size on purpose.
+        // Subnets that a user specified or added, and small ones, were sized deliberately.
         let mut ipv4 = network.subnets.iter().filter(|it| it.net.addr().is_ipv4());
         let (Some(subnet), None) = (ipv4.next(), ipv4.next()) else {
             return None;

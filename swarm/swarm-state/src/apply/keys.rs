@@ -1,4 +1,4 @@
-//! Keys of encrypted networks and of the gossip.
+//! Creates and rotates the keys for encrypted networks and for gossip.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl State {
-    /// Installs a new key now. If a key is installed that is not used yet, only the grace changes.
+    /// Starts a rotation by installing a new key. If one is already waiting to be used, only the grace
+    /// period changes.
     pub(super) fn rotate_keys(
         &mut self,
         changes: &mut Vec<Change>,
@@ -95,9 +96,8 @@ impl State {
         true
     }
 
-    /// Takes the next step of the gossip's key rotation, unless one was taken after `since`. The
-    /// first key of the list is the one that is used. The version of the cluster does not change,
-    /// so that updates by users stay in sequence.
+    /// Takes the next step of gossip key rotation, unless one was taken after `since`. The cluster's
+    /// version is left alone, so that concurrent user updates don't fail as out of sequence.
     pub(super) fn step_gossip_keys(&mut self, since: Timestamp, random: Option<&KeyBytes>) -> bool {
         let Some(cluster) = &mut self.cluster else {
             return false;
@@ -119,8 +119,8 @@ impl State {
         match rotation.step {
             KeyRotationStep::Idle => {}
             KeyRotationStep::Installed => {
-                // The installed key is the last one. It becomes the first one, and the previous key
-                // stays accepted.
+                // Move the new key from the end to the front, where it becomes active. The previous one
+                // is still accepted.
                 keys.rotate_right(1);
                 keys.truncate(2);
             }
@@ -154,7 +154,7 @@ pub(super) fn data_plane_and_cipher(
         })?,
     };
 
-    // `bridge` asks for what every network has by now: a veth pair for each task, as in Docker.
+    // `bridge` is accepted for compatibility. Every network now has a veth pair per task, as in Docker.
     match spec.options.get("layout").map(String::as_str) {
         None | Some("bridge") => {}
         Some(other) => {
@@ -164,7 +164,7 @@ pub(super) fn data_plane_and_cipher(
         }
     }
 
-    // Any value encrypts the network, also `false`. As Docker.
+    // As in Docker, any value enables encryption, even `false`.
     let cipher = spec
         .options
         .get("encrypted")

@@ -1,6 +1,6 @@
-//! What an attachment may take from services: the membership of one that allows it, and none of
-//! their names. This is decided when it is attached, and again whenever a service changes. In turn,
-//! a service cannot take a name that an attachment had first.
+//! How attachments relate to services. An attachment may join a service that allows it, but never take
+//! a service's DNS name; nor may a service take a name that an attachment had first. This is checked
+//! when attaching, and again whenever a service changes.
 
 use std::sync::Arc;
 
@@ -42,8 +42,8 @@ impl State {
         self.ingress().map(|ingress| ingress.id)
     }
 
-    /// The DNS names of a new attachment. Those of its own service are left out, because they lead
-    /// to it through the service. Those of other services are refused, unless they are optional.
+    /// The DNS names of a new attachment. Names of its own service are dropped as redundant, and names
+    /// of other services are rejected unless they are optional aliases.
     pub(super) fn dns_names(
         &self,
         request: &AttachRequest,
@@ -94,8 +94,8 @@ impl State {
         Ok(())
     }
 
-    /// Older managers let a service take the names of attachments. All managers must come to the same
-    /// result, also when they replay an old log, so the rule changes with an entry of the log.
+    /// Older managers let a service take an attachment's name. Every manager must reach the same
+    /// result, even when replaying an old log, so the stricter rule is switched on by a log entry.
     const fn protects_attachment_names(&self) -> bool {
         self.uses_reservations()
     }
@@ -176,11 +176,11 @@ impl State {
         self.attachments.insert(attachment.id, attachment);
     }
 
-    /// Attachments lose the names that a service has got. `versions` are the service before and after
-    /// its change.
+    /// Takes the names that a service now has away from attachments. `versions` holds the service
+    /// before and after the change.
     ///
-    /// They do not inherit the names that it has lost. Otherwise a bystander would receive the traffic
-    /// of a service that is removed and deployed again, and would then block its name.
+    /// Names that the service gives up are not handed to attachments. Otherwise a bystander would
+    /// receive the traffic of a service that is being redeployed, and would then block its name.
     pub(super) fn update_attachment_names(&mut self, versions: &[Arc<Service>]) {
         let inherits_names = !self.protects_attachment_names();
         let mut changed: Vec<(TaskId, Vec<String>)> = Vec::new();
@@ -213,7 +213,7 @@ impl State {
         }
     }
 
-    /// The names that no service has, each once.
+    /// Filters out duplicates and the names that belong to a service.
     pub(super) fn free_names<'n>(
         &self,
         network: NetworkId,
@@ -266,8 +266,8 @@ fn accepts_members_in(spec: &ServiceSpec, network: NetworkId) -> bool {
     spec.is_attachable() && targets.any(|it| it.target == network.as_str())
 }
 
-/// Whether DNS answers a name in lower case for this service or one of its tasks: `web`,
-/// `tasks.web`, `1.web` or `web.1.ID`.
+/// Whether a lower-case DNS name refers to this service or one of its tasks, as `web`, `tasks.web`,
+/// `1.web` and `web.1.ID` do.
 fn is_form_of(service: &str, name: &str) -> bool {
     let service = service.to_ascii_lowercase();
     if name == service {

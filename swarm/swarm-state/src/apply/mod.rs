@@ -1,4 +1,4 @@
-//! Applies commands to the state. A command that is refused changes nothing but the time.
+//! Applies commands to the state. A rejected command only advances the state's clock and log index.
 
 mod acks;
 mod address;
@@ -38,7 +38,7 @@ impl State {
     ///
     /// # Errors
     ///
-    /// The state does not allow the command. Nothing but the time of the state has changed.
+    /// The command is not valid in the current state. No object has been changed.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Reply, RequestError> {
         let previous_index = self.index;
         self.index = previous_index.max(index);

@@ -259,14 +259,14 @@ impl State {
         Ok(())
     }
 
-    /// The VNI pool at the present time: quarantines that are over have ended.
+    /// A copy of the VNI pool in which expired quarantines have been lifted.
     pub(super) fn available_vnis(&self) -> IdPool {
         let mut vnis = self.vnis.clone();
         vnis.end_quarantines(&self.quarantine_clock());
         vnis
     }
 
-    /// The allocator's error with Docker's text, and a remedy.
+    /// Converts an allocator error into Docker's message, with a hint on how to fix it.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the other errors need no addition"
@@ -430,7 +430,7 @@ pub(super) fn subnet_request(config: &IpamConfig) -> Result<SubnetRequest, Reque
     })
 }
 
-/// Parses a field of the API, in which the empty text means that the value is absent.
+/// Parses an API field in which an empty string means that the value is absent.
 fn parse_optional<T: std::str::FromStr>(text: &str) -> Result<Option<T>, ()> {
     if text.is_empty() {
         Ok(None)
@@ -463,7 +463,8 @@ fn allocate_vnis(
             .and_then(|number| Vni::new(number).ok())
             .ok_or_else(|| invalid_config(format!("invalid VXLAN id {text}")))?;
 
-        // The quarantine applies only to automatic selection: the user has named this VNI.
+        // The user asked for this VNI explicitly, and the quarantine only applies to automatic
+        // selection.
         if vni_pool.is_quarantined(vni.get()) {
             vni_pool.release(vni.get());
         }
@@ -484,8 +485,8 @@ fn allocate_vnis(
     Ok((vni_pool, vnis))
 }
 
-/// All VNIs are in use or in quarantine. Those in quarantine are not assigned before its end, which
-/// the error names.
+/// The error for a pool whose VNIs are all in use or quarantined. It says when the first quarantine
+/// expires.
 pub(super) fn vnis_exhausted(vni_pool: &IdPool) -> RequestError {
     let quarantined = vni_pool.quarantined().count();
     let used = vni_pool

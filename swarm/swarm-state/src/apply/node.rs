@@ -13,8 +13,8 @@ use crate::{
 };
 
 impl State {
-    /// Whether the operation would be refused only because a promotion or demotion is not complete
-    /// yet. It should wait for that.
+    /// Whether the operation should wait, because it would only be rejected for a promotion or demotion
+    /// that is still in progress.
     pub fn awaits_role_change(&self, operation: &Operation) -> bool {
         if let Operation::RemoveNode { id, .. } = operation {
             let node = self.nodes.get(id);
@@ -91,8 +91,8 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// Refuses a second host behind the public address of a running node. Packets to that address
-    /// reach only one of them.
+    /// Rejects a second host behind the public address of a running node, because packets to that
+    /// address can reach only one of them.
     fn check_own_address(&self, new: &NewNode) -> Result<(), RequestError> {
         let Some(public) = new.addr else {
             return Ok(());
@@ -139,7 +139,7 @@ impl State {
 
         changes.push(change.ok_or_else(|| not_found(ObjectKind::Node, id))?);
 
-        // A node that registers knows the present epoch.
+        // A node that registers has learned of the current epoch, so it no longer needs to be told.
         if let Some(cluster) = &mut self.cluster {
             cluster.replaced_managers.retain(|it| it.ip() != addr);
         }
@@ -159,7 +159,7 @@ impl State {
                 continue;
             }
 
-            // Only a registration confirms a node.
+            // Keep the marker, because only registering confirms a node.
             let message = if node.is_unconfirmed() && update.state == NodeState::Down {
                 NodeStatus::UNCONFIRMED
             } else {
@@ -240,7 +240,7 @@ impl State {
         self.detached_networks.remove(&id);
         self.nodes.remove(&id);
 
-        // Lock the node out: its certificate is still valid, and it knows the present keys.
+        // Lock the node out, since its certificate is still valid and it has the current keys.
         self.removed_nodes.insert(id);
         self.revoke_keys();
 
@@ -382,7 +382,7 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// Ends a task whose node does not report its end, and releases its addresses.
+    /// Terminates a task without a report from its node, and releases its addresses.
     pub(super) fn end_task(
         &mut self,
         changes: &mut Vec<Change>,

@@ -1,4 +1,4 @@
-//! Plans. Each step is checked separately, and skipped if the state does not allow it any more.
+//! Applies plans. Each step is validated on its own, and skipped if it has become outdated.
 
 use crate::object::{KeyBytes, UpdateStatus};
 use crate::{Change, ObjectKind, PlanStep, ReplyValue, ServiceId, State};

@@ -63,14 +63,14 @@ impl State {
         Ok(())
     }
 
-    /// Checks that a service would take no host port of an attachment. A port that the service had
-    /// `before` is its own, whatever a node reports.
+    /// Checks that a service does not take an attachment's host port. Ports that the service had
+    /// `before` remain its own, whatever a node reports.
     pub(super) fn check_host_ports(
         &self,
         spec: &ServiceSpec,
         before: &ServiceEndpoint,
     ) -> Result<(), RequestError> {
-        // Other services with ports in the mode `host` can run on other nodes than the attachment.
+        // Host-mode ports only conflict for certain if the service runs on every node.
         let placement = spec.task_template.placement.as_ref();
         let runs_everywhere = matches!(spec.mode, ServiceMode::Global { .. })
             && placement.is_none_or(|it| it.constraints.is_empty());
@@ -142,8 +142,8 @@ impl State {
         let mut pools = self.ports.clone();
         release(&mut pools, before);
 
-        // Claim the ports that the user has named first, so that they are not selected below. An
-        // error means that the port is outside of the pool: `check_ports` has excluded conflicts.
+        // Claim explicit ports first, so that they aren't picked dynamically below. `check_ports` has
+        // ruled out conflicts, so an error just means that the port lies outside the pool.
         for port in spec.ingress_ports().filter(|port| port.published_port != 0) {
             let _ = port_pool(&mut pools, port.protocol()).claim(port.published_port.into());
         }
@@ -224,5 +224,5 @@ fn port_pool(pools: &mut BTreeMap<Protocol, IdPool>, protocol: Protocol) -> &mut
         .or_insert_with(|| IdPool::new(DYNAMIC_PORTS))
 }
 
-/// The range from which the cluster selects published ports, as Docker.
+/// The range for dynamically published ports. The same as in Docker.
 pub(crate) const DYNAMIC_PORTS: std::ops::RangeInclusive<u32> = 30_000..=32_767;

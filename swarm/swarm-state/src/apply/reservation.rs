@@ -1,7 +1,7 @@
 //! Reservations: addresses that a node holds so that it can start workloads without a leader.
 //!
-//! The node may be using a reservation without the managers knowing. So they only ask for it back,
-//! and free it when the node releases it, or when the node or the network is removed.
+//! A node may be using a reservation without the managers knowing, so they can only ask for it back. It
+//! is freed when the node releases it, or when the node or the network is removed.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::{
 };
 
 impl State {
-    /// Whether the log has had a [`Reserve`](crate::Operation::Reserve), which older managers cannot
-    /// apply. Unlike the descriptions of the nodes, this is the same on all managers.
+    /// Whether the log has contained a [`Reserve`](crate::Operation::Reserve), which older managers
+    /// cannot apply. Unlike node descriptions, this is guaranteed to be the same on all managers.
     pub const fn uses_reservations(&self) -> bool {
         self.format >= RESERVATIONS_FORMAT
     }
@@ -164,8 +164,8 @@ impl State {
         found
     }
 
-    /// Gives the addresses of `grant` to the workload of the request, together with those of its
-    /// names and its service that it may have.
+    /// Hands the addresses of `grant` to the requesting workload, along with whichever of the requested
+    /// names and service it is entitled to.
     pub(super) fn activate(
         &mut self,
         changes: &mut Vec<Change>,
@@ -205,7 +205,8 @@ impl State {
             None => self.leave_ingress(&mut attachment),
             Some(ingress) => match self.acquire(vec![request(ingress, &task_owner(id))]) {
                 Ok(leases) => attachment.ingress = network_attachment(id, ingress, &leases),
-                // It still serves the VIP, and the next change of its service tries again.
+                // The workload still serves the VIP, and the next change to its service retries the
+                // allocation.
                 Err(_) if wanted.is_running => {}
                 Err(error) => {
                     let text = self.describe(&error);

@@ -1,4 +1,4 @@
-//! Networks that hosts use outside of the swarm. New subnets avoid them.
+//! Keeps new subnets clear of the networks that hosts use outside the swarm.
 //!
 //! | a host's | subnet that the user names | subnet that the managers select |
 //! |---|---|---|
@@ -34,8 +34,8 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// Refuses a host whose addresses are hidden from tasks or from another host, and one whose
-    /// gateway bridge would hide a node or a network.
+    /// Rejects a host whose addresses are shadowed by an overlay network or by another host's gateway
+    /// bridge, or whose own gateway bridge would shadow a node or a network.
     pub(super) fn check_new_host(&self, host: &HostNetworks) -> Result<(), RequestError> {
         check_len("the node", host)?;
 
@@ -92,8 +92,8 @@ impl State {
         None
     }
 
-    /// Names a subnet in each request for any free one. If the pools have none, the request stays,
-    /// and the allocator explains why.
+    /// Picks a subnet for each request that asks for any free one. If the pools have none, the request
+    /// is left for the allocator to reject with an explanation.
     pub(super) fn select_subnets(&self, requests: &mut [SubnetRequest]) {
         let mut planned = Vec::new();
         for request in requests {
@@ -117,8 +117,8 @@ impl State {
         avoided.sort_unstable_by_key(|net| (net.prefix_len(), *net));
         avoided.dedup();
 
-        // While nothing is free, the largest networks are given up: their addresses are the least
-        // likely to be in use.
+        // If nothing is free, stop avoiding the largest networks first, since any given address in them
+        // is the least likely to be in use.
         let prefix_len = Some(requested.prefix_len()).filter(|len| *len > 0);
         loop {
             let free = self.ipam.free_subnet(
@@ -238,8 +238,8 @@ fn check_len(name: &str, host: &HostNetworks) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Where the machines next to a node probably are, also those that join later. The private network
-/// of a cloud is usually a /16, of which a machine often sees only its own part and a default route.
+/// Guesses where a node's neighbours are, including those that will join later. A cloud's private
+/// network is usually a /16, of which a machine often sees only its own subnet and a default route.
 fn neighbourhood(addr: IpAddr) -> Option<IpNet> {
     match addr {
         IpAddr::V4(addr) if addr.is_private() => Some(Ipv4Net::new_assert(addr, 16).trunc().into()),

@@ -172,7 +172,7 @@ fn check_unused(kind: &str, name: &str, users: &[&str]) -> Result<(), RequestErr
     Err(invalid_argument(text))
 }
 
-/// 500 KiB, as Docker.
+/// Docker's size limit for a secret.
 const SECRET_BYTES: usize = 500 * 1024;
-/// 1000 KiB, as Docker.
+/// Docker's size limit for a config.
 const CONFIG_BYTES: usize = 1000 * 1024;

@@ -77,7 +77,7 @@ impl State {
             }
         };
 
-        // The next plan starts a rolling update if one is needed. A job has none: it runs again.
+        // The next plan starts a rolling update if needed. Jobs are simply run again.
         let mut service = known.clone();
         service.update_status = if rollback && !known.spec.mode.is_job() {
             Some(rollback_started(self, "manually requested rollback"))
@@ -116,8 +116,8 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// Returns to the previous specification after a failed update, unless the service has changed
-    /// since `spec_version`. Pauses the update if that specification is not valid any more.
+    /// Reverts to the previous specification after a failed update, unless the service has changed
+    /// since `spec_version`. Pauses the update if that specification is no longer valid.
     pub(super) fn roll_back(
         &mut self,
         changes: &mut Vec<Change>,
@@ -191,8 +191,8 @@ impl State {
         Ok(())
     }
 
-    /// Checks a specification, allocates ports and virtual IPs, releases those that are not needed
-    /// any more, and stores the service.
+    /// Validates a specification, allocates and releases ports and virtual IPs to match it, and stores
+    /// the service.
     fn allocate_and_store(
         &mut self,
         mut service: Service,
@@ -273,8 +273,8 @@ impl State {
         leases
     }
 
-    /// A name in the policy of a stack changes its meaning when the stack gets or loses such a service.
-    /// The services stay as they are, but their assignments have to be built again.
+    /// Marks the services as changed whose `allow-from` could refer to `name`. Whether a stack has that
+    /// service determines what the entry resolves to, so their assignments have to be rebuilt.
     fn touch_policies_naming(&mut self, name: &str) {
         let servers = self.services.find(&Key::Client(name.to_owned()));
         for id in servers.map(|it| it.id).collect::<Vec<_>>() {

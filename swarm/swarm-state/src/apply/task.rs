@@ -1,4 +1,4 @@
-//! Tasks. Plans create and assign them, nodes report their states.
+//! Changes to tasks, which are created and assigned by plans and then reported on by their nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,8 +41,8 @@ impl State {
             return false;
         }
 
-        // Only managers set `Remove` and the states up to `Assigned`. Reports can be late or
-        // repeated, so the state never decreases and an end is final.
+        // Only managers set `Remove` and the states up to `Assigned`. Reports can arrive late or twice,
+        // so a task never moves backwards or leaves a terminal state.
         let state = update.status.state;
         let is_reportable = state > TaskState::Assigned && state != TaskState::Remove;
         if !is_reportable || state < task.status.state || task.has_ended() {
@@ -58,7 +58,7 @@ impl State {
         change.add_detail_if_changed("state", task.status.state, state);
         changes.push(change);
 
-        // Restarts and updates count with the time of the state, not with the node's clock.
+        // Restarts and updates are timed by the state's clock, because the node's may be wrong.
         let has_ended = self.tasks.update(&update.task, |task| {
             task.status = reported;
             if state == TaskState::Running {
@@ -97,7 +97,7 @@ impl State {
         true
     }
 
-    /// Tries again to allocate the addresses of a new task. Returns whether it got them.
+    /// Retries allocating a new task's addresses, and returns whether that succeeded.
     pub(super) fn allocate_task(&mut self, changes: &mut Vec<Change>, id: TaskId) -> bool {
         let Some(task) = self.tasks.get(&id) else {
             return false;
@@ -121,8 +121,8 @@ impl State {
         true
     }
 
-    /// If the node gets no address, only the task's error is set. Returns whether the state has
-    /// changed.
+    /// Assigns a pending task to a node. If no address is left for the node, only the task's error is
+    /// set. Returns whether anything has changed.
     pub(super) fn assign_task(
         &mut self,
         changes: &mut Vec<Change>,
@@ -173,8 +173,8 @@ impl State {
         true
     }
 
-    /// The host name of an assigned task, if its specification has a template for it. `None` also
-    /// if the template is invalid; the node then rejects the task and reports the reason.
+    /// Expands the host name template of an assigned task. Returns `None` if there is no template or it
+    /// is invalid; in the latter case the node rejects the task and reports why.
     pub(crate) fn fill_hostname(&self, task: &Task) -> Option<String> {
         let template = task.specified_hostname();
         if !has_actions(template) {
@@ -188,7 +188,7 @@ impl State {
         })
     }
 
-    /// Sets the desired state if it is later than the present one.
+    /// Advances a task's desired state. Attempts to go backwards are ignored.
     pub(super) fn set_desired(
         &mut self,
         changes: &mut Vec<Change>,
@@ -286,7 +286,7 @@ impl State {
         true
     }
 
-    /// Sets the texts of a task's status. Returns whether they have changed.
+    /// Sets a task's status message and error, and returns whether they have changed.
     fn set_status_text(
         &mut self,
         changes: &mut Vec<Change>,
@@ -438,8 +438,7 @@ impl State {
     }
 }
 
-/// Truncates the texts and lists that a node reports, so that the state does not grow without
-/// bound.
+/// Truncates the strings and lists in a node's report, so that a node cannot bloat the state.
 fn truncated(status: &TaskStatus) -> TaskStatus {
     let container = status.container.as_ref();
     let listening = status.listening.iter().copied();
@@ -469,7 +468,7 @@ fn status(timestamp: Timestamp, state: TaskState, message: &str) -> TaskStatus {
     }
 }
 
-/// Maximum number of characters in a text that a node reports.
+/// The maximum number of characters in a reported string.
 const MAX_TEXT: usize = 1024;
 /// Maximum number of ports that a node reports for one task.
 const MAX_PORTS: usize = 1024;

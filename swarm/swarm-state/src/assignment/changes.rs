@@ -9,12 +9,12 @@ use super::{AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assign
 use crate::object::{Attachment, Config, Secret};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 
-/// What has changed in an [`Assignment`]. The leader sends this instead of a complete one.
+/// An incremental update of an [`Assignment`], which the leader sends once the worker has a complete
+/// one.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AssignmentChanges {
-    /// Everything except the lists below, which are empty here; `None` if nothing of it has
-    /// changed.
+    /// All other fields, if any of them has changed. The lists below are left empty in here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<Box<Assignment>>,
     /// Changes of [`Assignment::tasks`].
@@ -132,7 +132,8 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
             list.retain(|item| !removed.contains(&item.id()));
         }
 
-        // New items are added at the end, because the binary search needs a sorted list.
+        // Collect new items and add them afterwards, so that the list stays sorted for the binary
+        // search.
         let mut added = BTreeMap::new();
         for item in self.changed {
             if let Some(present) = Self::position(list, item.id()).and_then(|at| list.get_mut(at)) {

@@ -38,15 +38,15 @@ pub(crate) use shared::SharedParts;
 pub struct Assignment {
     /// The node.
     pub node: NodeId,
-    /// Its desired role.
+    /// The node's desired role.
     pub desired_role: NodeRole,
-    /// Its observed role.
+    /// The node's observed role.
     pub role: NodeRole,
-    /// Whether it runs tasks.
+    /// Whether the node runs tasks.
     pub availability: Availability,
-    /// Its own addresses, by network.
+    /// The node's own addresses, by network.
     pub addresses: BTreeMap<NetworkId, Vec<IpNet>>,
-    /// Its tasks with their desired states, by id. Other tasks must not run.
+    /// The node's tasks with their desired states, by id. Other tasks must not run.
     pub tasks: Vec<AssignedTask>,
     /// The attachments and reservations of all nodes in its networks, by id.
     pub attachments: Vec<Arc<Attachment>>,
@@ -67,29 +67,28 @@ pub struct Assignment {
     /// The certificate authority from which the node needs a certificate, in PEM. While
     /// `trust_root` is being replaced, this is its successor.
     pub certificate_issuer: String,
-    /// The keys of the gossip. The node uses the first one and accepts all.
+    /// The gossip encryption keys. The node encrypts with the first and accepts all of them.
     pub gossip_keys: Vec<GossipKey>,
-    /// UDP port of VXLAN.
+    /// The UDP port for VXLAN.
     pub data_path_port: u16,
-    /// Whether the heartbeat period is longer than its default. Then a node that has failed is not
-    /// marked as down within 15 s.
+    /// Whether the heartbeat period is longer than the default, in which case a failed node can take
+    /// more than 15 s to be marked as down.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_long_heartbeat: bool,
-    /// Released addresses that the node has not acknowledged; the oldest ones, at most 1,024.
+    /// The oldest released addresses that the node has yet to acknowledge, up to 1,024.
     pub quarantined: Vec<QuarantinedAddress>,
     /// Networks that were detached from the node and that it has not acknowledged.
     pub detached_networks: Vec<DetachedNetwork>,
-    /// The release sequence to acknowledge as soon as the node's tables contain none of
-    /// `quarantined` and `detached_networks`; 0: nothing.
+    /// The release sequence to acknowledge once the node's tables contain nothing from `quarantined`
+    /// and `detached_networks`, or 0 if nothing is pending.
     pub release_seq: u64,
-    /// While the node should become a manager: a log index at which it is not a manager. Otherwise
-    /// 0.
+    /// While the node is being promoted, a log index at which it was not a manager. Otherwise 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_at: u64,
     /// The epoch of the managers that have made this assignment.
     #[serde(default, skip_serializing_if = "is_default")]
     pub epoch: Epoch,
-    /// The addresses of managers of earlier epochs that may not know this one yet.
+    /// The addresses of managers from previous epochs that may not have heard of the current one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replaced_managers: BTreeSet<SocketAddr>,
     /// See [`State::allows_reservations`].
@@ -98,11 +97,11 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    /// Whether the member `raft_id` of this node was removed from the Raft group after `own_state`,
-    /// the state of this member.
+    /// Whether this node's Raft member `raft_id` was removed from the group at some point after
+    /// `own_state`, its local copy of the state.
     ///
-    /// A manager that was demoted and promoted while it was off may know no present member that
-    /// could tell it.
+    /// A manager that was demoted and promoted again while it was off has to find out this way, because
+    /// it may not know any current member that could tell it.
     pub fn excludes_member(&self, own_state: &State, raft_id: u64) -> bool {
         // The indexes of two epochs cannot be compared.
         let own_epoch = own_state.cluster().map(|cluster| cluster.epoch);
@@ -119,15 +118,15 @@ impl Assignment {
         manager.is_some_and(|manager| manager.raft_id == raft_id)
     }
 
-    /// Whether the managers have made it for the node at this address. A saved assignment for
-    /// another address may be in use there: the node can be a copy.
+    /// Whether the assignment was made for a node at this address. If a saved one was not, this host
+    /// may be a clone, and the original may still be using it.
     pub fn is_for(&self, addr: IpAddr) -> bool {
         let own = self.nodes.iter().find(|node| node.id == self.node);
         own.and_then(|node| node.addr).is_none_or(|it| it == addr)
     }
 
-    /// A copy that may be written to a worker's disk: it has no secrets of tasks, and no credentials
-    /// for registries.
+    /// Returns a copy without task secrets and registry credentials, which is safe to write to a
+    /// worker's disk.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         let mut copy = self.clone();
@@ -138,7 +137,7 @@ impl Assignment {
         copy
     }
 
-    /// The task of that id.
+    /// Returns the task with this id.
     pub fn task(&self, id: TaskId) -> Option<&AssignedTask> {
         let at = self
             .tasks
@@ -147,7 +146,7 @@ impl Assignment {
         self.tasks.get(at)
     }
 
-    /// The attachment of that id, of any node.
+    /// Returns the attachment with this id, whichever node it is on.
     pub fn attachment(&self, id: TaskId) -> Option<&Arc<Attachment>> {
         let at = self
             .attachments
@@ -174,7 +173,7 @@ impl Assignment {
             && tasks.all(|it| it.task.attachment(network).is_none())
     }
 
-    /// The service of that id.
+    /// Returns the service with this id.
     pub fn service(&self, id: ServiceId) -> Option<&AssignedService> {
         let at = self.services.binary_search_by_key(&id, |it| it.id).ok()?;
         self.services.get(at).map(|service| &**service)
@@ -186,7 +185,7 @@ impl Assignment {
         self.eq_ignore_other_nodes(other) && self.nodes == other.nodes
     }
 
-    /// Like [`eq_ignore_endpoints`](Self::eq_ignore_endpoints), and other nodes may differ, too.
+    /// Like [`eq_ignore_endpoints`](Self::eq_ignore_endpoints), but also ignores the other nodes.
     pub fn eq_ignore_other_nodes(&self, other: &Self) -> bool {
         // Without `..`, so that a new field cannot be forgotten here.
         let Self {
@@ -245,23 +244,23 @@ impl Assignment {
     }
 }
 
-/// A task, with data of its service.
+/// A task, along with what its node needs to know about its service.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AssignedTask {
     /// The task: spec, addresses, desired state.
     pub task: Task,
-    /// Its service's name.
+    /// The service's name.
     pub service_name: String,
-    /// Its service's labels.
+    /// The service's labels.
     pub service_labels: Labels,
-    /// Its service's policy, as [`State::access_of`] returns it.
+    /// The service's policy, as [`State::access_of`] returns it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
-    /// The service does not exist any more, so its labels are unknown.
+    /// Set if the service no longer exists, so that its labels and policy are unknown.
     pub is_service_removed: bool,
-    /// Its service's credentials for the registry.
+    /// The service's credentials for the registry.
     pub registry_auth: Option<RegistryAuth>,
-    /// The situation in which it starts. Empty as soon as it runs.
+    /// The context in which the task starts. Reset to the default once it is running.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rollout: Rollout,
 }
@@ -269,12 +268,12 @@ pub struct AssignedTask {
 /// What the start of a task means for its service.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// Other tasks of the service run, and can take the connections until this one listens.
+    /// Whether other tasks of the service are running and can take connections until this one listens.
     pub others_serve: bool,
-    /// One of them may be stopped as soon as this one runs.
+    /// Whether one of those tasks may be stopped as soon as this one is running.
     pub replaces_others: bool,
-    /// Failing an update because of a closed port would protect nothing: there is no update, or it
-    /// has no task left to keep and does not roll back.
+    /// Set if failing an update over a closed port would protect nothing, because there is no update,
+    /// or it has no old task left and does not roll back.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tolerates_closed_ports: bool,
     /// The monitor time of the service's updates.
@@ -288,63 +287,63 @@ impl AssignedTask {
     }
 }
 
-/// The data of a network that a worker needs.
+/// What a worker needs to know about a network.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AssignedNetwork {
-    /// Its id.
+    /// The network's id.
     pub id: NetworkId,
-    /// Its name.
+    /// The network's name.
     pub name: String,
-    /// Time of its creation.
+    /// When the network was created.
     #[serde(default)]
     pub created_at: Timestamp,
-    /// Its labels.
+    /// The network's labels.
     #[serde(default, skip_serializing_if = "is_default")]
     pub labels: Labels,
     /// The VNI of its frames.
     pub vni: Vni,
-    /// Its subnets.
+    /// The network's subnets.
     pub subnets: Vec<Subnet>,
     /// Driver options, including the VNIs.
     pub options: Labels,
     /// Whether this is the ingress network.
     pub ingress: bool,
-    /// Whether it is isolated from networks outside of the swarm.
+    /// Whether the network is isolated from the outside.
     pub internal: bool,
-    /// Whether it accepts attachments.
+    /// Whether the network accepts attachments.
     pub attachable: bool,
     /// The data plane that forwards its frames.
     pub data_plane: DataPlaneMode,
-    /// Its keys, if it is encrypted.
+    /// The network's keys, if it is encrypted.
     pub keyring: Option<Keyring>,
 }
 
-/// The data of a service that a worker needs.
+/// What a worker needs to know about a service.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AssignedService {
-    /// Its id.
+    /// The service's id.
     pub id: ServiceId,
-    /// Its name.
+    /// The service's name.
     pub name: String,
     /// What its name resolves to.
     pub mode: EndpointMode,
-    /// Its virtual IPs; none with `dnsrr`.
+    /// The service's virtual IPs; none with `dnsrr`.
     pub virtual_ips: Vec<VirtualIp>,
-    /// Its published ports. In the mode `host` the number may be 0.
+    /// The published ports. A host-mode port has the number 0 if each node picks its own.
     pub ports: Vec<PortConfig>,
-    /// Its additional names, by network.
+    /// The service's additional names, by network.
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
     /// Where its published ports are open on each node.
     pub publish_on: PublishOn,
     /// How its VIPs and published ports distribute connections.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lb_policy: LbPolicy,
-    /// Its tasks that have not ended. Nodes use the addresses that are named here, whatever other
-    /// nodes publish.
+    /// The service's unfinished tasks. Nodes take addresses only from here, never from what other nodes
+    /// publish.
     pub tasks: Vec<ServiceTask>,
     /// The stack that it belongs to.
     pub stack: Option<String>,
-    /// Its policy, as [`State::access_of`] returns it.
+    /// The service's policy, as [`State::access_of`] returns it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
 }
@@ -352,33 +351,33 @@ pub struct AssignedService {
 /// A task, as other nodes need to know it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ServiceTask {
-    /// Its id.
+    /// The task's id.
     pub id: TaskId,
     /// The name of its container.
     pub container_name: String,
-    /// Its host name, with templates filled; `None` means [`Task::default_hostname`].
+    /// The task's host name, with templates filled; `None` means [`Task::default_hostname`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     /// The node that runs it.
     pub node: NodeId,
-    /// Its attachments to the networks of the assignment.
+    /// The task's attachments to the networks of the assignment.
     pub networks: Vec<NetworkAttachment>,
 }
 
 /// A node of the swarm, as other nodes need to know it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AssignedNode {
-    /// Its id, which is its name in the gossip.
+    /// The node's id, which is also its member name in gossip.
     pub id: NodeId,
-    /// Its host name.
+    /// The node's host name.
     pub hostname: String,
-    /// Its address.
+    /// The node's address.
     pub addr: Option<IpAddr>,
     /// The address of its VXLAN tunnels.
     pub data_path_addr: Option<IpAddr>,
-    /// Its address in the ingress network.
+    /// The node's address in the ingress network.
     pub ingress: Option<IpNet>,
-    /// Whether it is down.
+    /// Whether the node is down.
     pub down: bool,
 }
 

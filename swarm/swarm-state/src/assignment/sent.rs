@@ -1,4 +1,4 @@
-//! The assignment that a worker has got, and its next changes.
+//! Tracks what a worker has been sent, in order to compute incremental updates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use super::{
 use crate::table::Affected;
 use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
 
-/// The assignment that a worker has got. An update costs only what has changed in the state since
-/// then.
+/// The assignment that a worker currently has. The cost of updating it is proportional to what has
+/// changed in the state.
 #[derive(Debug)]
 pub(crate) struct SentAssignment {
-    /// Without its nodes, which many sessions share.
+    /// Everything except the node list, which sessions share.
     assignment: Assignment,
     nodes: Arc<[AssignedNode]>,
-    /// The last entry of the log that it takes into account.
+    /// The last log entry that the assignment reflects.
     index: u64,
-    /// The same for the released addresses.
+    /// The last log entry that its released addresses reflect.
     releases_index: u64,
     versions: Versions,
 }
@@ -54,10 +54,11 @@ impl SentAssignment {
         }
     }
 
-    /// Updates the assignment except for its nodes, and returns the changes; `None` if the node does not exist any more.
+    /// Brings everything except the node list up to date, and returns the changes. Returns `None` if
+    /// the node no longer exists.
     ///
-    /// Released addresses change often and are not urgent. Their changes are left out unless
-    /// `with_releases`.
+    /// Released addresses change often and are not urgent, so they are only included if `with_releases`
+    /// is set.
     pub(crate) fn update(
         &mut self,
         state: &State,
@@ -75,7 +76,7 @@ impl SentAssignment {
         let versions = Versions::of(state);
         let before = std::mem::replace(&mut self.versions, versions);
 
-        // `None` means that the changes are too old to be known: everything has to be compared.
+        // `None` means that the history does not go back far enough, so everything has to be compared.
         let affected = state.recent_changes.after(self.index);
         self.index = state.index;
 
@@ -114,7 +115,7 @@ impl SentAssignment {
                 ListChanges::replace(&mut current.attachments, attachments(state, &networks));
         }
 
-        // Services are reduced to the node's networks, so all of them can change with those.
+        // A node sees each service only within its own networks, so if those change, any service can.
         changes.services = match affected {
             Some(affected) if networks == networks_before => {
                 self.update_services(state, shared, &affected, &networks)
@@ -142,7 +143,7 @@ impl SentAssignment {
         ListChanges::between(&former, next)
     }
 
-    /// The next value of everything except the lists; `None` if the node does not exist any more.
+    /// Computes everything except the lists. Returns `None` if the node no longer exists.
     fn next_settings(
         &self,
         state: &State,
@@ -172,7 +173,7 @@ impl SentAssignment {
         let mut previous = std::mem::replace(&mut self.assignment, next.clone());
         self.assignment.take_lists(&mut previous);
 
-        // Now both are without lists.
+        // Neither side has its lists at this point, so this compares only the settings.
         if previous == next {
             None
         } else {

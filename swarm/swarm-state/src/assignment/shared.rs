@@ -1,7 +1,7 @@
 //! The parts that many assignments have in common.
 //!
-//! Built for each session, a change of a large service would cost the leader the product of its tasks
-//! and the nodes. Here it is built once, and sessions compare pointers.
+//! If every session built its own copy, changing a large service would cost the leader tasks times
+//! nodes. Instead each part is built once, and sessions compare pointers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use super::{assigned_service, managers, nodes};
 use crate::{AssignedNode, AssignedService, NetworkId, NodeId, ServiceId, State};
 
-/// A cache. Everything in it follows from the state.
+/// A cache of the shared parts, derived entirely from the state.
 #[derive(Debug, Default)]
 pub(crate) struct SharedParts {
-    /// The last entry of the log that it takes into account.
+    /// The last log entry that the cache reflects.
     index: u64,
     services: BTreeMap<ServiceId, ServiceViews>,
     nodes: Option<NodeParts>,
@@ -28,13 +28,14 @@ pub(super) struct NodeParts {
     pub(super) allows_reservations: bool,
 }
 
-/// A node sees a service only in the networks that both have.
+/// The views of one service. A node sees a service only in the networks that they have in common.
 #[derive(Debug, Default)]
 struct ServiceViews {
     /// The networks of the service and of its tasks; `None` after a change.
     networks: Option<BTreeSet<NetworkId>>,
     present: Views,
-    /// The views before the last change. Most changes, such as the state of a task, leave them equal.
+    /// The views before the last change. Most changes, such as a new task state, do not affect them,
+    /// and reusing the old `Arc` then keeps comparisons cheap.
     former: Views,
 }
 

@@ -1,5 +1,5 @@
-//! Where a manager finds another one. The address in the Raft log cannot be corrected without a
-//! leader, and there is no leader while the managers do not find each other.
+//! Helps managers find each other after their addresses have changed. The Raft log alone is not enough,
+//! because correcting an address there takes a leader, and electing one takes working addresses.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -8,11 +8,12 @@ use crate::NodeId;
 
 /// What a manager has learnt about addresses from its connections.
 ///
-/// The driver dials the result of [`lookup`](Self::lookup), and compares the certificate of the
-/// peer with the node that it wants. It reports each outcome, and each incoming connection.
+/// The driver dials the address from [`lookup`](Self::lookup) and checks whether the peer's certificate
+/// belongs to the intended node. It reports the outcome of each attempt, as well as each incoming
+/// connection.
 #[derive(Debug, Default)]
 pub struct AddressBook {
-    /// The address at which each node has last shown its certificate.
+    /// Where each node last authenticated itself.
     seen: BTreeMap<NodeId, SocketAddr>,
     /// Failed attempts to reach each node since then.
     misses: BTreeMap<NodeId, usize>,
@@ -21,9 +22,9 @@ pub struct AddressBook {
 /// What other sources say about the address of a manager.
 #[derive(Clone, Copy, Debug)]
 pub struct AddressHints<'a> {
-    /// Its address in the Raft log.
+    /// The manager's address in the Raft log.
     pub recorded: SocketAddr,
-    /// Its address in the gossip, if it is alive there.
+    /// The manager's address according to gossip, if gossip considers it alive.
     pub gossip: Option<IpAddr>,
     /// The addresses of all managers in the Raft log.
     pub managers: &'a [SocketAddr],
@@ -44,7 +45,8 @@ impl AddressBook {
         );
         candidates.push(hints.recorded);
 
-        // If another manager has taken its address, it has probably got that of a manager.
+        // If another manager now has the recorded address, they have probably swapped, so try the
+        // others too.
         if self.is_taken(hints.recorded) {
             let free = hints.managers.iter().filter(|addr| !self.is_taken(**addr));
             candidates.extend(free);
@@ -55,25 +57,25 @@ impl AddressBook {
         next.copied().unwrap_or(hints.recorded)
     }
 
-    /// Whether `node` has last shown its certificate at this address.
+    /// Whether this is the address at which `node` last authenticated itself.
     pub fn has_seen(&self, node: NodeId, addr: SocketAddr) -> bool {
         self.seen.get(&node) == Some(&addr)
     }
 
-    /// `node` has shown its certificate at this address.
+    /// Records that `node` has authenticated itself at this address.
     pub fn found(&mut self, node: NodeId, addr: SocketAddr) {
         self.seen.retain(|_, seen| *seen != addr);
         self.seen.insert(node, addr);
         self.misses.remove(&node);
     }
 
-    /// `node` has not answered at this address.
+    /// Records that `node` could not be reached at this address.
     pub fn missed(&mut self, node: NodeId, addr: SocketAddr) {
         match self.seen.get(&node) {
             Some(seen) if *seen == addr => {
                 self.seen.remove(&node);
             }
-            // It was found at another address during the attempt.
+            // The node turned up at a different address during the attempt.
             Some(_) => {}
             None => {
                 let misses = self.misses.entry(node).or_default();

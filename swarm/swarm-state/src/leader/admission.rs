@@ -1,5 +1,5 @@
-//! Decides which host is a node, if two have its certificate. A clone of a machine looks like a
-//! node that has moved; the difference is that the original still answers.
+//! Decides which host keeps a node's identity when two present its certificate. A cloned machine looks
+//! just like a node that has moved, except that the original still responds.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,12 +12,12 @@ use crate::object::Node;
 use crate::spec::NodeState;
 use crate::{NodeId, State};
 
-/// A host's request for the session of a node.
+/// A host's request to open a session as a certain node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Claim {
     /// The node in its certificate.
     pub node: NodeId,
-    /// Its advertised address.
+    /// The host's advertised address.
     pub addr: IpAddr,
     /// The last change of that address.
     pub moved: Option<Move>,
@@ -26,9 +26,9 @@ pub struct Claim {
 /// A change of a node's address.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Move {
-    /// The former address.
+    /// The previous address.
     pub from: IpAddr,
-    /// Whether the present daemon ran at that address, so that no copy of a disk is the reason.
+    /// Whether the daemon saw the address change while it was running, which rules out a copied disk.
     pub while_running: bool,
 }
 
@@ -47,16 +47,16 @@ pub enum Admission {
     },
 }
 
-/// The host that was admitted last for a node.
+/// The host most recently admitted as a node.
 #[derive(Debug)]
 pub(super) struct Holder {
     claim: Claim,
-    /// Since when other hosts claim the node, by their addresses.
+    /// When each rival first claimed the node, by address.
     rivals: BTreeMap<IpAddr, Instant>,
 }
 
 impl Leader {
-    /// Decides whether a host gets the session of a node.
+    /// Decides whether a host may open a session as the node that it claims to be.
     pub fn admit(&mut self, now: Instant, claim: Claim, state: &State) -> Admission {
         self.notice_pause(now);
 
@@ -101,7 +101,7 @@ impl Leader {
 }
 
 impl Claim {
-    /// Whether it comes from the host that the state knows as this node.
+    /// Whether the claim comes from the host on record for this node.
     fn continues(&self, node: &Node) -> bool {
         // The Raft group has checked the address of a manager already.
         let manager = node.manager.as_ref();
@@ -111,7 +111,7 @@ impl Claim {
             || manager_addr.is_some_and(|addr| addr.ip() == self.addr)
     }
 
-    /// Whether it comes from the host that has this address, or has just lost it.
+    /// Whether the claim comes from the host that has this address, or had it until just now.
     fn is_host_of(&self, addr: IpAddr) -> bool {
         let has_just_left = self
             .moved
@@ -125,10 +125,10 @@ impl Claim {
 }
 
 impl Holder {
-    /// Decides about a claim while this host has a session.
+    /// Judges a competing claim while the holder has a session.
     fn contest(&mut self, now: Instant, claim: Claim, last_message: Instant) -> Admission {
-        // If the holder has come from the address of the claim, it is a copy that was started while
-        // the original was off. It loses the next contest.
+        // If the holder says that it moved from the claimant's address, it is a clone that started
+        // while the original was off. Admit the original; the clone is rejected when it reconnects.
         let is_original =
             self.claim.has_moved_from(claim.addr) && !claim.has_moved_from(self.claim.addr);
         if is_original || claim.is_host_of(self.claim.addr) {
@@ -141,7 +141,8 @@ impl Holder {
             self.rivals.entry(claim.addr).or_insert(now);
         }
 
-        // Only a message that cannot have been on its way proves that both hosts run.
+        // A message from the holder may have been in flight when the rival appeared. Only one that
+        // arrives at least `MAX_MESSAGE_DELAY` later proves that both hosts are alive.
         let since = self.rivals.get(&claim.addr).copied().unwrap_or(now);
         if last_message < since + MAX_MESSAGE_DELAY {
             return Admission::Undecided;
@@ -158,9 +159,9 @@ impl Holder {
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
 /// Time for a worker to find a new leader.
 const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
-/// The last messages of a host that has ended arrive within this time.
+/// How long the last messages of a stopped host can take to arrive.
 const MAX_MESSAGE_DELAY: Duration = Duration::from_millis(1500);
-/// An older claim was given up, and a later one from the same address starts again.
+/// A claim older than this is considered abandoned, so the next one from its address starts afresh.
 const MAX_CONTEST_TIME: Duration = Duration::from_secs(6);
-/// A node chooses the addresses of its claims.
+/// Bounds memory, since a node can put any address into its claims.
 const MAX_RIVALS: usize = 16;

@@ -9,8 +9,8 @@ use crate::worker::{AbsentMembers, queueing_time};
 use crate::{NodeId, NodeStatusUpdate, State};
 
 impl Leader {
-    /// Returns the ready nodes that have left or failed. Lost connections to others are also
-    /// reported to the gossip.
+    /// Returns the ready nodes that have left or failed, and queues lost connections to be reported to
+    /// gossip.
     pub(super) fn check_nodes(
         &mut self,
         now: Instant,
@@ -25,8 +25,8 @@ impl Leader {
                 continue;
             }
 
-            // The node's process may have ended, or its host is silent. With this hint the gossip
-            // can confirm it earlier than with its own probes.
+            // A lost connection suggests that the daemon or its host has died. Given this hint, gossip
+            // can confirm the failure sooner than with its regular probes.
             let is_absent = members.away.contains(&node) || !members.gets_traffic(node);
             let session = self.sessions.get(&node);
             let has_lost_connection =
@@ -47,7 +47,7 @@ impl Leader {
         failed
     }
 
-    /// Why a ready node is down; `None` if it is not.
+    /// Returns the reason for declaring a ready node down, if there is one.
     fn failure(
         &self,
         now: Instant,
@@ -66,8 +66,8 @@ impl Leader {
         let silence = self.silence(now, node);
         let period = heartbeat_period(state);
 
-        // A longer period is the user's request to tolerate longer interruptions, so a silent host
-        // keeps its tasks then.
+        // By raising the heartbeat period, the user asks us to tolerate longer outages, so gossip alone
+        // is then not enough to take a node's tasks away.
         let trusts_gossip = period <= Dispatcher::DEFAULT_PERIOD.duration();
         let has_crashed = trusts_gossip && members.dead.contains(&node) && silence > CRASH_GRACE;
 
@@ -85,7 +85,7 @@ impl Leader {
         }
     }
 
-    /// The time without a message after which a node is down, although its host answers.
+    /// How long a node may stay quiet before it is declared down, even if its host still responds.
     fn timeout(&self, node: NodeId, period: Duration, queueing: Duration) -> Duration {
         // A node that has had no session in this term may have announced its restart to an
         // earlier leader.
@@ -117,15 +117,14 @@ fn heartbeat_period(state: &State) -> Duration {
         .unwrap_or(Dispatcher::DEFAULT_PERIOD.duration())
 }
 
-/// A node whose host is silent stays ready while its last message is newer than this: three
-/// heartbeats.
+/// A node whose host seems dead stays ready until it has also missed three heartbeats.
 const CRASH_GRACE: Duration = Duration::from_millis(1500);
-/// Time for a restart that the daemon has announced. Its tasks are not replaced meanwhile, unless
-/// its host falls silent.
+/// How long an announced daemon restart may take. The node keeps its tasks in the meantime, unless its
+/// host stops responding.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node without a message for this many heartbeat periods is down, although its host answers. 3,
-/// as SwarmKit.
+/// A node is down after missing this many heartbeat periods, even if its host responds. The same as in
+/// SwarmKit.
 const MISSED_PERIODS: u32 = 3;
-/// The shortest timeout of a node. A node needs this time to notice that its session is silent,
-/// and to open another one.
+/// The lower bound for a node's timeout. The node needs this long to notice a dead session and open a
+/// new one.
 const MIN_SILENCE: Duration = Duration::from_secs(5);

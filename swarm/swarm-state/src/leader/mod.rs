@@ -1,5 +1,5 @@
-//! The decisions of the leader, as a state machine without I/O: which nodes are down, what to
-//! propose, when released addresses are free, and what each worker gets.
+//! The leader's logic, as a state machine without I/O. It decides which nodes are down, what to
+//! propose, when released addresses can be reused, and what to send to each worker.
 //!
 //! ```text
 //!   sessions, gossip ── handle_input(now, Input) ──▶ ┌────────┐ ── poll_output ───▶ Output: propose, remove a manager, …
@@ -7,9 +7,8 @@
 //!   State, applied by the driver ── &State ────────▶ └────────┘ ── poll_session ──▶ SessionOutput: an assignment, a heartbeat
 //! ```
 //!
-//! The state belongs to the log, so the driver passes a reference to it. The driver commits what
-//! the leader proposes, transports the messages of the sessions, and answers each [`Output`] before
-//! it gets the next one:
+//! The driver owns the cluster state and lends it to the leader. It commits the leader's proposals,
+//! carries session messages, and must answer each [`Output`] before it receives the next one. It calls:
 //!
 //! 1. [`Leader::lead`] when this manager was elected and has applied everything that earlier
 //!    leaders have committed. Again after a proposal that failed.
@@ -42,17 +41,17 @@ use session::Session;
 pub use session::{AssignmentUpdate, CHANGE_DEBOUNCE, SessionId, SessionOutput};
 use skipped_steps::SkippedSteps;
 
-/// The decisions of the leader.
+/// The state machine that the leading manager runs. See the [module documentation](self).
 #[derive(Debug)]
 pub struct Leader {
     /// The node of this manager.
     node: NodeId,
-    /// The term in which this manager leads.
+    /// The Raft term in which this manager is the leader.
     term: u64,
-    /// The beginning of this term, or the end of a later pause of this process. Silence of nodes
-    /// before it does not count.
+    /// When this term began, or when this process last resumed from a pause. A node's silence is
+    /// measured from here at the earliest.
     since: Instant,
-    /// When a ready node has last opened its first session with this leader.
+    /// The last time that a ready node opened its first session with this leader.
     last_arrival: Instant,
     /// The last session of each node.
     sessions: BTreeMap<NodeId, Session>,
@@ -63,11 +62,11 @@ pub struct Leader {
     release_acks: BTreeMap<NodeId, u64>,
     /// What [`Liveness`](crate::worker::Liveness) has reported since the last check of the nodes.
     absent_members: Option<AbsentMembers>,
-    /// Nodes to report to the gossip.
+    /// Lost connections that have yet to be reported to gossip.
     lost_connections: VecDeque<NodeId>,
-    /// The nodes in the Raft group, with and without a vote.
+    /// The Raft group's voters and learners.
     raft_members: BTreeSet<NodeId>,
-    /// The last manager that had to be removed, and the time before which this is not repeated.
+    /// The manager that we last tried to remove, and the earliest time for the next attempt.
     last_removal: Option<(NodeId, Instant)>,
     skipped_steps: SkippedSteps,
     awaits_answer: bool,
@@ -79,21 +78,21 @@ pub struct Leader {
     next_plan: Instant,
 }
 
-/// Data for the leader.
+/// An event or answer that the driver passes to the leader.
 #[derive(Debug)]
 pub enum Input {
     /// Answers [`Output::ListAbsentMembers`].
     AbsentMembers(AbsentMembers),
-    /// The nodes in the Raft group, with and without a vote. The driver passes them before each
+    /// The Raft group's voters and learners. The driver passes this before each
     /// [`Input::AbsentMembers`].
     RaftMembers(BTreeSet<NodeId>),
     /// Answers [`Output::Propose`]: the result of the applied operation.
     Applied(ReplyValue),
-    /// Answers [`Output::RemoveManager`], also if it has failed.
+    /// Answers [`Output::RemoveManager`], whether or not the removal succeeded.
     RemovalFinished,
     /// A message has arrived in a session.
     Message(SessionId),
-    /// The node's daemon stops and will start again; its tasks keep running.
+    /// The node's daemon is about to restart, leaving its tasks running.
     Restarting(SessionId),
     /// The node no longer uses any address that was released up to this release sequence.
     Released {
@@ -117,13 +116,13 @@ pub enum Output {
     /// Remove this node from the Raft group and propose [`Operation::UnsetManager`], then answer
     /// with [`Input::RemovalFinished`].
     RemoveManager(NodeId),
-    /// Report to the gossip that this node has no session any more. The gossip counts it as a
-    /// refused connection: the process may have ended, or its host is silent. No answer.
+    /// Tell the gossip layer that this node has lost its session, which it treats like a refused
+    /// connection. Needs no answer.
     ReportLostConnection(NodeId),
 }
 
 impl Leader {
-    /// The leader's decisions on this node. It has no sessions.
+    /// Creates the state machine for the manager `node`, without any sessions.
     pub fn new(node: NodeId, now: Instant) -> Self {
         Self {
             node,
@@ -149,8 +148,8 @@ impl Leader {
         }
     }
 
-    /// This manager leads in the Raft term `term`, and its state contains everything that earlier
-    /// leaders have committed. Unanswered outputs are void.
+    /// Starts leading in the Raft term `term`, discarding unanswered outputs. The state must already
+    /// contain everything that previous leaders committed.
     pub fn lead(&mut self, now: Instant, term: u64) {
         if term != self.term {
             self.term = term;
@@ -171,8 +170,8 @@ impl Leader {
         self.next_plan = now;
     }
 
-    /// Handles an answer, or an event of a session. Events of sessions that another one has
-    /// replaced have no effect, except [`Input::Released`], which counts for the node.
+    /// Handles an answer or a session event. Events from superseded sessions are ignored, except for
+    /// [`Input::Released`], which remains true of the node.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         self.notice_pause(now);
 
@@ -212,8 +211,8 @@ impl Leader {
         }
     }
 
-    /// The next work; `None` if there is nothing to do before the state changes or
-    /// [`poll_timeout`](Self::poll_timeout).
+    /// Returns the next job for the driver, or `None` if there is nothing to do until the state changes
+    /// or [`poll_timeout`](Self::poll_timeout) is reached.
     ///
     /// `date` is the time by the leader's clock, and `ids` generates random ids for new tasks.
     pub fn poll_output(
@@ -233,8 +232,8 @@ impl Leader {
         output
     }
 
-    /// The time at which [`poll_output`](Self::poll_output) can return something although the state
-    /// has not changed. `None`: after the answer to the last output.
+    /// When to call [`poll_output`](Self::poll_output) again if the state does not change. Returns
+    /// `None` while an output is waiting for its answer.
     pub fn poll_timeout(&self) -> Option<Instant> {
         if self.awaits_answer {
             None
@@ -243,8 +242,8 @@ impl Leader {
         }
     }
 
-    /// After a pause of this process or its computer, the nodes get time to send messages. The
-    /// leader could not receive any meanwhile, so this time does not count as their silence.
+    /// Detects that this process or its machine was paused. We could not receive messages during that
+    /// time, so it must not be held against the nodes.
     fn notice_pause(&mut self, now: Instant) {
         if now.saturating_duration_since(self.last_call) > MAX_PAUSE {
             self.since = now;
@@ -293,8 +292,8 @@ impl Leader {
             }
         }
 
-        // After the clock was set back, the time of the state stands still until an entry contains
-        // the new time. Restarts and updates would wait.
+        // After the clock is set back, the state's time stands still until a log entry carries the new
+        // time. Propose one, or restarts and updates would stall.
         let clock_step = state.leader_clock.map(|last| last.since(date));
         if clock_step.is_some_and(|step| step > MAX_CLOCK_STEP) {
             return Some(Output::Propose(Operation::Tick {}));
@@ -333,15 +332,15 @@ impl Leader {
         Some(acks)
     }
 
-    /// Another node that should be a worker and is still in the Raft group. The leader itself first
-    /// hands over its leadership.
+    /// Finds a demoted node that is still in the Raft group. This is never the leader itself, which has
+    /// to transfer its leadership first.
     fn demoted_manager(&self, now: Instant, state: &State) -> Option<NodeId> {
         if self.last_removal.is_some_and(|(_, until)| now < until) {
             return None;
         }
 
-        // A new member is in the group before the state lists it as a manager. Meanwhile, the node
-        // can be demoted or removed.
+        // A new member joins the Raft group before the state lists it as a manager, and can be demoted
+        // or removed in between. So both lists have to be checked.
         let listed = state.nodes().values().filter(|node| node.manager.is_some());
         let members = self.raft_members.iter().copied();
         let demoted = members
@@ -360,8 +359,8 @@ impl Leader {
     }
 }
 
-/// The number of steps that fit into one entry of the log. A task is stopped and replaced in the
-/// same entry.
+/// Returns how many steps go into one log entry, without separating the stop of a task from the
+/// creation of its replacement.
 fn plan_len(plan: &[PlanStep]) -> usize {
     // Steps can carry long texts, such as the reason why a task cannot be scheduled.
     let len = Command::batch_len(plan).min(MAX_STEPS);

@@ -8,7 +8,7 @@ use crate::spec::NodeState;
 use crate::worker::{HEARTBEAT_INTERVAL, batch_interval};
 use crate::{Assignment, AssignmentChanges, NodeId, State};
 
-/// A session. A node has one at a time.
+/// Identifies a session. Each node has at most one at a time.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct SessionId {
     node: NodeId,
@@ -27,22 +27,22 @@ pub enum SessionOutput {
     },
     /// Tell the node that it was removed from the swarm, and close the session.
     Removed,
-    /// Close the session: another one makes the node ready again.
+    /// Close the session. The node becomes ready again by opening a new one.
     Close,
 }
 
 /// A message about a node's assignment.
 #[derive(Clone, Debug)]
 pub enum AssignmentUpdate {
-    /// The first one of a session.
+    /// The full assignment, which is sent at the start of a session.
     Complete(Box<Assignment>),
     /// What has changed since the last message of the session.
     Changes(Box<AssignmentChanges>),
 }
 
 impl AssignmentUpdate {
-    /// The assignment after this message. `None` if there are changes without an assignment, which
-    /// the leader does not send.
+    /// Applies the update to the current assignment. Returns `None` if there are changes but nothing to
+    /// apply them to, which a correct leader never causes.
     pub fn apply(self, current: Option<&Assignment>) -> Option<Assignment> {
         match self {
             Self::Complete(assignment) => Some(*assignment),
@@ -63,8 +63,9 @@ pub(super) struct Session {
     /// The node has announced a restart of its daemon.
     pub(super) is_restarting: bool,
     next_heartbeat: Instant,
-    /// Each change of the nodes that is sent moves this on by an interval. Further ones are held back
-    /// while it is more than an interval ahead, so the two changes of a single join are not delayed.
+    /// Rate-limits changes to the node list. Each one sent pushes this back by an interval, and further
+    /// ones wait while it is more than an interval ahead. That allows a burst of two, as a single join
+    /// causes.
     nodes_quiet_at: Instant,
     sent: Option<SentAssignment>,
 }
@@ -84,10 +85,9 @@ impl Session {
 }
 
 impl Leader {
-    /// Opens a session, which replaces an earlier one of the node, after [`admit`](Self::admit).
-    /// Propose
-    /// [`Operation::RegisterNode`](crate::Operation::RegisterNode) for it, which makes the node
-    /// ready, before the first [`poll_session`](Self::poll_session).
+    /// Opens a session for a host that [`admit`](Self::admit) has accepted, replacing the node's
+    /// previous one. Propose [`Operation::RegisterNode`](crate::Operation::RegisterNode) to mark the
+    /// node as ready before the first [`poll_session`](Self::poll_session).
     pub fn open_session(&mut self, now: Instant, node: NodeId) -> SessionId {
         self.last_session += 1;
         let number = self.last_session;
@@ -131,8 +131,9 @@ impl Leader {
             Some(sent) => sent
                 .update(state, shared, heartbeat)
                 .and_then(|mut changes| {
-                    // A new node makes every other one change its rules, so joins that follow each other
-                    // are sent together. But a workload is of no use without its node.
+                    // Every node has to update its rules for a newcomer, so consecutive joins are
+                    // batched. Changed workloads flush the batch, because they may be running on one of
+                    // the new nodes.
                     let interval = batch_interval(state.nodes().len()) * NODE_BATCH_FACTOR;
                     let needs_nodes =
                         !changes.services.is_empty() || !changes.attachments.is_empty();

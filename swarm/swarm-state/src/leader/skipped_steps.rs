@@ -1,5 +1,5 @@
-//! Steps of a plan that had no effect. They are not proposed again without a delay: otherwise a
-//! disagreement between `reconcile::plan` and [`State::apply`] would fill the log.
+//! Delays the retry of plan steps that had no effect. Otherwise, a disagreement between
+//! `reconcile::plan` and [`State::apply`] would flood the log.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -13,7 +13,7 @@ pub(super) struct SkippedSteps {
     proposed: Vec<PlanStep>,
     /// The last plan, if some of its steps were skipped.
     partly_skipped: Vec<PlanStep>,
-    /// The end of the delay of each skipped step.
+    /// When each skipped step may be proposed again.
     delayed: BTreeMap<String, Instant>,
 }
 
@@ -26,7 +26,7 @@ impl SkippedSteps {
         }
     }
 
-    /// Removes the steps from a plan that were skipped a short time ago.
+    /// Filters recently skipped steps out of a plan.
     pub(super) fn hold_back(
         &mut self,
         now: Instant,
@@ -35,8 +35,8 @@ impl SkippedSteps {
     ) -> Vec<PlanStep> {
         self.delayed.retain(|_, end| *end > now);
 
-        // The result does not name the skipped steps, but a step that had an effect is not planned
-        // again.
+        // The reply does not say which steps were skipped. Delaying them all is fine, because those
+        // that took effect won't be planned again anyway.
         for step in mem::take(&mut self.partly_skipped) {
             let was_created =
                 matches!(&step, PlanStep::Create(create) if state.task(create.task).is_some());
@@ -54,7 +54,7 @@ impl SkippedSteps {
     }
 }
 
-/// Identifies a step across plans: without the values that each plan generates again.
+/// Identifies a step across plans by blanking the values that each plan generates anew.
 fn key(step: &PlanStep) -> String {
     let mut step = step.clone();
     if let PlanStep::Create(create) = &mut step {

@@ -6,35 +6,38 @@ use super::{AttachmentReport, Meta, NetworkAttachment};
 use crate::spec::{AccessPolicy, is_default};
 use crate::{NetworkId, NodeId, ServiceId, TaskId};
 
-/// A network namespace or a virtual machine of a node in one attachable network. Its node creates
-/// and removes it; the managers give it addresses and confirm its names and its service.
+/// A network namespace or virtual machine connected to one attachable network. The node creates and
+/// removes attachments, while the managers allocate their addresses and approve their names and
+/// services.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// Its id. No task has the same.
+    /// The attachment's id, which is unique among both attachments and tasks.
     pub id: TaskId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Its node.
+    /// The attachment's node.
     pub node_id: NodeId,
     /// What identifies the workload on its node, such as the id of a container.
     pub owner: String,
-    /// Its name for people.
+    /// The display name.
     pub name: String,
-    /// The DNS names that it has asked for, `name` included.
+    /// The requested DNS names, including `name`.
     pub requested_names: Vec<String>,
-    /// Its addresses. The aliases are those of `requested_names` that no service had first.
+    /// The assigned addresses. The aliases are the `requested_names` that do not already belong to a
+    /// service.
     pub interface: NetworkAttachment,
-    /// The name of the service that it has asked to join. It joins again if that service is removed
-    /// and created again.
+    /// The name of the service that the attachment asked to join. If that service is removed and
+    /// recreated, the attachment rejoins it.
     pub service_name: Option<String>,
-    /// The service that it is a member of at present.
+    /// The service that the attachment currently belongs to.
     pub service_id: Option<ServiceId>,
-    /// The policy of the service that it was a member of. Removing a service must not open its members.
+    /// The policy of the service that the attachment last belonged to. It stays in force so that
+    /// removing a service does not expose its members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_access: Option<Box<AccessPolicy>>,
-    /// Its address in the ingress network, while that service publishes ports.
+    /// The attachment's address in the ingress network, while that service publishes ports.
     pub ingress: Option<NetworkAttachment>,
-    /// The last report of its node.
+    /// The node's latest report on this attachment.
     #[serde(default, skip_serializing_if = "is_default")]
     pub report: AttachmentReport,
     /// Set if the managers know of no workload that uses the addresses, and only keep them for the
@@ -44,11 +47,11 @@ pub struct Attachment {
     pub reservation: Option<Reservation>,
 }
 
-/// Why a node holds addresses without a workload. It can start workloads on them without a leader,
-/// so the managers never take them away while the node and the network exist.
+/// Why a node holds addresses that no workload uses. The node may start workloads on them without
+/// asking a leader, so the managers never revoke them while the node and the network exist.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Reservation {
-    /// The workload has stopped. It gets its addresses, names and service back if it starts again.
+    /// Kept for a stopped workload, which regains its addresses, names and service when it restarts.
     Dormant,
     /// Addresses without names, for a workload that the node has not run before.
     Spare,
@@ -62,17 +65,17 @@ impl Reservation {
 }
 
 impl Attachment {
-    /// Whether the managers know of a workload that uses it.
+    /// Whether a workload uses the attachment, as far as the managers know.
     pub const fn is_active(&self) -> bool {
         self.reservation.is_none()
     }
 
-    /// Its network, followed by the ingress network if it is in that.
+    /// The attachment's own network, followed by the ingress network if it serves published ports.
     pub fn networks(&self) -> impl Iterator<Item = &NetworkAttachment> + Clone {
         std::iter::once(&self.interface).chain(&self.ingress)
     }
 
-    /// Its addresses in a network.
+    /// The attachment's addresses in a network.
     pub fn in_network(&self, network: NetworkId) -> Option<&NetworkAttachment> {
         self.networks().find(|it| it.network_id == network)
     }

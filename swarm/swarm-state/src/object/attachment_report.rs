@@ -1,4 +1,4 @@
-//! What only its node knows about an attachment.
+//! The facts about an attachment that only its node can observe.
 
 use std::collections::BTreeSet;
 
@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::{Protocol, is_default};
 
-/// What a node tells the managers about one of its attachments. They use it to protect host ports
-/// and to show members truthfully; it never decides where connections go.
+/// A node's report on one of its attachments. The managers use it to prevent host port conflicts and to
+/// show the status of members. It has no influence on load balancing.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AttachmentReport {
-    /// The ports of the node that are forwarded to it; at most [`Self::MAX_PORT_RANGES`] ranges.
+    /// The node's ports that are forwarded to the attachment, in at most [`Self::MAX_PORT_RANGES`]
+    /// ranges.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub host_ports: Vec<PortRange>,
     /// Whether it receives the connections of its service.
@@ -21,12 +22,12 @@ pub struct AttachmentReport {
 /// Whether a member receives connections, as far as its node is concerned.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub enum Readiness {
-    /// It does. This is also assumed until the node has reported something else.
+    /// The member receives connections. This is assumed until the node reports otherwise.
     #[default]
     Ready,
-    /// Its owner has drained it, or has not set it ready yet.
+    /// The owner has drained the member, or has not marked it as ready yet.
     NotReady,
-    /// It does not listen on the ports of its service, and other members do.
+    /// The member is not listening on its service's ports, while other members are.
     NotListening,
 }
 

@@ -1,4 +1,4 @@
-//! The cluster.
+//! Cluster-wide settings, keys and tokens.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,26 +11,27 @@ use super::{Epoch, KeyBytes, Meta};
 use crate::spec::{SwarmSpec, is_default};
 use crate::{ClusterId, NodeId};
 
-/// The cluster: one per state.
+/// The cluster object, of which each state has one.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Its id.
+    /// The cluster's id.
     pub id: ClusterId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Its specification, with defaults.
+    /// The cluster's specification, with defaults.
     pub spec: SwarmSpec,
     /// The certificate authority of its nodes.
     pub root_ca: RootCa,
     /// The tokens with which nodes join.
     pub tokens: JoinTokens,
-    /// The pools for subnets of networks; empty: 10.0.0.0/8.
+    /// The pools that subnets are allocated from. If empty, 10.0.0.0/8 is used.
     pub default_pools: Vec<IpNet>,
-    /// Prefix length of those subnets. 24, as Docker.
+    /// The prefix length of those subnets. Defaults to 24, as in Docker.
     pub subnet_size: u8,
-    /// UDP port of VXLAN. 4789, as Docker.
+    /// The UDP port for VXLAN. Defaults to 4789, as in Docker.
     pub data_path_port: u16,
-    /// The keys of the gossip. Nodes use the first one and accept all; empty: no encryption.
+    /// The gossip encryption keys. Nodes encrypt with the first and accept all of them. Without any,
+    /// gossip is unencrypted.
     pub gossip_keys: Vec<GossipKey>,
     /// The key that unlocks restarted managers, if
     /// [`EncryptionConfig::auto_lock_managers`](crate::spec::EncryptionConfig) is set.
@@ -39,7 +40,7 @@ pub struct Cluster {
     /// The epoch of its managers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub epoch: Epoch,
-    /// The addresses of managers of earlier epochs that may not know this one yet.
+    /// The addresses of managers from previous epochs that may not have heard of the current one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub replaced_managers: BTreeSet<SocketAddr>,
 }
@@ -48,7 +49,7 @@ impl Cluster {
     /// The pool from which subnets are allocated first if `default_pools` is empty. As in Docker.
     pub const DEFAULT_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8);
 
-    /// A cluster with Docker's defaults and without certificate authority, tokens and keys.
+    /// Creates a cluster with Docker's defaults, but without a certificate authority, tokens or keys.
     pub fn new(id: ClusterId) -> Self {
         Self {
             id,
@@ -66,7 +67,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the operator has requested another certificate authority, which does not exist yet.
+    /// Whether the operator has requested a new certificate authority that has yet to be created.
     pub fn needs_new_root(&self) -> bool {
         self.spec.ca_config.force_rotate != self.root_ca.issuer().forced_rotation
     }
@@ -77,20 +78,18 @@ impl Cluster {
     }
 }
 
-/// The cluster's certificate authority. Its `Debug` hides the key.
+/// The cluster's certificate authority. The `Debug` output omits the key.
 ///
-/// It is replaced in two steps. While it has a successor, nodes trust this authority, and the
-/// successor issues their certificates. When all nodes have such a certificate, the successor takes
-/// its place.
+/// Rotation takes two steps. First a successor is created and issues all new certificates, while nodes
+/// still trust the current authority. Once every node has such a certificate, the successor takes over.
 #[derive(Clone, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct RootCa {
     /// The self-signed certificate in PEM.
     pub certificate: String,
     /// The private key in PEM.
     pub key: String,
-    /// A certificate in PEM that the previous authority has issued for the same key; empty for the
-    /// first authority. With it, nodes that trust only the previous authority accept certificates
-    /// of this one.
+    /// A PEM certificate for the same key, signed by the previous authority, so that nodes which trust
+    /// only that one still accept the new certificates. Empty for the first authority.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cross_signed: String,
     /// The value of [`CaConfig::force_rotate`](crate::spec::CaConfig::force_rotate) for which this
@@ -132,7 +131,7 @@ impl fmt::Debug for RootCa {
     }
 }
 
-/// The join tokens `SWMTKN-1-…`, one per role. Its `Debug` hides them.
+/// The join tokens (`SWMTKN-1-…`) for both roles. The `Debug` output omits them.
 #[derive(Clone, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct JoinTokens {
     /// For new workers.
@@ -147,7 +146,7 @@ impl fmt::Debug for JoinTokens {
     }
 }
 
-/// A key of the gossip. Its `Debug` hides it.
+/// A gossip encryption key. The `Debug` output omits it.
 #[derive(Clone, Copy, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GossipKey(pub [u8; 16]);

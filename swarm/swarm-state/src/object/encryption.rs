@@ -13,7 +13,7 @@ use crate::spec::keywords;
 keywords! {
     /// The cipher of an encrypted network: the value of `--opt encrypted=…`.
     Cipher {
-        /// AES-128 in Galois/counter mode, as Docker's encrypted networks.
+        /// AES-128 in Galois/counter mode, which Docker's encrypted networks use too.
         Aes128Gcm = "aes-128-gcm",
         /// AES-256 in Galois/counter mode.
         Aes256Gcm = "aes-256-gcm",
@@ -21,11 +21,11 @@ keywords! {
         ChaCha20Poly1305 = "chacha20-poly1305",
     }
 
-    /// The last step of a key rotation.
+    /// How far a key rotation has progressed.
     KeyRotationStep {
         /// No rotation is running: there is one key.
         Idle = "idle",
-        /// There is a new key; nodes accept it and do not use it yet.
+        /// Nodes accept the new key, but do not encrypt with it yet.
         Installed = "installed",
         /// The new key is used; the previous one is still accepted.
         Used = "used",
@@ -33,7 +33,7 @@ keywords! {
 }
 
 impl Cipher {
-    /// Bytes of a key.
+    /// The key length in bytes.
     pub const fn key_len(self) -> usize {
         match self {
             Self::Aes128Gcm => 16,
@@ -42,7 +42,7 @@ impl Cipher {
     }
 }
 
-/// The bytes of a key; hexadecimal in JSON. Its `Debug` hides them.
+/// Key material, serialised as hexadecimal. The `Debug` output omits it.
 #[derive(Clone, Eq, PartialEq)]
 pub struct KeyBytes(pub Vec<u8>);
 
@@ -75,10 +75,9 @@ pub struct NetworkKeys {
 ///                 ╰──── grace ────╯╰──── grace ───╯
 /// ```
 ///
-/// After the removal of a node ([`revoked`](Self::revoked)) the next key is installed with the next
-/// step, and steps follow each other within [`REVOCATION_GRACE`](Self::REVOCATION_GRACE). So keys
-/// that the node knows are not accepted for longer than a minute, also if nodes are removed one
-/// after another.
+/// When a node is removed ([`revoked`](Self::revoked)), the very next step installs a new key, and
+/// steps are at most [`REVOCATION_GRACE`](Self::REVOCATION_GRACE) apart. The removed node's keys
+/// therefore stop working within a minute, even if several nodes are removed in a row.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct KeyRotation {
     /// The last step.
@@ -87,25 +86,25 @@ pub struct KeyRotation {
     pub since: Timestamp,
     /// Time of the next step.
     pub due: Timestamp,
-    /// Time between two steps, in which all nodes get the new keys.
+    /// The time between steps, which must be long enough for all nodes to receive the new keys.
     pub grace: Duration,
-    /// A removed node knows all keys: another one has to be installed.
+    /// Set when a removed node has all current keys, so that a new one must be installed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revoked: bool,
 }
 
 impl KeyRotation {
-    /// Time between two rotations. 12 h, as SwarmKit.
+    /// The time between rotations: 12 h, as in SwarmKit.
     pub const INTERVAL: Duration = Duration::from_secs(12 * 3600);
     /// Time between two steps, unless the user chooses another one.
     pub const DEFAULT_GRACE: Duration = Duration::from_secs(60);
     /// Longest time between two steps.
     pub const MAX_GRACE: Duration = Duration::from_secs(24 * 3600);
-    /// Longest time between two steps after the removal of a node. It takes up to three steps until
-    /// no key is accepted that the node knows: 54 s.
+    /// The longest time between steps after a node was removed. Retiring all its keys takes up to three
+    /// steps, or 54 s.
     pub const REVOCATION_GRACE: Duration = Duration::from_secs(18);
 
-    /// No rotation is running; the next one begins after [`INTERVAL`](Self::INTERVAL).
+    /// The state between rotations. The next one is due after [`INTERVAL`](Self::INTERVAL).
     pub(crate) fn idle(now: Timestamp) -> Self {
         Self {
             step: KeyRotationStep::Idle,
@@ -116,7 +115,8 @@ impl KeyRotation {
         }
     }
 
-    /// A user starts a rotation, or changes the grace period of the one whose key is installed.
+    /// Starts a rotation at a user's request. If a new key is already installed, only the grace period
+    /// changes.
     pub(crate) fn start(&mut self, now: Timestamp, grace: Duration) {
         // A user can speed up a rotation that follows the removal of a node, but not slow it down.
         if self.grace <= Self::REVOCATION_GRACE {
@@ -135,8 +135,8 @@ impl KeyRotation {
         self.due = self.since.plus(self.grace);
     }
 
-    /// A removed node knows all keys. They are replaced at once, or as soon as all nodes have the
-    /// key that was installed last.
+    /// Schedules new keys after a node was removed: immediately, or once the step in progress has
+    /// reached all nodes.
     pub(crate) fn revoke(&mut self, now: Timestamp) {
         self.revoked = true;
         self.grace = self.grace.min(Self::REVOCATION_GRACE);
@@ -200,8 +200,8 @@ impl Keyring {
         Some(())
     }
 
-    /// Uses the key that was installed last. Keeps the previous one; older ones have been out of
-    /// use for a grace period.
+    /// Switches to the newest key. The previous one is still accepted, but older ones are dropped
+    /// because they have been unused for a whole grace period.
     pub(crate) fn use_newest(&mut self) {
         let previous = self.active;
         // Ids wrap around. Those up to half of the range ahead of the active one are newer.
@@ -216,14 +216,14 @@ impl Keyring {
             .retain(|id, _| [self.active, previous].contains(id));
     }
 
-    /// Keeps the key that is used.
+    /// Drops all keys except the active one.
     pub(crate) fn retire_others(&mut self) {
         self.keys.retain(|id, _| *id == self.active);
     }
 }
 
 impl KeyBytes {
-    /// The first bytes, as many as the cipher needs.
+    /// Takes as many bytes as the cipher needs for a key.
     fn key(&self, cipher: Cipher) -> Option<Self> {
         self.0
             .get(..cipher.key_len())

@@ -1,4 +1,4 @@
-//! The epoch of a cluster: which group of managers has the authority.
+//! Epochs, which decide which group of managers is in charge of a cluster.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
 
-/// The time during which one Raft group manages a cluster. A forced new cluster and a restored
-/// backup begin another epoch. A node that knows an epoch obeys no manager of a smaller one.
+/// A period during which one Raft group manages the cluster. Forcing a new cluster or restoring a
+/// backup starts a new epoch, and a node that has seen it ignores managers from older ones.
 ///
-/// Epochs are ordered by time, not counted: the same backup can be restored twice, and the later
-/// decision of the operator has to win. The default is the first epoch of every cluster.
+/// Epochs are ordered by time rather than numbered, because the same backup can be restored twice and
+/// the later restore has to win. The default value is the first epoch of every cluster.
 ///
 /// ```
 /// use swarm_state::{Timestamp, object::Epoch};
@@ -25,14 +25,15 @@ use crate::Timestamp;
 /// ```
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct Epoch {
-    /// Its beginning.
+    /// When the epoch began.
     pub since: Timestamp,
-    /// The address of the manager that has begun it; `None` in the first epoch.
+    /// The address of the manager that started the epoch, or `None` for the first one.
     pub manager: Option<SocketAddr>,
 }
 
 impl Epoch {
-    /// The epoch that `manager` begins now. It is greater than this one, whatever the clock says.
+    /// Returns a new epoch started by `manager`. It is always greater than this one, even if the clock
+    /// is behind.
     #[must_use]
     pub fn next(self, now: Timestamp, manager: SocketAddr) -> Self {
         Self {

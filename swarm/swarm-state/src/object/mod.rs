@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
 
-/// Version and times of an object.
+/// An object's version and timestamps.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Meta {
     /// Index of the log entry that last changed the object.
@@ -38,9 +38,9 @@ pub struct Meta {
     /// Index of the log entry that last changed its specification. Updates must contain this
     /// version or a later one.
     pub spec_version: u64,
-    /// Time of its creation.
+    /// When the object was created.
     pub created_at: Timestamp,
-    /// Time of its last change.
+    /// When the object was last changed.
     pub updated_at: Timestamp,
 }
 
@@ -59,7 +59,7 @@ impl Meta {
         self.updated_at = at;
     }
 
-    /// The specification has changed.
+    /// Records a change of the specification.
     pub(crate) const fn update_spec(&mut self, index: u64, at: Timestamp) {
         self.update(index, at);
         self.spec_version = index;

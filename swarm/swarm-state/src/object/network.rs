@@ -9,26 +9,26 @@ use crate::NetworkId;
 use crate::spec::VXLAN_ID_LIST;
 use crate::spec::{Labels, NetworkSpec, keywords};
 
-/// A network. All its resources are allocated.
+/// An overlay network with its allocated subnets and VNIs.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Network {
-    /// Its id.
+    /// The network's id.
     pub id: NetworkId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Its specification.
+    /// The network's specification.
     pub spec: NetworkSpec,
-    /// The VNI of its frames: the first one of `vnis`.
+    /// The VNI used on the wire, which is the first of `vnis`.
     pub vni: Vni,
     /// One VNI per subnet, as in Docker.
     pub vnis: Vec<Vni>,
-    /// Its subnets.
+    /// The network's subnets.
     pub subnets: Vec<Subnet>,
-    /// Corrections of the request, as a text for the user; empty: none.
+    /// Tells the user how the creation request was adjusted. Empty if it was not.
     pub warning: String,
     /// The data plane that forwards its frames.
     pub data_plane: DataPlaneMode,
-    /// Its keys, if it is encrypted. The API never returns them.
+    /// The network's keys, if it is encrypted. The API never returns them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<NetworkKeys>,
 }
@@ -36,12 +36,11 @@ pub struct Network {
 keywords! {
     /// The data plane that forwards a network's frames on every node: `--opt plane=…`.
     DataPlaneMode {
-        /// The kernel where that is possible, else the node's process. Encrypted networks need the
-        /// latter.
+        /// The kernel where possible, and user space otherwise, as for encrypted networks.
         Auto = "auto",
         /// The kernel's VXLAN device.
         Kernel = "kernel",
-        /// The node's process.
+        /// The user-space data plane in the node's process.
         User = "user",
     }
 }

@@ -10,29 +10,28 @@ use super::Meta;
 use crate::spec::{Availability, NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{InstalledVersion, NetworkId, NodeId, Timestamp};
 
-/// A node of the cluster. Its name in the gossip is its id.
+/// A node of the cluster. Its id doubles as its member name in gossip.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its id, which is the common name of its certificate.
+    /// The node's id, which is the common name of its certificate.
     pub id: NodeId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Its specification.
+    /// The node's specification.
     pub spec: NodeSpec,
-    /// Its observed role. The managers change it after `spec.role`.
+    /// The role that the node has now. The managers bring it in line with `spec.role`.
     pub role: NodeRole,
-    /// Its description of itself.
+    /// What the node has reported about itself.
     pub description: NodeDescription,
-    /// Its observed status.
+    /// The node's observed status.
     pub status: NodeStatus,
-    /// Its membership in the Raft group, if it is a manager.
+    /// The node's membership in the Raft group, if it is a manager.
     pub manager: Option<ManagerStatus>,
-    /// Its own addresses: in the ingress network, and in the networks of its tasks.
+    /// The node's own addresses: in the ingress network, and in the networks of its tasks.
     pub attachments: BTreeMap<NetworkId, Vec<IpNet>>,
     /// The address of its VXLAN tunnels.
     pub data_path_addr: Option<IpAddr>,
-    /// Start of the validity of the newest certificate with which the node has requested its next
-    /// one.
+    /// The start of validity of the newest certificate that the node has presented for a renewal.
     pub renewed_certificate: Timestamp,
 }
 
@@ -58,7 +57,7 @@ impl Node {
             && !self.description.has_no_runtime
     }
 
-    /// The address from which it is connected or, if that is unknown, the address of its manager.
+    /// The address that the node connects from or, if that is unknown, its manager address.
     pub fn host_address(&self) -> Option<IpAddr> {
         let of_manager = self.manager.as_ref().and_then(|manager| {
             let (host, _) = manager.addr.rsplit_once(':')?;
@@ -71,27 +70,27 @@ impl Node {
         }
     }
 
-    /// Whether it was ready before the cluster's epoch began, and has not registered since. Its last
-    /// reports may be days old.
+    /// Whether the node was ready before the current epoch began and has not registered since. After a
+    /// restore, its last reports may be days old.
     pub fn is_unconfirmed(&self) -> bool {
         self.status.message == NodeStatus::UNCONFIRMED && self.status.state != NodeState::Ready
     }
 
-    /// Whether it is ready, or [unconfirmed](Self::is_unconfirmed) and not declared down yet. It
-    /// keeps its tasks.
+    /// Whether the node keeps its tasks, because it is either ready, or
+    /// [unconfirmed](Self::is_unconfirmed) and not yet declared down.
     pub fn may_be_running(&self) -> bool {
         let is_awaited = self.is_unconfirmed() && self.status.state != NodeState::Down;
         self.status.state == NodeState::Ready || is_awaited
     }
 
-    /// Whether its tasks must be replaced on other nodes.
+    /// Whether the node's tasks must be replaced on other nodes.
     pub fn evicts_tasks(&self) -> bool {
         self.status.state == NodeState::Down
             || self.spec.availability == Availability::Drain
             || self.description.is_shutting_down
     }
 
-    /// Its host name; its id, if the host name is not known.
+    /// The node's host name, or its id if that is unknown.
     pub fn display_name(&self) -> &str {
         if self.description.hostname.is_empty() {
             self.id.as_str()
@@ -100,26 +99,26 @@ impl Node {
         }
     }
 
-    /// Its own address in a network.
+    /// The node's own address in a network.
     pub fn address(&self, network: NetworkId) -> Option<IpNet> {
         self.attachments.get(&network)?.first().copied()
     }
 }
 
-/// What a node's host uses outside of the swarm.
+/// The addresses and networks that a node's host uses outside the swarm.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostNetworks {
-    /// The addresses of its control plane and its tunnels; behind NAT the public and the private
-    /// ones. A node cannot join while a subnet contains one.
+    /// The host's control plane and tunnel addresses, both public and private if it is behind NAT. A
+    /// node cannot join while one of them lies in a subnet of the swarm.
     pub addresses: Vec<IpAddr>,
     /// The subnet of its gateway bridge.
     pub gateway: Option<IpNet>,
     /// The subnets of its interfaces, its routers and its DNS servers. No new subnet may overlap
     /// with these, with `gateway` or with `addresses`.
     pub attached: Vec<IpNet>,
-    /// Private networks to which it has routes. Only subnets that the managers select avoid these,
-    /// and only as long as the pools have others.
+    /// Private networks that the host has routes to. Automatically allocated subnets avoid these as
+    /// long as the pools have alternatives.
     pub routed: Vec<IpNet>,
 }
 
@@ -141,11 +140,11 @@ impl HostNetworks {
 pub struct NodeStatus {
     /// The state.
     pub state: NodeState,
-    /// The reason of the state.
+    /// Why the node is in this state.
     pub message: String,
-    /// Its address.
+    /// The node's address.
     pub addr: Option<IpAddr>,
-    /// Time of the last change of the state.
+    /// When the state last changed.
     pub since: Timestamp,
 }
 
@@ -157,8 +156,8 @@ impl NodeStatus {
 /// A manager's membership in the Raft group. The leader is not stored, since Raft determines it.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct ManagerStatus {
-    /// Its id in the Raft group, which no other member gets.
+    /// The manager's Raft id, which is never reused.
     pub raft_id: u64,
-    /// `address:port` for other nodes.
+    /// The `address:port` at which other nodes reach the manager.
     pub addr: String,
 }

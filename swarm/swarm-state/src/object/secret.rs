@@ -9,9 +9,9 @@ use crate::{ConfigId, SecretId};
 /// A secret.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Secret {
-    /// Its id.
+    /// The secret's id.
     pub id: SecretId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
     /// Name, labels and data.
     pub spec: SecretSpec,
@@ -20,9 +20,9 @@ pub struct Secret {
 /// A config.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Config {
-    /// Its id.
+    /// The config's id.
     pub id: ConfigId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
     /// Name, labels and data.
     pub spec: ConfigSpec,

@@ -12,17 +12,17 @@ use crate::{NetworkId, ServiceId, Timestamp};
 /// A service.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Service {
-    /// Its id.
+    /// The service's id.
     pub id: ServiceId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Its specification. Networks are given by their ids.
+    /// The service's specification. Networks are given by their ids.
     pub spec: ServiceSpec,
     /// Index of the log entry that set `spec`.
     pub spec_version: u64,
-    /// Its previous specification, for rollbacks.
+    /// The service's previous specification, for rollbacks.
     pub previous_spec: Option<ServiceSpec>,
-    /// Its published ports and virtual IPs.
+    /// The service's published ports and virtual IPs.
     pub endpoint: ServiceEndpoint,
     /// Progress of the last update.
     pub update_status: Option<UpdateStatus>,
@@ -31,7 +31,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Its virtual IP in a network.
+    /// The service's virtual IP in a network.
     pub fn virtual_ip(&self, network: NetworkId) -> Option<IpNet> {
         self.endpoint
             .virtual_ips
@@ -53,7 +53,7 @@ impl Service {
         self.update_state() == Some(UpdateState::RollbackStarted)
     }
 
-    /// The iteration of its present tasks, if it is a job.
+    /// The number of the current run, if the service is a job.
     pub fn job_iteration(&self) -> Option<u64> {
         self.job_status.as_ref().map(|status| status.iteration)
     }
@@ -86,7 +86,7 @@ impl Service {
         )
     }
 
-    /// The configuration of the present update or rollback.
+    /// The configuration that governs the current update or rollback.
     pub(crate) fn update_config(&self) -> UpdateConfig {
         let config = if self.is_rolling_back() {
             &self.spec.rollback_config
@@ -96,7 +96,7 @@ impl Service {
         config.clone().unwrap_or_else(UpdateConfig::docker_default)
     }
 
-    /// The order in which a task is replaced that has to leave its node.
+    /// The order in which a task is replaced when it has to leave its node.
     pub(crate) fn move_order(&self) -> UpdateOrder {
         let config = self.spec.update_config.as_ref();
         config.map(UpdateConfig::order).unwrap_or_default()
@@ -117,8 +117,8 @@ impl Service {
 pub struct ServiceEndpoint {
     /// The specification.
     pub spec: EndpointSpec,
-    /// The published ports. Those in the ingress network have a number here, also if the
-    /// specification has none.
+    /// The published ports, including the numbers allocated for ingress ports that the specification
+    /// leaves open.
     pub ports: Vec<PortConfig>,
     /// One virtual IP per network and IP version; none with `dnsrr`.
     pub virtual_ips: Vec<VirtualIp>,
@@ -138,7 +138,7 @@ pub struct VirtualIp {
 pub struct JobStatus {
     /// The number of the run, from 0.
     pub iteration: u64,
-    /// Time of its start.
+    /// When the run started.
     pub last_execution: Timestamp,
 }
 
@@ -147,9 +147,9 @@ pub struct JobStatus {
 pub struct UpdateStatus {
     /// The state.
     pub state: UpdateState,
-    /// Time of its start.
+    /// When the update started.
     pub started_at: Option<Timestamp>,
-    /// Time of its end.
+    /// When the update finished.
     pub completed_at: Option<Timestamp>,
     /// An explanation for users.
     pub message: String,

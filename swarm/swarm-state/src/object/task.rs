@@ -18,19 +18,19 @@ use crate::{NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 /// One run of a service's program. A task is never restarted: a new task replaces it in its slot.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Task {
-    /// Its id.
+    /// The task's id.
     pub id: TaskId,
-    /// Version and times.
+    /// Version and timestamps.
     pub meta: Meta,
-    /// Its service, which can have been removed.
+    /// The task's service, which may have been removed since.
     pub service_id: ServiceId,
     /// `web.1`, or `web.<node id>` for global services.
     pub name: String,
-    /// The number of the replica: from 1, for jobs from 0. Always 0 for global services.
+    /// The replica number, starting at 1, or at 0 for jobs. Always 0 for global services.
     pub slot: u64,
-    /// Its node. Tasks of global services have one from the beginning.
+    /// The task's node. Tasks of global services have one from the beginning.
     pub node_id: Option<NodeId>,
-    /// The specification when it was created.
+    /// The service's task template at the time the task was created.
     pub spec: Arc<TaskSpec>,
     /// The service's endpoint when it was created.
     pub endpoint_spec: Arc<EndpointSpec>,
@@ -38,37 +38,38 @@ pub struct Task {
     pub spec_version: u64,
     /// The iteration of its job; `None` if the service is not a job.
     pub job_iteration: Option<u64>,
-    /// Its observed status.
+    /// The task's observed status.
     pub status: TaskStatus,
-    /// Its desired state.
+    /// The task's desired state.
     pub desired_state: TaskState,
-    /// It does not run before this time (the delay of a restart).
+    /// The earliest time at which the task may start, which implements the restart delay.
     pub not_before: Timestamp,
-    /// The ports on which its program is expected to listen: at first those of the tasks before it,
-    /// and its own as soon as it runs.
+    /// The ports that the task is expected to listen on. They are inherited from previous tasks, and
+    /// replaced by the task's own once it is running.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub expected_ports: BTreeSet<TaskPort>,
-    /// Another task of its service was running without an expected port when this one was created.
-    /// This one may then be a standby that never listens.
+    /// Set if another task of the service was running without an expected port when this one was
+    /// created, which suggests that this one may be a standby that never listens.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_be_standby: bool,
-    /// Its host name, if the specification has a template for it. The managers fill the template
+    /// The task's host name, if the specification has a template for it. The managers fill the template
     /// when they assign the task, so that DNS and the task agree even if labels change later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filled_hostname: Option<String>,
-    /// Time at which the managers noticed that it runs.
+    /// When the managers learned that the task was running.
     pub running_since: Option<Timestamp>,
-    /// Time at which the managers noticed its end.
+    /// When the managers learned that the task had ended.
     pub ended_at: Option<Timestamp>,
-    /// Its addresses; empty after its end.
+    /// The task's addresses, until it ends.
     pub networks: Vec<NetworkAttachment>,
-    /// The addresses that it had until its end, for users who read logs. Others may have them now.
+    /// The addresses that a finished task had, as a help in reading logs. They may have been
+    /// reassigned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_networks: Vec<NetworkAttachment>,
 }
 
 impl Task {
-    /// Its slot within a service of this mode.
+    /// The task's slot within a service of this mode.
     pub(crate) fn task_slot(&self, mode: &ServiceMode) -> TaskSlot {
         match self.node_id {
             Some(node) if mode.is_global() => TaskSlot::Node(node),
@@ -76,32 +77,33 @@ impl Task {
         }
     }
 
-    /// Whether its desired state is to run, now or later.
+    /// Whether the task's desired state is to run, now or later.
     pub fn should_run(&self) -> bool {
         self.desired_state <= TaskState::Running
     }
 
-    /// Whether it should run and has not ended.
+    /// Whether the task should run and has not ended.
     pub(crate) fn is_live(&self) -> bool {
         self.should_run() && !self.has_ended()
     }
 
-    /// Whether it should run and has no node yet. A preset node does not count.
+    /// Whether the task is waiting to be scheduled. That includes global tasks, whose node is preset.
     pub(crate) fn is_unassigned(&self) -> bool {
         self.should_run() && self.status.state <= TaskState::Pending
     }
 
-    /// Whether it runs and should continue to.
+    /// Whether the task runs and should continue to.
     pub(crate) fn is_serving(&self) -> bool {
         self.should_run() && self.status.state == TaskState::Running
     }
 
-    /// Whether its program has not opened a published port in time. Its node keeps waiting.
+    /// Whether the task has failed to open a published port in time. Its node keeps waiting
+    /// nonetheless.
     pub(crate) fn is_overdue(&self) -> bool {
         self.status.state == TaskState::Starting && !self.status.err.is_empty()
     }
 
-    /// Whether its program has failed or completed, or could not be started.
+    /// Whether the task exited or failed to start, as opposed to being stopped.
     pub(crate) fn has_ended_by_itself(&self) -> bool {
         matches!(
             self.status.state,
@@ -109,7 +111,7 @@ impl Task {
         )
     }
 
-    /// Whether it has ended.
+    /// Whether the task has ended.
     pub fn has_ended(&self) -> bool {
         self.status.state > TaskState::Running
     }
@@ -119,7 +121,7 @@ impl Task {
         format!("{}.{}", self.name, self.id)
     }
 
-    /// The host name of a task whose specification has none: the start of its id.
+    /// The host name used when the specification has none: the first 12 characters of the task's id.
     pub fn default_hostname(id: TaskId) -> String {
         id.as_str().chars().take(12).collect()
     }
@@ -161,7 +163,7 @@ impl Task {
         })
     }
 
-    /// Its attachment to a network.
+    /// The task's attachment to a network.
     pub fn attachment(&self, network: NetworkId) -> Option<&NetworkAttachment> {
         self.networks
             .iter()
@@ -179,7 +181,7 @@ pub(crate) enum TaskSlot {
     Node(NodeId),
 }
 
-/// The status of a task. Its node reports it.
+/// A task's status, as reported by its node.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct TaskStatus {
     /// Time of the last change.
@@ -188,11 +190,11 @@ pub struct TaskStatus {
     pub state: TaskState,
     /// An explanation for users.
     pub message: String,
-    /// The reason of a failure or delay; empty: none.
+    /// Why the task failed or is delayed. Empty otherwise.
     pub err: String,
-    /// Its container.
+    /// The task's container.
     pub container: Option<ContainerStatus>,
-    /// Its ports with the mode `host`, with their numbers on its node.
+    /// The task's host-mode ports, with the numbers that its node assigned.
     pub port_status: Vec<PortConfig>,
     /// The ports on which its program listens, while it runs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -202,9 +204,9 @@ pub struct TaskStatus {
 /// A port inside a task.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct TaskPort {
-    /// Its number.
+    /// The port's number.
     pub number: u16,
-    /// Its protocol.
+    /// The port's protocol.
     pub protocol: Protocol,
 }
 
@@ -217,13 +219,13 @@ impl TaskPort {
         }
     }
 
-    /// Whether it is in the range from which the kernel selects ports, by the default of Linux.
+    /// Whether the port is in or above Linux's default range of ephemeral ports.
     pub(crate) const fn is_ephemeral(self) -> bool {
         self.number >= 32768
     }
 
-    /// Whether a task with these ports has this one. A port that the kernel may have selected has
-    /// a different number in each task.
+    /// Whether `ports` contains this port. Ephemeral ports differ from task to task, so any of them
+    /// matches any other.
     pub(crate) fn is_among(self, ports: &BTreeSet<Self>) -> bool {
         if !self.is_ephemeral() {
             return ports.contains(&self);
@@ -248,18 +250,18 @@ impl fmt::Display for TaskPort {
     }
 }
 
-/// How a program ended.
+/// How a task's process exited.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct TaskExit {
-    /// Exit code; 128 + signal if a signal ended the program, as in shells.
+    /// The exit code or, as in shells, 128 plus the number of the signal that killed the process.
     pub code: i32,
-    /// What has ended it.
+    /// What caused the exit.
     #[serde(default)]
     pub cause: ExitCause,
 }
 
 impl TaskExit {
-    /// The end of a program by itself, or by its stop signal.
+    /// A regular exit, either voluntary or in response to the stop signal.
     pub const fn new(code: i32) -> Self {
         Self {
             code,
@@ -273,67 +275,67 @@ impl TaskExit {
 pub struct ContainerStatus {
     /// 64 hexadecimal digits.
     pub id: String,
-    /// The id of its first process; 0: none.
+    /// The PID of the container's main process, or 0 if there is none.
     pub pid: u32,
     /// The exit code of its program.
     pub exit_code: i32,
 }
 
-/// The addresses of a task or an attachment in a network. Those in the ingress network are only reserved: no interface
-/// has them.
+/// The addresses of a task or attachment in one network. Ingress addresses are only reserved, and never
+/// appear on an interface.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct NetworkAttachment {
     /// The network.
     pub network_id: NetworkId,
     /// One address per IP version.
     pub addresses: Vec<IpNet>,
-    /// 02:42 and the IPv4 address, unless an attachment has requested another.
+    /// Normally `02:42` followed by the IPv4 address. An attachment can request its own, and in a
+    /// network with `allow-from` the generated one also depends on who holds the address.
     pub mac: MacAddr,
     /// Additional DNS names in this network.
     pub aliases: Vec<String>,
 }
 
 keywords! {
-    /// What has ended the program of a task.
+    /// What caused a task's process to exit.
     ExitCause {
         /// The program itself, or a signal.
         Program = "program",
-        /// The kernel, because the task has exceeded its memory limit or the node had no memory.
+        /// The OOM killer, because the task exceeded its memory limit or the node ran out of memory.
         OutOfMemory = "out-of-memory",
-        /// SIGKILL, because it has not stopped within its grace period.
+        /// SIGKILL, because the task did not stop within its grace period.
         StopTimeout = "stop-timeout",
         /// The container engine has stopped, or has lost the container.
         Engine = "engine",
     }
 
-    /// The state of a task. It only increases.
+    /// The state of a task. Tasks only ever move forward through these states.
     TaskState {
         /// Created, without addresses.
         New = "new",
-        /// Has addresses, waits for a node.
+        /// Has its addresses, and is waiting for a node.
         Pending = "pending",
         /// Assigned to a node.
         Assigned = "assigned",
-        /// Not used; clients know it from Docker.
+        /// Never used, but part of Docker's API.
         Accepted = "accepted",
-        /// The node prepares it.
+        /// Being prepared by its node.
         Preparing = "preparing",
         /// Prepared; starts when its desired state is `Running`.
         Ready = "ready",
-        /// Its program starts, is not healthy yet, or does not listen yet.
+        /// Started, but not yet healthy or listening.
         Starting = "starting",
-        /// Its program runs and gets connections.
+        /// Running and receiving connections.
         Running = "running",
-        /// Its program has ended with exit code 0.
+        /// Exited with status 0.
         Complete = "complete",
         /// Stopped, as desired.
         Shutdown = "shutdown",
-        /// Its program has ended with an error, could not be started, or was lost in a restart of
-        /// its node.
+        /// Exited with an error, failed to start, or was lost when its node restarted.
         Failed = "failed",
-        /// It could not be prepared.
+        /// Could not be prepared.
         Rejected = "rejected",
-        /// Only as desired state: the task is deleted after its end.
+        /// Only used as a desired state: delete the task once it has stopped.
         Remove = "remove",
         /// Its node was removed, or has been down for too long.
         Orphaned = "orphaned",

@@ -14,7 +14,7 @@ pub(super) struct PlanBuilder<'a> {
     pub(super) now: Timestamp,
     /// The loads of the nodes, with the tasks that the plan assigns.
     pub(super) loads: Loads,
-    /// Services whose tasks get an address, a node or the reason why they have none.
+    /// The services for which the scheduler has added a step.
     pub(super) with_scheduler_steps: BTreeSet<ServiceId>,
     new_id: &'a mut dyn FnMut() -> TaskId,
     steps: Vec<PlanStep>,
@@ -58,7 +58,8 @@ impl<'a> PlanBuilder<'a> {
         });
     }
 
-    /// Creates a task that starts at `not_before`. `runs_alongside` continues until it runs.
+    /// Creates a task that starts at `not_before`. The task `runs_alongside` keeps running until the
+    /// new one is up.
     pub(super) fn create_task(
         &mut self,
         service: &Service,
@@ -97,7 +98,7 @@ impl<'a> PlanBuilder<'a> {
         }));
     }
 
-    /// Whether a task is assigned to a node.
+    /// Whether the plan assigns any task to a node.
     pub(super) fn has_assignments(&self) -> bool {
         self.steps
             .iter()

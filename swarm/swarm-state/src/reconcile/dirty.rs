@@ -1,4 +1,4 @@
-//! Whether a task has the current specification of its service.
+//! Detects tasks whose specification is outdated.
 
 use serde_json::Value;
 
@@ -7,8 +7,8 @@ use crate::constraint::meets_constraints;
 use crate::object::{Service, Task};
 use crate::spec::{EndpointSpec, PortConfig, TaskSpec};
 
-/// Whether the task must be replaced, because its specification is outdated. Two changes do not
-/// count: a new placement that the task's node meets, and a default value that was absent.
+/// Whether the task has to be replaced because its service's specification has changed. New constraints
+/// that the task's node still meets don't count, and neither does spelling out a default value.
 pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     if task.spec_version == service.spec_version {
         return false;
@@ -38,7 +38,8 @@ pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     node.is_none_or(|node| !meets_constraints(node, template.constraints()))
 }
 
-/// A task without addresses gets the right ones when they are allocated.
+/// Whether the task's addresses differ from `task-addresses`. One that has none yet will be given the
+/// right ones.
 fn lacks_fixed_address(service: &Service, task: &Task) -> bool {
     let fixed = service.spec.fixed_addresses().of_slot(task.slot);
     !task.networks.is_empty()
@@ -60,8 +61,8 @@ fn same_port(a: &PortConfig, b: &PortConfig) -> bool {
         && a.published_port == b.published_port
 }
 
-/// The specification without its placement and without empty values, with defaults for absent
-/// values.
+/// Reduces a specification to a canonical form, with defaults filled in and without the placement or
+/// empty values.
 fn normalized(spec: &TaskSpec) -> Value {
     let mut spec = TaskSpec {
         placement: None,

@@ -1,4 +1,4 @@
-//! Compares the desired with the observed state and plans the next steps.
+//! Compares desired and observed state, and plans the steps that close the gap.
 //!
 //! ```text
 //!   for each service that may need steps (plan_cache): restart ▶ relocate ▶ replicated | global ▶ update ▶ start ▶ reap
@@ -6,8 +6,8 @@
 //!   for all keys:                                    rotate
 //! ```
 //!
-//! The leader proposes the result of [`plan`] and calls it again after it was applied, until it is
-//! empty. Then the leader waits for a change or for [`next_deadline`].
+//! The leader proposes the result of [`plan`], and plans again once that has been applied. When the
+//! plan is empty, it waits for the state to change or for [`next_deadline`].
 
 mod builder;
 mod dirty;
@@ -36,9 +36,9 @@ use service_tasks::ServiceWithTasks;
 
 /// The next steps towards the desired state; empty if there is nothing to do now.
 ///
-/// `now` is the time by the leader's clock. `ids` generates random ids for new tasks. When the plan
-/// is applied, steps that the state does not allow any more are skipped. Services without steps are
-/// not examined again before something changes that concerns them.
+/// `now` is the leader's clock, and `ids` generates random ids for new tasks. Steps that are outdated
+/// by the time the plan is applied are skipped. A service that needs no steps is not examined again
+/// until something relevant to it changes.
 pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> Vec<PlanStep> {
     let time = state.time_at(now);
     let mut cache = state.plan_cache.lock();
@@ -74,8 +74,9 @@ pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> 
     schedule::plan(&mut plan, unassigned);
     rotate::plan(&mut plan);
 
-    // A task may wait only because this plan gives the space on a node to another one. If that
-    // assignment is skipped, nothing changes in the state, but the space is still free.
+    // A task may be waiting only because this plan gives the last room on a node to another task. If
+    // that step is skipped, the room stays free without any state change to tell us, so keep the
+    // service pending.
     let has_assignments = plan.has_assignments();
     for service in idle_services {
         let may_get_node = has_assignments && service.has_unassigned_tasks;
@@ -87,8 +88,8 @@ pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> 
     plan.finish()
 }
 
-/// The next time, by the leader's clock, at which [`plan`] can return steps although the state has
-/// not changed. `None`: only after a change.
+/// The next time on the leader's clock at which [`plan`] may have work even if the state does not
+/// change, or `None` if there is no such time.
 pub fn next_deadline(state: &State, now: Timestamp) -> Option<Timestamp> {
     let time = state.time_at(now);
     let mut cache = state.plan_cache.lock();

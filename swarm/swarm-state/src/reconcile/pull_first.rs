@@ -1,4 +1,5 @@
-//! An update with the order `stop-first` gets the new image before it stops the old task.
+//! Shortens the downtime of a `stop-first` update by pulling the new image before the old task is
+//! stopped.
 //!
 //! ```text
 //!   create the successor, desired state `Ready` ─▶ its node pulls ─▶ stop the old task ─▶ start
@@ -10,8 +11,8 @@ use crate::object::{Service, Task, TaskState};
 use crate::spec::{BuiltInImage, UpdateOrder};
 use crate::table::Key;
 
-/// Whether the service replaces its tasks in this way. Without an image to pull, the old task stops
-/// at once.
+/// Whether the service's updates pull first. If there is no image to pull, the old task is stopped
+/// right away.
 pub(super) fn pulls_first(state: &State, service: &Service) -> bool {
     let container = service.spec.task_template.container_spec.as_ref();
     let is_pulled = container.is_some_and(|it| BuiltInImage::parse(&it.image).is_none());
@@ -21,7 +22,7 @@ pub(super) fn pulls_first(state: &State, service: &Service) -> bool {
         && service.update_config().order() == UpdateOrder::StopFirst
 }
 
-/// The old task that keeps running while this one gets its image. They never run at the same time.
+/// The old task that keeps running while this one pulls its image.
 pub(super) fn predecessor<'s>(state: &'s State, task: &Task) -> Option<&'s Task> {
     let service = state.service(task.service_id)?;
     if task.desired_state != TaskState::Ready || !pulls_first(state, service) {
@@ -40,7 +41,7 @@ pub(super) fn predecessor<'s>(state: &'s State, task: &Task) -> Option<&'s Task>
     })
 }
 
-/// Whether the predecessor of this task has to stop now: the task has its image, or it needs the
+/// Whether it is time to stop this task's predecessor, because the task has its image or needs the
 /// predecessor's address.
 pub(super) fn is_predecessor_due(state: &State, task: &Task) -> bool {
     let lacks_address = task.status.state == TaskState::New && !task.status.err.is_empty();

@@ -21,13 +21,13 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
 
         // The oldest tasks come first.
         for task in tasks.iter().filter(|task| !task.should_run()) {
-            // A job counts its completed tasks.
+            // A job's progress is derived from its completed tasks, so those have to stay.
             let is_job_result =
                 service.spec.mode.is_job() && task.status.state == TaskState::Complete;
             let is_needed = is_job_result || needed.contains(&Some(task.id));
 
             if was_never_assigned(task) && task.desired_state == TaskState::Shutdown {
-                // No node will report its end.
+                // The task never reached a node, so there is no report to wait for.
                 plan.push(shut_down_unassigned(task));
             } else if task.desired_state == TaskState::Remove || node_is_gone {
                 remove(plan, task);
@@ -39,7 +39,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     }
 }
 
-/// The number of tasks that are kept per slot; `None`: all.
+/// How many tasks to keep per slot, or `None` to keep all.
 fn history_limit(state: &State, service: &Service) -> Option<usize> {
     let limit = state.history_limit()?;
     let Some(max_attempts) = service.spec.task_template.restart_policy().max_attempts() else {
@@ -54,7 +54,7 @@ fn history_limit(state: &State, service: &Service) -> Option<usize> {
 
 /// The tasks of a slot that other reconcilers need, whatever the history limit is.
 fn needed_history(service: &Service, tasks: &[&Task]) -> [Option<TaskId>; 2] {
-    // The last task shows that the slot is not to be started again.
+    // Without its last task, a slot that has given up would look empty and be started again.
     let last = tasks.last().map(|task| task.id);
     if !service.is_updating() {
         return [last, None];
@@ -152,13 +152,13 @@ fn shut_down_unassigned(task: &Task) -> PlanStep {
     }
 }
 
-/// Deletes a task unless it can still run: then it keeps its addresses until its node reports its
-/// end.
+/// Deletes a task unless it may still be running, in which case it keeps its addresses until its node
+/// reports that it has stopped.
 fn remove(plan: &mut PlanBuilder<'_>, task: &Task) {
     if task.has_ended() || was_never_assigned(task) {
         plan.push(PlanStep::Remove { task: task.id });
     }
 }
 
-/// The time after which the tasks of a node that is down are orphaned. 24 h, as Docker.
+/// How long a node must be down before its tasks are orphaned. The same as in Docker.
 const ORPHAN_DELAY: Duration = Duration::from_secs(24 * 3600);

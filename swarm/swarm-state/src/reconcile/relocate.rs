@@ -1,5 +1,5 @@
-//! With the order `start-first`, a task that has to leave a living node continues until its
-//! successor runs elsewhere.
+//! Moves tasks off a node without downtime. With `start-first`, a task that has to leave a working node
+//! keeps running until its successor is up elsewhere.
 //!
 //! ```text
 //!   drained, or constraints not met ─▶ create the successor ─▶ it runs ─────────────▶ stop the task
@@ -66,13 +66,13 @@ fn hand_over(
         return;
     };
 
-    // It is replaced in this plan.
+    // The successor's node has become unsuitable too, so this plan replaces the successor first.
     if must_move(plan.state, service, successor) {
         return;
     }
 
-    // The node must become empty in any case. The successor may even need something that the old
-    // task holds: the last address, or a lock.
+    // The node has to be vacated even if the successor doesn't come up. It may in fact be waiting for
+    // something that the old task holds, such as the last address or a lock.
     let has_no_node = successor.is_unassigned() && !successor.status.err.is_empty();
     let has_failed = successor.has_ended() || successor.is_overdue();
     let is_late = plan.now >= successor_deadline(successor);
@@ -103,9 +103,9 @@ fn successor_deadline(successor: &Task) -> Timestamp {
 /// Time for the successor to get its image, and to become healthy.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// Whether the task's node is removed, down or drained, or does not meet the constraints any more.
-/// An update moves tasks of replicated services to nodes that meet new constraints; those of global
-/// services cannot move.
+/// Whether the task's node has been removed, is down or drained, or no longer meets the constraints. A
+/// replicated task is judged by the constraints that it was created with, because applying new ones is
+/// the update's job.
 pub(super) fn must_move(state: &State, service: &Service, task: &Task) -> bool {
     let Some(id) = task.node_id else { return false };
     let Some(node) = state.node(id) else {

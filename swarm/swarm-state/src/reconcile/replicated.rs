@@ -28,7 +28,7 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
         }
     }
 
-    // The number of a slot selects its addresses, so such a service has exactly the first ones.
+    // Fixed addresses are tied to slot numbers, so such a service must use exactly the slots 1 to n.
     if !service.spec.fixed_addresses().task_ranges.is_empty() {
         for slot in filled_slots.extract_if(.., |slot| *slot > replicas) {
             remove_slot(plan, service_tasks, slot);
@@ -102,8 +102,7 @@ struct SlotRank {
     node: Option<NodeId>,
 }
 
-/// Starts tasks in slots from 0 until enough of them have completed, a limited number at the same
-/// time.
+/// Runs a job's tasks, a limited number at a time, until enough of them have completed.
 fn run_job(
     plan: &mut PlanBuilder<'_>,
     service_tasks: &ServiceWithTasks<'_>,
@@ -140,6 +139,5 @@ fn needs_run(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
     !is_done_or_running && !has_given_up(service, tasks, now)
 }
 
-/// Maximum number of empty slots of a service that one plan fills. It limits the size of log
-/// entries.
+/// Limits how many of a service's slots one plan fills, to keep log entries small.
 const MAX_SLOTS_PER_PLAN: usize = 500;

@@ -42,8 +42,8 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
             let mut earlier = tasks.iter().take_while(|earlier| earlier.id != task.id);
             let runs_alongside = earlier.find(|old| old.is_live()).map(|old| old.id);
 
-            // The restart policy applies only to tasks that have ended by themselves. One that its
-            // node has interrupted is always replaced.
+            // The restart policy only applies to tasks that exited on their own. A task that lost its
+            // node is always replaced.
             let is_interrupted = !task.has_ended() || task.status.state == TaskState::Orphaned;
             if must_move && is_interrupted {
                 plan.create_successor(service, *task_slot, TaskState::Ready, runs_alongside);
@@ -59,7 +59,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     }
 }
 
-/// The times at which tasks are replaced that ended before their own start delay was over.
+/// Adds the times at which to replace tasks that failed before their own start delay had passed.
 pub(super) fn deadlines(service_tasks: &ServiceWithTasks<'_>, deadlines: &mut Vec<Timestamp>) {
     let ended = service_tasks
         .tasks()
@@ -84,8 +84,8 @@ fn is_due_for_restart(task: &Task, now: Timestamp) -> bool {
     task.has_ended() && now >= task.not_before
 }
 
-/// Whether the restart policy of `previous`, the last task of a slot, allows another one. Restarts
-/// count if they are in the policy's window before the end of `previous`.
+/// Whether the restart policy of `previous`, the slot's last task, allows another attempt. Only
+/// restarts within the policy's window are counted.
 fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Timestamp) -> bool {
     if service.spec.mode.is_job() && previous.status.state == TaskState::Complete {
         return false;
@@ -104,7 +104,7 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
         return true;
     };
 
-    // An update starts the count again, and the first task of a specification is no restart.
+    // An update resets the count, and the first task of a specification is not a restart.
     let restarts = tasks
         .iter()
         .filter(|task| task.spec_version == previous.spec_version)
@@ -118,7 +118,7 @@ fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Time
     u64::try_from(counted.count()).unwrap_or(u64::MAX) < limit
 }
 
-/// Whether a slot needs no new task: one should run, or the restart policy allows no other one.
+/// Whether a slot needs no new task, because it has one or the restart policy forbids another.
 pub(super) fn is_filled(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
     tasks.iter().any(|task| task.should_run()) || has_given_up(service, tasks, now)
 }
@@ -126,7 +126,7 @@ pub(super) fn is_filled(service: &Service, tasks: &[&Task], now: Timestamp) -> b
 /// Whether a slot stays without a running task, because the last one has ended and its restart
 /// policy allows no other one.
 ///
-/// A rollback starts such slots again, unless they have a task of the rollback.
+/// A rollback gives such a slot another chance, unless it has already tried there.
 pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
     let last = tasks
         .iter()

@@ -1,4 +1,4 @@
-//! Rotates the keys of encrypted networks and of the gossip.
+//! Rotates the keys for encrypted networks and for gossip.
 
 use super::builder::PlanBuilder;
 use crate::object::KeyRotation;
@@ -34,7 +34,7 @@ fn networks(state: &State) -> impl Iterator<Item = (NetworkId, KeyRotation)> {
         .filter_map(|network| Some((network.id, network.keys.as_ref()?.rotation)))
 }
 
-/// The rotation of the gossip's keys; `None` if it is not encrypted.
+/// The state of gossip key rotation, or `None` if gossip is not encrypted.
 fn gossip(state: &State) -> Option<KeyRotation> {
     if state.cluster()?.gossip_keys.is_empty() {
         return None;

@@ -1,5 +1,5 @@
-//! Assigns pending tasks to nodes. Tasks for which no address was free when they were created first
-//! try again to get one.
+//! The scheduler, which assigns pending tasks to nodes. It also retries address allocation for tasks
+//! that could not get an address when they were created.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -69,8 +69,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
     }
 }
 
-/// The times at which quarantined addresses become free that unassigned tasks of a service or their
-/// nodes need.
+/// Adds the times at which quarantines expire that may be holding up the service's unassigned tasks.
 pub(super) fn deadlines(
     state: &State,
     service_tasks: &ServiceWithTasks<'_>,
@@ -104,8 +103,8 @@ pub(super) fn deadlines(
     }
 }
 
-/// The suitable nodes for pending tasks with the same specification, so that not all nodes are
-/// checked for each task.
+/// The nodes that are suitable for a series of tasks with the same specification. Keeping them ranked
+/// avoids checking every node for every task.
 ///
 /// The best node is the one with, in this order:
 ///
@@ -116,9 +115,10 @@ pub(super) fn deadlines(
 /// 4. the fewest tasks;
 /// 5. the earliest join: ids are random, and the same commands should give the same placement.
 struct Candidates<'a> {
-    /// That of the first task.
+    /// The demand of the first task in the series.
     demand: Demand<'a>,
-    /// Without placement preferences there is only one.
+    /// The suitable nodes, grouped by placement preference. Without preferences there is a single
+    /// group.
     groups: Vec<NodeGroup>,
     /// The number of the service's tasks in each branch: on the nodes that agree in the first
     /// label, in the first two, and so on.
@@ -131,9 +131,9 @@ struct Candidates<'a> {
 #[derive(Clone, Copy)]
 struct Demand<'a> {
     task: &'a Task,
-    /// It ends before the task starts, so its ports and resources count as free.
+    /// The task that will stop before this one starts, so its ports and resources are considered free.
     predecessor: Option<&'a Task>,
-    /// In a swarm without any engine, the nodes decide: their runtime may have its own images.
+    /// Always false in a swarm without any engine, because a custom runtime may have images of its own.
     needs_engine: bool,
 }
 
@@ -141,7 +141,7 @@ struct Demand<'a> {
 struct NodeGroup {
     /// An index into [`Candidates::branch_tasks`] for each preference.
     branches: Vec<usize>,
-    /// Nodes that become unsuitable are removed: a plan only adds tasks to nodes.
+    /// A node that becomes unsuitable is dropped for good, since a plan only ever adds load.
     nodes: BTreeSet<Rank>,
 }
 
@@ -238,7 +238,7 @@ impl<'a> Candidates<'a> {
             ..self.demand
         };
         while let Some(group) = best_group(&mut self.groups, &self.branch_tasks) {
-            // Earlier tasks of this plan can have filled the node. Then it stays out of its group.
+            // Earlier tasks in this plan may have filled the node, in which case it is not put back.
             let Some(node) = group.nodes.pop_first().and_then(|best| state.node(best.id)) else {
                 continue;
             };
@@ -305,7 +305,7 @@ fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&
         .iter_mut()
         .filter_map(|group| Some((*group.nodes.first()?, group)));
 
-    // Failures count more than the placement preferences, the rest of the rank counts less.
+    // Recent failures take precedence over placement preferences, and those over the rest of the rank.
     let best = candidates.min_by(|(rank_a, group_a), (rank_b, group_b)| {
         let tasks_a = group_a.tasks_per_branch(branch_tasks);
         let tasks_b = group_b.tasks_per_branch(branch_tasks);
@@ -401,7 +401,7 @@ fn fits(needed: i64, reserved: i64, total: i64) -> bool {
     needed <= 0 || reserved.saturating_add(needed) <= total
 }
 
-/// Docker's text for a task without a suitable node. The most frequent reason comes first.
+/// Docker's message for a task without a suitable node, with the most frequent reason first.
 fn explanation(state: &State, loads: &Loads, demand: &Demand<'_>) -> String {
     let task = demand.task;
     let mut unfit_nodes: BTreeMap<UnfitReason, usize> = BTreeMap::new();

@@ -8,8 +8,7 @@ use crate::{ServiceId, State};
 /// A service and its tasks.
 pub(super) struct ServiceWithTasks<'a> {
     pub(super) service: &'a Service,
-    /// Its tasks by slot; within a slot, the oldest one first. Of a job, only those of the last
-    /// run.
+    /// The tasks in each slot, oldest first. For a job, only those of the latest run.
     pub(super) task_slots: BTreeMap<TaskSlot, Vec<&'a Task>>,
     /// The tasks of earlier runs of a job.
     pub(super) earlier_runs: BTreeMap<TaskSlot, Vec<&'a Task>>,

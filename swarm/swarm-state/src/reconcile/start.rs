@@ -1,5 +1,4 @@
-//! Starts waiting tasks: after the delay of a restart, and after the old task of the slot has
-//! stopped.
+//! Starts waiting tasks once their restart delay has passed and the slot's old task has stopped.
 
 use std::time::Duration;
 
@@ -17,8 +16,8 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
                 continue;
             }
 
-            // Two tasks of a slot should not run at the same time, but an old task that does not
-            // stop must not block the slot for ever.
+            // Two tasks of a slot should not overlap, but an old task that won't stop must not block
+            // the slot forever.
             let waits_for_old_task = tasks.iter().any(|old| is_stopping(plan.state, old));
             if !waits_for_old_task || plan.now >= start_deadline(task) {
                 plan.set_desired(task, TaskState::Running);
@@ -47,7 +46,7 @@ pub(super) fn is_stopping(state: &State, task: &Task) -> bool {
 
 /// The time at which a task starts although the old task has not stopped.
 fn start_deadline(task: &Task) -> Timestamp {
-    // A pull can take longer than the timeout, and the old task stops only after it.
+    // The old task is only told to stop after the pull, which can take long, so count from then.
     let prepared_at = if task.status.state == TaskState::Ready {
         task.meta.updated_at
     } else {
@@ -56,5 +55,5 @@ fn start_deadline(task: &Task) -> Timestamp {
     prepared_at.max(task.not_before).plus(STOP_TIMEOUT)
 }
 
-/// How long a task waits for the old task of its slot. 1 min, as Docker.
+/// How long a task waits for its slot's old task to stop. The same as in Docker.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,8 +1,8 @@
-//! `docker start` of the container of a task that has ended.
+//! Implements `docker start` for the container of a stopped task.
 //!
 //! Backup tools stop a container, copy its volumes and start it again. Docker then runs the old
-//! container outside of its service. Here an ended task has lost its addresses, so its slot gets a
-//! new task instead, on the same node because the volumes are there.
+//! container outside its service. We can't, because the task has released its addresses, so its slot
+//! gets a new task instead. That is placed on the same node, where the volumes are.
 
 use super::service_tasks::ServiceWithTasks;
 use crate::constraint::meets_constraints;

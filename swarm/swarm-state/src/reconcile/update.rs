@@ -1,9 +1,8 @@
-//! Rolling updates: replaces tasks with an outdated specification, a limited number at the same
-//! time, and monitors the new ones.
+//! Rolling updates, which replace outdated tasks a few at a time and monitor the new ones.
 //!
-//! A task is reported as running only when it gets connections. With `start-first`, old tasks also
-//! wait until the new specification is proven: one of its tasks has run for the monitor time. So a
-//! program that crashes soon after its start replaces no healthy task.
+//! A task is only reported as running once it receives connections. With `start-first`, old tasks
+//! additionally wait until one new task has survived the monitor period, so that a version that crashes
+//! soon after starting never replaces a healthy task.
 
 use std::time::Duration;
 
@@ -37,7 +36,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
         return;
     }
 
-    // Also in a paused update, an old task stops when its successor runs.
+    // An old task stops once its successor is running, even if the update is paused.
     let slots = slot_states(plan.state, service_tasks, plan.now);
     for task in slots.iter().flat_map(SlotState::superseded) {
         plan.set_desired(task, TaskState::Shutdown);
@@ -55,7 +54,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
         return;
     }
 
-    // Such an update can never continue, so it pauses even if it should continue after failures.
+    // This update can never make progress, so pause it even if its failure action is `continue`.
     if let Some(task) = blocked_task(plan, service_tasks, &slots) {
         let reason = format!(
             "because task {} cannot start before the old one has stopped: {}; use the order stop-first",
@@ -81,7 +80,7 @@ pub(super) fn deadlines(
     let service = service_tasks.service;
     let config = service.update_config();
 
-    // Also after the end of an update, old tasks wait for a restarted one to prove itself.
+    // Even after an update has finished, old tasks may be waiting for a restarted one to prove itself.
     let mut task_slots = service_tasks.task_slots.values();
     if task_slots.any(|tasks| tasks.iter().filter(|task| task.should_run()).count() > 1) {
         let serving = service_tasks.tasks().filter(|task| task.is_serving());
@@ -102,7 +101,7 @@ pub(super) fn deadlines(
     }
 }
 
-/// A slot that the update concerns.
+/// The progress of the update in one slot.
 struct SlotState<'a> {
     task_slot: TaskSlot,
     /// Tasks with an outdated specification that should run; also the last task of a slot that is
@@ -110,11 +109,11 @@ struct SlotState<'a> {
     old: Vec<&'a Task>,
     /// The other tasks that should run.
     new: Vec<&'a Task>,
-    /// All tasks that were created since the service was updated, also those that have ended.
+    /// All tasks created since the service was updated, including finished ones.
     updated: Vec<&'a Task>,
     /// The last task has ended, and the restart policy allows no other one.
     has_given_up: bool,
-    /// The number of old tasks, from the oldest, that a later task makes unnecessary.
+    /// How many of the oldest tasks in `old` have been superseded by a later task.
     superseded: usize,
 }
 
@@ -139,15 +138,15 @@ impl SlotState<'_> {
         !self.old.is_empty() && !self.new.is_empty() && !self.has_failed()
     }
 
-    /// Whether a new task has failed. The update continues with other slots, and the
-    /// restart policy applies to this one. As SwarmKit.
+    /// Whether a new task has failed. As in SwarmKit, the update moves on and leaves this slot to the
+    /// restart policy.
     fn has_failed(&self) -> bool {
         self.updated.iter().any(|task| has_failed(task))
     }
 
-    /// Whether the slot counts towards the parallelism: its update has begun, and the delay has not
-    /// passed since a new task started. Whether that task still runs does not matter: failures that
-    /// are not tolerated end the update.
+    /// Whether the slot counts against the parallelism, which it does from the start of its update
+    /// until the delay after a new task's start. It doesn't matter if that task is still running,
+    /// because a failure that is not tolerated stops the whole update.
     fn is_busy(&self, service: &Service, config: &UpdateConfig, now: Timestamp) -> bool {
         if self.is_replaced() {
             return true;
@@ -301,7 +300,8 @@ fn replace(
     slot: &SlotState<'_>,
     order: UpdateOrder,
 ) {
-    // The plan stops the superseded tasks already. Later ones than the first that runs are not proven.
+    // Superseded tasks are already being stopped. Of the rest, keep the oldest running one, because
+    // later ones have yet to prove themselves.
     let remaining = slot.old.iter().skip(slot.superseded);
     let running = remaining.clone().find(|task| is_running(task));
     let (kept, desired) = match order {
@@ -323,8 +323,8 @@ fn replace(
     plan.create_successor(service, slot.task_slot, desired, kept);
 }
 
-/// The first task of the update that waits because tasks of the same service use the host-mode
-/// ports or the maximum of replicas per node. With `start-first`, it would wait for ever.
+/// Finds a new task that cannot be scheduled because old tasks occupy its host-mode ports or the
+/// per-node replica limit. With `start-first`, that is a deadlock.
 fn blocked_task<'a>(
     plan: &PlanBuilder<'_>,
     service_tasks: &ServiceWithTasks<'a>,
@@ -349,8 +349,8 @@ fn blocked_task<'a>(
         .copied()
 }
 
-/// Why the update has failed: in too many slots, a task has ended within the monitor time, does not
-/// listen, or is not restarted.
+/// Explains why the update has failed, if too many slots have a task that exited within the monitor
+/// period, does not listen, or won't be restarted.
 fn failure(
     service_tasks: &ServiceWithTasks<'_>,
     config: &UpdateConfig,
@@ -376,7 +376,7 @@ fn failure(
     ))
 }
 
-/// The task because of which the update has failed in a slot.
+/// The task that made the update fail in a slot.
 fn failed_task<'a>(
     service: &Service,
     tasks: &[&'a Task],
@@ -420,7 +420,7 @@ fn was_updated_before(service: &Service, tasks: &[&Task]) -> bool {
     first.is_some_and(|first| first.meta.created_at < started_at)
 }
 
-/// The configured reaction to a failure; `None`: the update continues.
+/// The configured reaction to a failure, or `None` if the update continues.
 fn reaction(service: &Service, config: &UpdateConfig, reason: &str) -> Option<PlanStep> {
     // A rollback that fails is not rolled back again.
     let can_roll_back = !service.is_rolling_back() && service.previous_spec.is_some();
@@ -460,7 +460,7 @@ fn has_failed_early(task: &Task, monitor: Duration) -> bool {
 
     match (task.running_since, task.ended_at) {
         (Some(since), Some(end)) => end.since(since) < monitor,
-        // It has never run.
+        // The task never started.
         _ => true,
     }
 }
@@ -507,8 +507,8 @@ fn has_result(service: &Service, tasks: &[&Task], config: &UpdateConfig, now: Ti
         return true;
     }
 
-    // A failure that is not tolerated would have ended the update. After a tolerated one, the slot
-    // may crash again and again, so the update cannot wait for a task that keeps running.
+    // A failure that is not tolerated would have stopped the update. After a tolerated one the slot may
+    // keep crashing, so we cannot wait for a task that stays up.
     let tolerates_failure = config.failure_action() == FailureAction::Continue
         || failed_task(service, tasks, config, now).is_some();
 
@@ -559,8 +559,8 @@ fn set_status(service: &Service, status: UpdateStatus) -> PlanStep {
     }
 }
 
-/// How long the last tasks are monitored: the monitor time, or the delay and a second if that is
-/// longer. As Docker.
+/// How long the last tasks are monitored. As in Docker, this is at least the update delay plus one
+/// second.
 fn monitor_time(config: &UpdateConfig) -> Duration {
     let monitor = config.monitor().duration();
     let delay = config.delay.duration();

@@ -9,19 +9,19 @@ use super::{KeywordError, Labels, NetworkTarget, ServiceSpec, keywords};
 keywords! {
     /// The value of the label `policy-mode`.
     PolicyMode {
-        /// What the policy does not allow is denied.
+        /// Connections that the policy does not allow are denied.
         Enforce = "enforce",
-        /// It is only counted.
+        /// Such connections are counted, but allowed.
         Audit = "audit",
     }
 }
 
-/// Why the labels of a policy are rejected.
+/// Why a policy's labels were rejected.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum AccessLabelError {
-    /// A list has a mistake.
+    /// A list has a syntax error.
     #[error("label {}: {source}", rule.label())]
     List {
         rule: AccessRule,
@@ -30,15 +30,16 @@ pub enum AccessLabelError {
     /// The mode is unknown.
     #[error("label policy-mode: {0}")]
     Mode(KeywordError),
-    /// Ignoring such a label would leave the service open.
+    /// A key looks like a misspelled policy label. Ignoring it would leave the service open.
     #[error("label {key:?} would have no effect; did you mean {}?", rule.label())]
     Misspelled { key: String, rule: AccessRule },
-    /// In a stack file, `labels` and `deploy.labels` are easy to confuse.
+    /// A policy label is on the containers, as happens when a stack file has it under `labels` instead
+    /// of `deploy.labels`.
     #[error(
         "{key} must be a label of the service, not of its containers; use --label, or deploy.labels in a stack file"
     )]
     OnContainers { key: String },
-    /// Such tasks are processes of the host.
+    /// The tasks use the host's network, where policies cannot tell them from other processes.
     #[error("a service on the host network cannot have an access policy; use the host's firewall")]
     HostNetwork,
 }
@@ -48,10 +49,10 @@ impl PolicyMode {
     pub const LABEL: &str = "policy-mode";
 }
 
-/// The policy in these labels.
+/// Parses the policy in these labels.
 ///
 /// # Errors
-/// A label has a mistake in its value, or one typing error in its key.
+/// A label's value is malformed, or its key looks like a typo.
 pub fn parse_access(labels: &Labels) -> Result<AccessPolicy, AccessLabelError> {
     for key in labels.keys() {
         if let Some(rule) = meant_rule(key).filter(|rule| rule.label() != key) {
@@ -98,9 +99,10 @@ pub fn set_access(labels: &mut Labels, policy: &AccessPolicy) {
 }
 
 impl ServiceSpec {
-    /// The policy in its labels, with the names as they are written there.
+    /// The policy in the service's labels, with client names as written there.
     ///
-    /// An older manager may have stored a label without checking it. A list with a mistake allows nothing.
+    /// An older manager may have stored a label without validating it, so a malformed list allows
+    /// nothing.
     pub fn access(&self) -> AccessPolicy {
         let labels = &self.labels;
 
@@ -120,7 +122,7 @@ impl ServiceSpec {
     /// The label in which `docker stack deploy` stores the name of the stack.
     pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-    /// The name that a service of this one's stack has in the swarm; `None` outside a stack.
+    /// The full name of the service `name` in this service's stack, or `None` outside a stack.
     pub(crate) fn name_in_stack(&self, name: &str) -> Option<String> {
         Some(format!("{}_{name}", self.stack()?))
     }
@@ -168,7 +170,7 @@ fn mode(labels: &Labels) -> Result<PolicyMode, KeywordError> {
         .parse()
 }
 
-/// The list whose label is at most one typing error away from this key, in upper or lower case.
+/// The rule whose label is at most one typo away from this key, ignoring case.
 fn meant_rule(key: &str) -> Option<AccessRule> {
     let key = key.trim().to_ascii_lowercase();
     AccessRule::ALL.into_iter().find(|rule| {
@@ -177,5 +179,6 @@ fn meant_rule(key: &str) -> Option<AccessRule> {
     })
 }
 
-/// In UTF-8. A word processor turns a hyphen into a dash of three bytes.
+/// The longest UTF-8 character. A single typo can add several bytes, as when a word processor turns a
+/// hyphen into a dash.
 const MAX_CHARACTER_LEN: usize = 4;

@@ -4,7 +4,7 @@ use super::{
     ContainerSpec, Labels, PublishMode, ReplicatedMode, ServiceMode, ServiceSpec, TaskSpec,
 };
 
-/// Why a service cannot have its label [`ServiceSpec::ATTACHABLE_LABEL`], or lacks an image.
+/// Why a service's [`ServiceSpec::ATTACHABLE_LABEL`] or its lack of an image is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum AttachableError {
     /// The label has an unknown value.
@@ -15,7 +15,7 @@ pub(crate) enum AttachableError {
         "label attachable: the service cannot have ports with mode=host; give its attachments host ports instead"
     )]
     HostPorts,
-    /// Only attachable services work without tasks. The text is Docker's.
+    /// Only an attachable service can do without an image. The message matches Docker's.
     #[error("ContainerSpec: image reference must be provided")]
     NoImage,
     /// Tasks need an image.

@@ -30,13 +30,13 @@ pub struct ContainerSpec {
     /// Replaces the image's arguments.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
-    /// Host name in the container; empty: the container's id.
+    /// The container's host name. If empty, one is generated.
     #[serde(
         deserialize_with = "nullable",
         skip_serializing_if = "String::is_empty"
     )]
     pub hostname: String,
-    /// `KEY=value` each.
+    /// Environment variables, as `KEY=value`.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub env: Vec<String>,
     /// Working directory.
@@ -54,13 +54,13 @@ pub struct ContainerSpec {
     /// Whether an init process runs in the container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub init: Option<bool>,
-    /// Signal that asks the process to stop; empty: SIGTERM.
+    /// The signal that asks the process to stop. Defaults to SIGTERM.
     #[serde(
         deserialize_with = "nullable",
         skip_serializing_if = "String::is_empty"
     )]
     pub stop_signal: String,
-    /// Time between the stop signal and SIGKILL; absent: 10 s.
+    /// The time between the stop signal and SIGKILL. Defaults to 10 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_grace_period: Option<Nanos>,
     /// Whether a terminal is attached.
@@ -88,12 +88,12 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
-    /// Time between the stop signal and SIGKILL. 10 s, as Docker.
+    /// Time between the stop signal and SIGKILL. Defaults to 10 s, as in Docker.
     pub fn stop_grace_period(&self) -> Nanos {
         self.stop_grace_period.unwrap_or(Nanos::from_secs(10))
     }
 
-    /// Its health check; `None` if it has none of its own, or a malformed one.
+    /// The container's health check; `None` if it has none of its own, or a malformed one.
     pub fn health_check(&self) -> Option<HealthCheck> {
         let mut fields = self.extra.iter();
         let (_, check) = fields.find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck"))?;
@@ -159,7 +159,8 @@ pub struct ConfigReference {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct FileTarget {
-    /// File name; a relative one is below `/run/secrets` or `/`.
+    /// The file's path. A relative one is resolved against `/run/secrets` for a secret, and `/` for a
+    /// config.
     #[serde(deserialize_with = "nullable")]
     pub name: String,
     /// The owner's user id.
@@ -180,7 +181,7 @@ impl FileTarget {
     /// The absolute path of the file.
     ///
     /// # Errors
-    /// The message for the user: the name is no path of a file, or contains `..`.
+    /// Returns a message for the user if the name is not a file path, or contains `..`.
     pub fn path(&self, is_secret: bool) -> Result<PathBuf, String> {
         let base = Path::new(if is_secret { "/run/secrets" } else { "/" });
         let path: PathBuf = base.join(&self.name).components().collect();
@@ -198,7 +199,7 @@ impl FileTarget {
     /// The user id and the group id; root by default.
     ///
     /// # Errors
-    /// The message for the user: one is not a number.
+    /// Returns a message for the user if either is not a number.
     pub fn owner(&self) -> Result<(u32, u32), String> {
         Ok((self.parse_id(&self.uid)?, self.parse_id(&self.gid)?))
     }

@@ -1,4 +1,4 @@
-//! The endpoint of a service.
+//! How a service is reached: its endpoint mode and published ports.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +44,7 @@ impl EndpointSpec {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct PortConfig {
-    /// Its name in DNS: `_name._tcp.SERVICE` has SRV records.
+    /// The port's name, which gives it SRV records at `_name._tcp.SERVICE`.
     #[serde(
         deserialize_with = "nullable",
         skip_serializing_if = "String::is_empty"
@@ -56,8 +56,8 @@ pub struct PortConfig {
     /// The port in the task.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub target_port: u16,
-    /// The port on the nodes. 0: in the mode `ingress` the cluster selects one from 30000, in the
-    /// mode `host` the node selects one from 32768.
+    /// The port on the nodes. If 0, the cluster picks one from 30000 upwards in `ingress` mode, and
+    /// each node picks one from 32768 upwards in `host` mode.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub published_port: u16,
     /// Absent means [`PublishMode::Ingress`].

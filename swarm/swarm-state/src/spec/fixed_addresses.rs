@@ -13,7 +13,7 @@ use super::{EndpointMode, ServiceSpec, UpdateOrder};
 /// ```
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct FixedAddresses {
-    /// Its virtual IPs.
+    /// The service's virtual IPs.
     pub virtual_ips: Vec<IpAddr>,
     /// Replica n has the n-th address of each range.
     pub task_ranges: Vec<RangeInclusive<IpAddr>>,
@@ -50,10 +50,10 @@ impl FixedAddresses {
     /// `docker service create --label task-addresses=10.5.0.11-10.5.0.13 --replicas 3 …`
     pub const TASKS_LABEL: &str = "task-addresses";
 
-    /// The values of a service's labels.
+    /// Parses a service's labels.
     ///
     /// # Errors
-    /// A label has a mistake, or does not suit the service.
+    /// A label is malformed, or does not suit the service.
     pub fn of_service(spec: &ServiceSpec) -> Result<Self, FixedAddressError> {
         let entries = |key| {
             let label = spec.labels.get(key).into_iter();
@@ -122,7 +122,8 @@ impl FixedAddresses {
 }
 
 impl ServiceSpec {
-    /// The addresses in its labels; none if an older manager has stored labels with a mistake.
+    /// The addresses in the service's labels. Malformed labels, which an older manager may have stored,
+    /// yield none.
     pub fn fixed_addresses(&self) -> FixedAddresses {
         FixedAddresses::of_service(self).unwrap_or_default()
     }

@@ -7,35 +7,36 @@ use serde::{Deserialize, Serialize};
 use super::Nanos;
 use super::lenient::{is_default, nullable};
 
-/// A command that runs in a task regularly. Exit code 0 means that the task is healthy.
+/// A command that runs periodically inside a task, and exits with 0 if the task is healthy.
 ///
-/// Services and images have the same format. In all numbers, 0 means that of the image, or else
-/// Docker's default.
+/// Services and images use the same format. A zero in any numeric field falls back to the image's
+/// value, and then to Docker's default.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct HealthCheck {
     /// `["CMD", program, args…]`, `["CMD-SHELL", line]`, `["NONE"]`, or empty for the image's.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub test: Vec<String>,
-    /// Time from the end of one run to the next; 30 s.
+    /// The time from the end of one check to the start of the next. Defaults to 30 s.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub interval: Nanos,
-    /// A run that takes longer has failed; 30 s.
+    /// How long a check may run before it fails. Defaults to 30 s.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub timeout: Nanos,
-    /// Time after the start in which failures do not count, until the first success; none.
+    /// A grace period after the start during which failures are ignored until the first success. There
+    /// is none by default.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub start_period: Nanos,
-    /// The interval during the start period; 5 s.
+    /// The interval during the start period. Defaults to 5 s.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub start_interval: Nanos,
-    /// The number of failures in a row after which the task is unhealthy; 3.
+    /// How many consecutive failures make the task unhealthy. Defaults to 3.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub retries: i64,
 }
 
 impl HealthCheck {
-    /// The check of a task from those of its service and its image; `None` if it has none.
+    /// Combines the service's check with the image's. Returns `None` if the task ends up without one.
     pub fn merge(service: Option<&Self>, image: Option<&Self>) -> Option<Self> {
         let service = service.cloned().unwrap_or_default();
         let image = image.cloned().unwrap_or_default();

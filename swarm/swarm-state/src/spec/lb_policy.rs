@@ -9,11 +9,11 @@ keywords! {
     ///
     /// The Docker CLI has no option for it, so it is the service label [`LbPolicy::LABEL`].
     LbPolicy {
-        /// Each connection may reach another task.
+        /// Each connection is balanced independently.
         PerConnection = "per-connection",
         /// All connections from one address reach the same task, through every node.
         ClientAddress = "client-address",
-        /// The ready tasks of the same node get all connections, if it has any.
+        /// Connections go to ready tasks on the same node, if there are any.
         PreferLocal = "prefer-local",
     }
 }
@@ -23,15 +23,15 @@ keywords! {
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum LbPolicyError {
-    /// The label names no policy.
+    /// The label's value is not a known policy.
     #[error("label lb-policy: {0}")]
     Unknown(KeywordError),
-    /// Clients of such a service select a task themselves.
+    /// With `dnsrr` there is no load balancer, because clients pick a task themselves.
     #[error(
         "label lb-policy: {policy} needs the endpoint mode vip; with dnsrr, clients select a task themselves"
     )]
     NoLoadBalancer { policy: LbPolicy },
-    /// A larger table would move nearly all clients.
+    /// More replicas would need a larger hash table, and resizing it would remap nearly all clients.
     #[error(
         "label lb-policy: client-address supports at most {MAX_REPLICAS} replicas, not {replicas}; use fewer, or remove the label"
     )]

@@ -1,4 +1,4 @@
-//! In Go's JSON, `null`, absent and empty values mean the same.
+//! Serde helpers for JSON from Go programs, which treat `null`, absent and empty values alike.
 
 use serde::{Deserialize, Deserializer};
 

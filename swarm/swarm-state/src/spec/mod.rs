@@ -1,7 +1,7 @@
 //! Specifications: what users ask for, in the JSON format of the Docker Engine API.
 //!
-//! The API and the replicated state use the same types. `null`, absent and empty mean the same.
-//! Unknown fields are kept in `extra` and written back. Durations are nanoseconds.
+//! The API and the replicated state share these types. As in Go, `null`, absent and empty values are
+//! equivalent. Unknown fields are preserved in `extra`, and durations are in nanoseconds.
 
 mod access;
 mod attachable;
@@ -60,7 +60,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Labels of an object, and other maps with keys of the user.
+/// An object's labels, or any other map with user-defined keys.
 pub type Labels = BTreeMap<String, String>;
 
 /// Fields that this crate does not know.

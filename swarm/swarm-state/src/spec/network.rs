@@ -18,16 +18,16 @@ pub struct NetworkSpec {
     /// `swarm` or empty.
     #[serde(deserialize_with = "nullable")]
     pub scope: String,
-    /// Absent means yes.
+    /// Whether the network has IPv4. Defaults to true.
     #[serde(rename = "EnableIPv4", skip_serializing_if = "Option::is_none")]
     pub enable_ipv4: Option<bool>,
-    /// Absent means no, unless an IPv6 subnet is given.
+    /// Whether the network has IPv6. Defaults to false, unless an IPv6 subnet is given.
     #[serde(rename = "EnableIPv6", skip_serializing_if = "Option::is_none")]
     pub enable_ipv6: Option<bool>,
-    /// Whether the network is isolated from networks outside of the swarm.
+    /// Whether the network is isolated from the outside.
     #[serde(deserialize_with = "nullable")]
     pub internal: bool,
-    /// Whether containers outside of services can be attached.
+    /// Whether standalone containers can be attached.
     #[serde(deserialize_with = "nullable")]
     pub attachable: bool,
     /// Whether this is the ingress network.
@@ -60,7 +60,7 @@ impl NetworkSpec {
 /// `com.docker.network.driver.mtu`.
 ///
 /// # Errors
-/// The message for the user: it is not a number from 576 to 65535.
+/// Returns a message for the user if the value is not a number from 576 to 65535.
 pub fn max_mtu(options: &Labels) -> Result<Option<u16>, String> {
     let Some(text) = options.get(MTU_OPTION).filter(|text| *text != "0") else {
         return Ok(None);
@@ -102,17 +102,17 @@ pub struct IpamSpec {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct IpamConfig {
-    /// Such as `10.0.9.0/24`; empty: the next free one.
+    /// The subnet, such as `10.0.9.0/24`. If empty, the next free one is used.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub subnet: String,
-    /// The range of automatic addresses; empty: the whole subnet.
+    /// The range for automatically assigned addresses. Defaults to the whole subnet.
     #[serde(
         rename = "IPRange",
         deserialize_with = "nullable",
         skip_serializing_if = "is_default"
     )]
     pub ip_range: String,
-    /// The gateway's address; empty: the first one.
+    /// The gateway's address. Defaults to the first one in the subnet.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub gateway: String,
     /// Addresses that are not assigned to tasks, by name.

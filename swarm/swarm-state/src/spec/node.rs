@@ -35,13 +35,13 @@ pub struct NodeSpec {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeDescription {
-    /// Its host name.
+    /// The node's host name.
     #[serde(deserialize_with = "nullable")]
     pub hostname: String,
     /// Architecture and operating system.
     #[serde(deserialize_with = "nullable")]
     pub platform: Platform,
-    /// Its processors and memory.
+    /// The node's processors and memory.
     #[serde(deserialize_with = "nullable")]
     pub resources: ResourceLimits,
     /// The program that runs its tasks.
@@ -50,10 +50,10 @@ pub struct NodeDescription {
     /// The engine that runs its containers, if it has one. Docker has no such field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_engine: Option<ContainerEngine>,
-    /// Whether it only connects attachments, and so gets no tasks. Docker has no such field.
+    /// Whether the node only connects attachments, and so gets no tasks. Docker has no such field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_no_runtime: bool,
-    /// Whether its version can apply [`Operation::Reserve`](crate::Operation::Reserve). Docker has no
+    /// Whether the node's version can apply [`Operation::Reserve`](crate::Operation::Reserve). Docker has no
     /// such field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub supports_reservations: bool,
@@ -82,9 +82,9 @@ pub struct NodeDescription {
 pub struct ContainerEngine {
     /// Such as `Docker`.
     pub name: String,
-    /// Its version.
+    /// The engine's version.
     pub version: String,
-    /// Why it does not work at present. Its node then gets no tasks that need it.
+    /// Why the engine is not working. While this is set, the node is assigned no tasks that need it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -109,7 +109,7 @@ pub struct TlsInfo {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct EngineDescription {
-    /// Its version.
+    /// The engine's version.
     #[serde(
         deserialize_with = "nullable",
         skip_serializing_if = "String::is_empty"
@@ -121,7 +121,7 @@ pub struct EngineDescription {
         skip_serializing_if = "Labels::is_empty"
     )]
     pub labels: Labels,
-    /// Its plugins.
+    /// The engine's plugins.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub plugins: Vec<EnginePlugin>,
     /// Unknown fields.
@@ -155,9 +155,9 @@ keywords! {
 
     /// Whether a node runs tasks.
     Availability {
-        /// It runs tasks and gets new ones.
+        /// The node accepts new tasks.
         Active = "active",
-        /// It keeps its tasks and gets no new ones.
+        /// The node keeps its tasks, but accepts no new ones.
         Pause = "pause",
         /// Its tasks are moved to other nodes.
         Drain = "drain",
@@ -165,13 +165,14 @@ keywords! {
 
     /// The observed state of a node.
     NodeState {
-        /// It has joined, and had no session yet.
+        /// The node has joined, but has not opened a session yet.
         Unknown = "unknown",
-        /// It has failed or left.
+        /// The node has failed or left.
         Down = "down",
-        /// It has registered and is not declared down. Its connection may be lost.
+        /// The node has registered and has not been declared down, though it may have lost its
+        /// connection.
         Ready = "ready",
-        /// Not used; clients know it from Docker.
+        /// Never used, but part of Docker's API.
         Disconnected = "disconnected",
     }
 }

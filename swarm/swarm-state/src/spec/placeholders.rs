@@ -1,5 +1,5 @@
-//! Go templates such as `db-{{.Task.Slot}}` in the host name, the environment and the mounts of a
-//! container, and in secrets and configs: where they may be, and which values they see.
+//! Expands Go templates such as `db-{{.Task.Slot}}` in a container's host name, environment and mounts,
+//! and in secrets and configs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use super::{ContainerSpec, Labels};
 pub struct Placeholders<'a> {
     pub service_id: &'a str,
     pub service_name: &'a str,
-    /// `None`: without labels.
+    /// The service's labels, if any.
     pub service_labels: Option<&'a Labels>,
     pub node_id: &'a str,
     pub node_hostname: &'a str,
@@ -35,7 +35,7 @@ pub struct Placeholders<'a> {
     /// Such as `linux`.
     pub node_os: &'a str,
     pub task_id: &'a str,
-    /// With the id, such as `web.1.0123456789abcdefghijklmno`.
+    /// The task's full name, such as `web.1.0123456789abcdefghijklmno`.
     pub task_name: &'a str,
     /// The number of the replica; the node's id for global services.
     pub task_slot: &'a str,
@@ -68,7 +68,7 @@ pub enum PlaceholderError {
 }
 
 impl<'a> Placeholders<'a> {
-    /// Values of a task that could exist, for checking a specification before it has tasks.
+    /// Plausible values for validating a specification before it has any tasks.
     pub const fn example(service_name: &'a str, service_labels: &'a Labels) -> Self {
         const ID: &str = "0123456789abcdefghijklmno";
         Self {

@@ -36,7 +36,7 @@ impl Platform {
         os_matches && architecture_matches
     }
 
-    /// Images have Go's name of an architecture, nodes report that of the kernel.
+    /// Converts the kernel's name of an architecture, which nodes report, to Go's, which images use.
     fn go_architecture(&self) -> &str {
         match self.architecture.as_str() {
             "x86_64" => "amd64",

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
 
-/// Where the published ports of a service are open on each node. Empty: at all addresses.
+/// Where a service's published ports are open on each node. If empty, they are open on all addresses.
 ///
 /// The Docker CLI has no option for it, so it is the service label [`PublishOn::LABEL`]: a list of
 /// interfaces, addresses and networks.

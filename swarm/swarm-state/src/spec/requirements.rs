@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{ContainerSpec, Extra, TaskSpec};
 
-/// An image that every node has, also without a container engine.
+/// An image that every node can run, even without a container engine.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BuiltInImage {
     /// A small HTTP server.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::lenient::nullable;
 use super::{Extra, Labels};
 
-/// The body of `POST /secrets/create`. Its `Debug` hides the data.
+/// The body of `POST /secrets/create`. The `Debug` output omits the data.
 #[derive(Clone, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct SecretSpec {
@@ -17,7 +17,7 @@ pub struct SecretSpec {
     /// Labels.
     #[serde(deserialize_with = "nullable")]
     pub labels: Labels,
-    /// Base 64 of at most 500 KiB. The API never returns it.
+    /// Up to 500 KiB of data, encoded in base64. The API never returns it.
     #[serde(
         deserialize_with = "nullable",
         skip_serializing_if = "String::is_empty"
@@ -65,7 +65,7 @@ pub struct ConfigSpec {
     /// Labels.
     #[serde(deserialize_with = "nullable")]
     pub labels: Labels,
-    /// Base 64 of at most 1000 KiB.
+    /// Up to 1000 KiB of data, encoded in base64.
     #[serde(
         deserialize_with = "nullable",
         skip_serializing_if = "String::is_empty"

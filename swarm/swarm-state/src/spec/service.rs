@@ -35,10 +35,10 @@ pub struct ServiceSpec {
     /// How tasks are replaced when the template changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub update_config: Option<UpdateConfig>,
-    /// The same for rollbacks.
+    /// How tasks are replaced during a rollback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback_config: Option<UpdateConfig>,
-    /// The former place of [`TaskSpec::networks`].
+    /// The deprecated predecessor of [`TaskSpec::networks`].
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NetworkTarget>,
     /// Endpoint mode and published ports.
@@ -54,8 +54,7 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// The desired number of replicas; `None` if the service is not replicated. 1 by default, as
-    /// Docker.
+    /// The desired number of replicas, which defaults to 1, or `None` if the service is not replicated.
     pub fn replicas(&self) -> Option<u64> {
         match &self.mode {
             ServiceMode::Replicated(replicated) => Some(replicated.replicas.unwrap_or(1)),
@@ -70,7 +69,7 @@ impl ServiceSpec {
         self.endpoint_spec.clone().unwrap_or_default()
     }
 
-    /// The networks of the tasks: from the template, else from the former field.
+    /// The tasks' networks, taken from the template or else from the deprecated field.
     pub fn task_networks(&self) -> &[NetworkTarget] {
         if self.task_template.networks.is_empty() {
             &self.networks
@@ -104,7 +103,7 @@ impl ServiceMode {
         }
     }
 
-    /// Writes out the numbers that are absent, with Docker's defaults.
+    /// Fills in absent numbers with Docker's defaults.
     pub fn fill_defaults(&mut self) {
         match self {
             Self::Replicated(mode) => {
@@ -175,7 +174,7 @@ pub struct GlobalMode {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct UpdateConfig {
-    /// Slots that are updated at the same time; 0: all.
+    /// How many slots are updated at a time. 0 means all of them.
     #[serde(deserialize_with = "nullable")]
     pub parallelism: u64,
     /// Time between two slots.
@@ -184,7 +183,8 @@ pub struct UpdateConfig {
     /// Absent means [`FailureAction::Pause`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure_action: Option<FailureAction>,
-    /// A task that ends within this time after its start has failed; 0 or absent: 5 s.
+    /// A task that exits within this time of starting is considered a failure of the update. Defaults
+    /// to 5 s if 0 or absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub monitor: Option<Nanos>,
     /// Tolerated ratio of failed tasks, 0 to 1.
@@ -207,19 +207,19 @@ impl UpdateConfig {
         }
     }
 
-    /// The monitor time. 5 s, as Docker.
+    /// The monitor time. Defaults to 5 s, as in Docker.
     pub fn monitor(&self) -> Nanos {
         self.monitor
             .filter(|monitor| monitor.0 > 0)
             .unwrap_or(Nanos::from_secs(5))
     }
 
-    /// The reaction to failures. Pause by default, as Docker.
+    /// The reaction to failures. Pause by default, as in Docker.
     pub fn failure_action(&self) -> FailureAction {
         self.failure_action.unwrap_or_default()
     }
 
-    /// The order of stop and start. Stop first by default, as Docker.
+    /// The order of stop and start. Stop first by default, as in Docker.
     pub fn order(&self) -> UpdateOrder {
         self.order.unwrap_or_default()
     }

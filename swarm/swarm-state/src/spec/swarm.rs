@@ -30,7 +30,7 @@ pub struct SwarmSpec {
     /// Certificates.
     #[serde(rename = "CAConfig", deserialize_with = "nullable")]
     pub ca_config: CaConfig,
-    /// Defaults of tasks. The API refuses them.
+    /// Defaults for tasks, which the API rejects as unsupported.
     #[serde(deserialize_with = "nullable")]
     pub task_defaults: Extra,
     /// Encryption of the managers' keys on disk.
@@ -79,7 +79,7 @@ impl SwarmSpec {
         }
     }
 
-    /// Ended tasks that are kept per slot; `None`: all.
+    /// How many finished tasks are kept per slot, or `None` if there is no limit.
     pub fn history_limit(&self) -> Option<usize> {
         usize::try_from(self.orchestration.task_history_retention_limit.unwrap_or(5)).ok()
     }
@@ -89,7 +89,7 @@ impl SwarmSpec {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Orchestration {
-    /// Ended tasks that are kept per slot. 5, as Docker; negative: all.
+    /// How many finished tasks are kept per slot. Defaults to 5; a negative value keeps all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task_history_retention_limit: Option<i64>,
     /// Unknown fields.
@@ -101,20 +101,20 @@ pub struct Orchestration {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RaftSpec {
-    /// Entries between snapshots. 10 000, as Docker. Snapshots of a large state are rarer, and 16
-    /// MiB of entries can cause an earlier one.
+    /// The number of log entries between snapshots, 10,000 by default. A large state is snapshotted
+    /// less often, and 16 MiB of entries can trigger a snapshot earlier.
     #[serde(deserialize_with = "nullable")]
     pub snapshot_interval: u64,
-    /// Old snapshots kept. 0, as Docker; the API refuses other values.
+    /// How many old snapshots are kept. The API accepts only Docker's default of 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_old_snapshots: Option<u64>,
-    /// Entries kept for slow followers. 500, as Docker.
+    /// Entries kept for slow followers. Defaults to 500, as in Docker.
     #[serde(deserialize_with = "nullable")]
     pub log_entries_for_slow_followers: u64,
-    /// Ticks without a leader before an election. 10, as Docker; the API refuses other values.
+    /// The election timeout in ticks. The API accepts only Docker's default of 10.
     #[serde(deserialize_with = "nullable")]
     pub election_tick: i64,
-    /// Ticks between heartbeats. 1, as Docker; the API refuses other values.
+    /// The heartbeat interval in ticks. The API accepts only Docker's default of 1.
     #[serde(deserialize_with = "nullable")]
     pub heartbeat_tick: i64,
     /// Unknown fields.
@@ -126,9 +126,9 @@ pub struct RaftSpec {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Dispatcher {
-    /// A node that is silent for three periods is down. 5 s, as Docker. With a period up to that,
-    /// it is down earlier if the gossip declares it dead. Heartbeats are sent every 0.5 s in any
-    /// case.
+    /// A node is declared down after three periods of silence. Unless the period is raised above the
+    /// default of 5 s, that happens sooner if gossip finds the node dead. The actual heartbeats are
+    /// always sent every 0.5 s.
     #[serde(deserialize_with = "nullable")]
     pub heartbeat_period: Nanos,
     /// Unknown fields.
@@ -145,7 +145,7 @@ impl Dispatcher {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct CaConfig {
-    /// Validity of a node's certificate. 90 days, as Docker.
+    /// Validity of a node's certificate. Defaults to 90 days, as in Docker.
     #[serde(deserialize_with = "nullable")]
     pub node_cert_expiry: Nanos,
     /// Each new value requests a new certificate authority.
@@ -168,7 +168,7 @@ pub struct EncryptionConfig {
     pub extra: Extra,
 }
 
-/// 90 days, as Docker.
+/// 90 days, as in Docker.
 const DEFAULT_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 
 fn or_default<T: Default + PartialEq>(value: &mut T, default: T) {

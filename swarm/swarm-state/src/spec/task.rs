@@ -23,7 +23,7 @@ pub struct TaskSpec {
     /// Conditions for its node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
-    /// Its networks, without the ingress network.
+    /// The task's networks, without the ingress network.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NetworkTarget>,
     /// A change of this number replaces all tasks.
@@ -134,10 +134,10 @@ pub struct RestartPolicy {
     /// Absent means 5 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<Nanos>,
-    /// 0 or absent: without limit.
+    /// The maximum number of restarts. Unlimited if 0 or absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u64>,
-    /// The time in which attempts are counted; 0 or absent: without limit.
+    /// The window in which restarts are counted. Unlimited if 0 or absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<Nanos>,
     /// Unknown fields.
@@ -146,12 +146,12 @@ pub struct RestartPolicy {
 }
 
 impl RestartPolicy {
-    /// When a task is replaced. Any end, as Docker.
+    /// When a task is replaced. As in Docker, the default is after any exit.
     pub fn condition(&self) -> RestartCondition {
         self.condition.unwrap_or_default()
     }
 
-    /// Time before the replacement starts. 5 s, as Docker.
+    /// Time before the replacement starts. Defaults to 5 s, as in Docker.
     pub fn delay(&self) -> Nanos {
         self.delay.unwrap_or(Nanos::from_secs(5))
     }
@@ -177,10 +177,10 @@ pub struct Placement {
     /// How tasks are distributed among nodes.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub preferences: Vec<Preference>,
-    /// The maximum number of tasks per node; 0: no limit.
+    /// The maximum number of tasks per node, or 0 for no limit.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub max_replicas: u64,
-    /// The platforms of the image; none: any.
+    /// The platforms that the image supports. If empty, any platform will do.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub platforms: Vec<Platform>,
     /// Unknown fields.

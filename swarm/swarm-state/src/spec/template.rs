@@ -389,7 +389,7 @@ fn error(message: impl Into<String>) -> TemplateError {
 
 /// The name of the outermost template, as in Docker.
 const NAME: &str = "expansion";
-// Templates cannot call these functions themselves, because the names are no identifiers.
+// These names are not valid identifiers, so templates cannot call the functions themselves.
 const PAY_FOR_BLOCK: &str = "pay for block";
 const PAY_FOR_VALUE: &str = "pay for value";
 /// The dot keeps a brace at the end of the text apart from those of the action.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Detachment {
     /// The release sequence that the node has to acknowledge.
     pub(crate) release_seq: u64,
-    /// The end of the quarantine, at which no acknowledgement is needed any more.
+    /// When the quarantine expires and the acknowledgement is no longer needed.
     pub(crate) free_at_ms: u64,
     /// The VNIs of the network, if it was removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,4 +1,4 @@
-//! The addresses that removed attachments had, so that their owners get them again.
+//! Remembers the addresses of removed attachments, so that a returning owner can have them back.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::object::Attachment;
 use crate::{NetworkId, NodeId};
 
-/// The last [`MAX_ENTRIES`] removed attachments, the oldest first. It reserves no address.
+/// The last [`MAX_ENTRIES`] removed attachments, oldest first. Their addresses are not reserved.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FormerAttachments(VecDeque<FormerAttachment>);
 

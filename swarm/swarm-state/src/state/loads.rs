@@ -1,4 +1,4 @@
-//! The load of each node.
+//! The tasks, resources and ports in use on each node, as input for the scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::{NodeId, ServiceId, State, Timestamp};
 pub(crate) struct Loads {
     /// The time of the plan.
     pub(crate) now: Timestamp,
-    /// With this number of recent failures, a node is selected last.
+    /// A node with at least this many recent failures is picked last.
     min_failures: usize,
     nodes: BTreeMap<NodeId, Arc<Load>>,
     empty: Load,
@@ -44,7 +44,7 @@ impl Load {
         self.services.get(&service).copied().unwrap_or(0)
     }
 
-    /// The load after one of its tasks has ended.
+    /// What the load would be without this task.
     pub(crate) fn without(&self, task: &Task) -> Self {
         let mut load = self.clone();
         if task.should_run() {
@@ -91,7 +91,8 @@ impl Loads {
         loads
     }
 
-    /// A copy for a plan at this time. With a short task history, fewer failures are known.
+    /// Copies the loads for a plan made at `now`. A short task history retains fewer failures, so the
+    /// threshold is lowered to match.
     pub(crate) fn at(&self, now: Timestamp, history_limit: Option<usize>) -> Self {
         let min_failures = history_limit.map_or(MIN_FAILURES, |limit| limit.clamp(1, MIN_FAILURES));
         Self {
@@ -101,7 +102,7 @@ impl Loads {
         }
     }
 
-    /// Computes the load of a node again. Returns whether it has changed.
+    /// Recomputes a node's load, and returns whether it has changed.
     pub(crate) fn update(&mut self, state: &State, node: NodeId) -> bool {
         let mut load = Load::default();
         for task in state.tasks_on(node) {
@@ -134,8 +135,8 @@ impl Loads {
         self.nodes.get(&node).map_or(&self.empty, |load| &**load)
     }
 
-    /// The number of recent failures on a node of tasks with the same specification; 0 if there are
-    /// few.
+    /// Counts the recent failures of tasks with this specification on a node. Returns 0 below the
+    /// threshold.
     pub(crate) fn recent_failures(&self, node: NodeId, task: &Task) -> usize {
         let recent = self
             .on(node)
@@ -154,7 +155,7 @@ impl Loads {
     }
 }
 
-/// The ports that a task opens on its node, except those whose numbers the node selects.
+/// The host ports that a task needs, excluding those that its node picks dynamically.
 pub(crate) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> {
     task.endpoint_spec
         .ports
@@ -163,6 +164,6 @@ pub(crate) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> {
         .map(|port| (port.protocol(), port.published_port))
 }
 
-/// [`Loads::min_failures`] within [`FAILURE_WINDOW`]: 5 in 5 minutes, as Docker.
+/// Like Docker, we avoid a node after 5 failures within [`FAILURE_WINDOW`].
 const MIN_FAILURES: usize = 5;
 const FAILURE_WINDOW: Duration = Duration::from_secs(5 * 60);

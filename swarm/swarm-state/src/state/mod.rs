@@ -1,4 +1,4 @@
-//! The replicated state, and what is cached with it.
+//! The replicated state and the caches derived from it.
 
 mod detachment;
 mod former_attachments;
@@ -23,7 +23,7 @@ use crate::stored_tasks;
 use crate::table::Table;
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
 
-/// The replicated state of the swarm: the result of all commands of the log.
+/// The replicated state of a swarm, built by applying the commands of the log in order.
 ///
 /// States that applied the same commands are equal, even if one of them was restored from a
 /// snapshot.
@@ -48,7 +48,7 @@ pub struct State {
     /// Index of the last applied plan. Plans for earlier states create no tasks.
     pub(crate) last_plan: u64,
     pub(crate) cluster: Option<Cluster>,
-    /// The rotation of the gossip's keys.
+    /// The progress of gossip key rotation.
     pub(crate) gossip_rotation: KeyRotation,
     pub(crate) nodes: Table<NodeId, Node>,
     pub(crate) networks: Table<NetworkId, Network>,
@@ -56,8 +56,8 @@ pub struct State {
     #[serde(with = "stored_tasks")]
     pub(crate) tasks: Table<TaskId, Task>,
     pub(crate) attachments: Table<TaskId, Attachment>,
-    /// The attachments that have a [`reservation`](Attachment::reservation). They have their own
-    /// table because they are no workloads: they own no names and are no members of services.
+    /// Attachments with a [`reservation`](Attachment::reservation). These are kept apart because they
+    /// are not workloads: they own no names and belong to no service.
     #[serde(default = "Table::new", skip_serializing_if = "Table::is_empty")]
     pub(crate) reservations: Table<TaskId, Attachment>,
     pub(crate) former_attachments: FormerAttachments,
@@ -67,18 +67,19 @@ pub struct State {
     pub(crate) removed_nodes: BTreeSet<NodeId>,
     /// The addresses and their owners.
     pub(crate) ipam: Ipam,
-    /// What the hosts of the nodes use, as they have reported it.
+    /// The networks that each node's host has reported using outside the swarm.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) host_networks: BTreeMap<NodeId, HostNetworks>,
     /// Networks that were detached from nodes, until the nodes have acknowledged it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) detached_networks: BTreeMap<NodeId, BTreeMap<NetworkId, Detachment>>,
-    /// A node that blocks all releases. While it does, the other nodes need not be checked.
+    /// A node whose missing acknowledgement holds up every release. Remembering it saves scanning the
+    /// others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) blocking_node: Option<NodeId>,
     /// VNIs that are in use or in quarantine.
     pub(crate) vnis: IdPool,
-    /// Published ports in the range from which the cluster selects.
+    /// The ports in use within the range for dynamically published ports.
     pub(crate) ports: BTreeMap<Protocol, IdPool>,
     /// What the reconcilers remember.
     #[serde(skip)]
@@ -88,7 +89,7 @@ pub struct State {
 }
 
 impl State {
-    /// The state without a cluster.
+    /// Creates an empty state, without a cluster.
     pub fn new() -> Self {
         Self {
             format: FIRST_FORMAT,
@@ -119,8 +120,8 @@ impl State {
         }
     }
 
-    /// A cheap copy for [`to_json`](Self::to_json) on another thread. It shares the objects with
-    /// this state, and finds none by their names.
+    /// Makes a cheap copy, so that [`to_json`](Self::to_json) can run on another thread. The copy
+    /// shares its objects with this state and has no indexes, so lookups by name find nothing.
     #[must_use]
     pub fn to_snapshot(&self) -> Self {
         Self {
@@ -146,7 +147,7 @@ impl State {
         }
     }
 
-    /// A snapshot.
+    /// Serialises the state as a snapshot.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default() // all keys are strings and all numbers finite
     }
@@ -155,7 +156,7 @@ impl State {
     ///
     /// # Errors
     ///
-    /// The bytes are not a snapshot, or one with a newer format.
+    /// The input is not a snapshot, or its format is too new.
     pub fn from_json(snapshot: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(snapshot)
     }
@@ -170,12 +171,12 @@ impl State {
         self.now
     }
 
-    /// The time of the state when the leader's clock shows `clock`.
+    /// Converts a reading of the leader's clock into the state's own time.
     ///
-    /// It is the leader's time, but never goes back. If the leader's clock was ahead and was
-    /// corrected, or if the next leader's clock is behind, the time of the state goes on from where
-    /// it was, a little slower until the clock has caught up. So a wrong clock does not delay
-    /// restarts, key rotations and the end of quarantines.
+    /// The two are normally equal, but the state's time never goes backwards. If the leader's clock is
+    /// set back, or a new leader's clock is behind, the state's time keeps advancing at a slightly
+    /// slower rate until the clock catches up. That way a wrong clock cannot stall restarts, key
+    /// rotations or quarantines.
     pub fn time_at(&self, clock: Timestamp) -> Timestamp {
         let elapsed = clock.since(self.leader_clock.unwrap_or(clock));
         clock.max(self.now.plus(elapsed - elapsed / SLOWDOWN))
@@ -186,7 +187,7 @@ impl State {
         self.cluster.as_ref()
     }
 
-    /// The rotation of the gossip's keys.
+    /// The progress of gossip key rotation.
     pub const fn gossip_rotation(&self) -> KeyRotation {
         self.gossip_rotation
     }
@@ -231,22 +232,22 @@ impl State {
         &self.configs
     }
 
-    /// The allocator of addresses.
+    /// The address allocator.
     pub const fn ipam(&self) -> &Ipam {
         &self.ipam
     }
 
-    /// Whether the node was removed. Its certificate is not accepted any more.
+    /// Whether the node was removed, in which case its certificate is no longer accepted.
     pub fn was_removed(&self, node: NodeId) -> bool {
         self.removed_nodes.contains(&node)
     }
 }
 
-/// Increase it with each new field of the state that older managers must not ignore. They stop when
-/// they get such a snapshot.
+/// Increase this whenever the state gains a field that older managers must not ignore. They stop when
+/// they receive a snapshot in a newer format.
 const SNAPSHOT_FORMAT: u32 = RESERVATIONS_FORMAT;
 const FIRST_FORMAT: u32 = 1;
-/// Used from the first reservation on, so that older managers can follow during an upgrade.
+/// Only used once the first reservation exists, so that older managers can keep up during an upgrade.
 pub(crate) const RESERVATIONS_FORMAT: u32 = 2;
 
 fn check_format<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
@@ -267,5 +268,5 @@ impl Default for State {
 /// The time of the state runs slower by this fraction while it is ahead of the leader's clock.
 const SLOWDOWN: u32 = 16;
 
-/// The first VNI of networks. 4096, as Docker.
+/// VNIs start at 4096, as in Docker.
 const FIRST_VNI: u32 = 4096;

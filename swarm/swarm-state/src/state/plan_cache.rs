@@ -1,5 +1,5 @@
-//! The results of earlier plans. A plan examines only the services that may need steps, so its cost
-//! depends on what has changed, not on the size of the state.
+//! Lets a plan skip the services that cannot need any steps, so that its cost depends on what has
+//! changed rather than on the size of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,8 +10,8 @@ use crate::object::Node;
 use crate::table::{Affected, Key};
 use crate::{NodeId, ServiceId, State, Timestamp};
 
-/// Remembers which services need no steps. All of it follows from the state: a copy starts without
-/// it, and it does not count in comparisons.
+/// Remembers which services are settled. This is only a cache, so a clone of the state starts with an
+/// empty one and comparisons ignore it.
 #[derive(Default)]
 pub(crate) struct PlanCache(Mutex<Memory>);
 
@@ -20,9 +20,9 @@ pub(crate) struct PlanCache(Mutex<Memory>);
 pub(crate) struct Memory {
     /// `None` before the first plan.
     conditions: Option<Conditions>,
-    /// Services that may need steps. Some of them are removed.
+    /// Services that may need steps, including removed ones.
     pub(crate) pending: BTreeSet<ServiceId>,
-    /// Times at which other services may need steps.
+    /// When each settled service has to be looked at again.
     due: BTreeSet<(Timestamp, ServiceId)>,
     pub(crate) loads: Loads,
     /// Nodes whose tasks have changed since `loads` was computed.
@@ -31,7 +31,7 @@ pub(crate) struct Memory {
     nodes: BTreeMap<NodeId, Arc<Node>>,
 }
 
-/// Numbers that change when unassigned tasks may get an address or a node.
+/// Counters that change whenever an address or a node may have become available for a waiting task.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Conditions {
     nodes: u64,
@@ -42,7 +42,7 @@ struct Conditions {
 }
 
 impl PlanCache {
-    /// Objects that belong to these services and nodes have changed.
+    /// Notes that objects belonging to these services and nodes have changed.
     pub(crate) fn record(&mut self, affected: BTreeSet<Affected>) {
         let memory = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
 
@@ -56,7 +56,8 @@ impl PlanCache {
             memory.affected_nodes.extend(node);
         }
 
-        // Only plans empty the set, so it would grow without bound on a former leader.
+        // Only planning drains the set, so it would grow without bound on a manager that is no longer
+        // the leader.
         if memory.pending.len() > MAX_PENDING {
             *memory = Memory::default();
         }
@@ -88,7 +89,7 @@ impl fmt::Debug for PlanCache {
 }
 
 impl Memory {
-    /// Adds the services that may need steps because of changes, or because of the time.
+    /// Marks the services as pending that are affected by a change or have reached a deadline.
     pub(crate) fn refresh(&mut self, state: &State, time: Timestamp) {
         let conditions = Conditions::of(state);
         let Some(before) = self.conditions.replace(conditions) else {
@@ -122,7 +123,7 @@ impl Memory {
         }
     }
 
-    /// The plan contains no step for this service. The next one is possible at `deadline`.
+    /// Notes that a service needs no steps until `deadline`, unless something changes.
     pub(crate) fn settle(&mut self, service: ServiceId, deadline: Option<Timestamp>) {
         self.pending.remove(&service);
         if let Some(deadline) = deadline {
@@ -134,7 +135,7 @@ impl Memory {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Makes all services pending, also removed ones that still have tasks.
+    /// Marks all services as pending, including removed ones that still have tasks.
     fn reset(&mut self, state: &State) {
         self.pending = state.services.keys().copied().collect();
         self.pending
@@ -190,7 +191,7 @@ fn nodes(state: &State) -> BTreeMap<NodeId, Arc<Node>> {
         .collect()
 }
 
-/// Whether no property of a node has changed that plans depend on.
+/// Whether two versions of a node are equal in everything that plans depend on.
 fn is_same(a: Option<&Arc<Node>>, b: Option<&Arc<Node>>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => {
@@ -202,5 +203,5 @@ fn is_same(a: Option<&Arc<Node>>, b: Option<&Arc<Node>>) -> bool {
     }
 }
 
-/// With more pending services, the cache is dropped.
+/// The cache is discarded when more services than this are pending.
 const MAX_PENDING: usize = 100_000;

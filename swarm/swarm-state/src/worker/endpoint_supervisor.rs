@@ -1,4 +1,4 @@
-//! When the endpoints of a task or an attachment get connections, as a state machine without I/O.
+//! A state machine without I/O that decides when a task or attachment receives connections.
 //!
 //! ```text
 //!   start ─▶ announce ─▶ serve: open published ports ─▶ ready ─▶ drain: on all nodes ─▶ drained ─▶ withdraw
@@ -16,13 +16,13 @@ use crate::NetworkId;
 use crate::object::NetworkAttachment;
 use crate::spec::{PortConfig, Protocol, PublishMode};
 
-/// Publishes the endpoints of one workload, each phase when it is safe.
+/// Publishes one workload's endpoints, moving to each phase only when that is safe.
 #[derive(Debug)]
 pub struct EndpointSupervisor {
     endpoints: Endpoints,
     node: NodeNetwork,
     stage: Stage,
-    /// The end of the stage, if it has a timeout.
+    /// When the current stage times out, if it can.
     deadline: Option<Instant>,
     /// Whether other nodes may know the endpoint in the ingress network.
     serves_ports: bool,
@@ -32,7 +32,7 @@ pub struct EndpointSupervisor {
 /// Where a workload is reachable.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Endpoints {
-    /// Its networks, including the ingress network.
+    /// The workload's networks, including the ingress network.
     pub networks: Vec<NetworkId>,
     /// The TCP ports to which the routing mesh forwards.
     pub target_ports: BTreeSet<u16>,
@@ -41,7 +41,7 @@ pub struct Endpoints {
 /// What a supervisor needs to know about the network of its node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct NodeNetwork {
-    /// Whether the gossip agent runs. No endpoint can be published before.
+    /// Whether the gossip agent is running, which is required for publishing endpoints.
     pub has_gossip: bool,
     /// The ingress network, if there is one.
     pub ingress: Option<NetworkId>,
@@ -50,7 +50,7 @@ pub struct NodeNetwork {
 /// What the driver of an [`EndpointSupervisor`] has to do.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum EndpointOutput {
-    /// Publish the endpoints in the gossip.
+    /// Publish the endpoints through gossip.
     Publish {
         /// The phase of the endpoints.
         phase: EndpointPhase,
@@ -62,10 +62,10 @@ pub enum EndpointOutput {
     Await(Condition),
 }
 
-/// Something for which the endpoints wait.
+/// A condition that the driver is asked to wait for.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Condition {
-    /// The workload listens on these TCP ports, or its time is over.
+    /// The workload is listening on these TCP ports, or the wait has timed out.
     Listening(BTreeSet<u16>),
     /// The node's endpoint tables have changed since the last [`EndpointOutput::Publish`].
     TablesChanged,
@@ -73,28 +73,28 @@ pub enum Condition {
     NotReadyInTables,
     /// The data plane is enabled. A restarted daemon enables it when it has found its peers.
     DataPlaneEnabled,
-    /// A new pass of the data plane has ended.
+    /// The data plane has completed a new pass.
     DataPlaneSynced,
-    /// The other nodes of the workload's networks have confirmed that they send it no new
-    /// connections, or their time is over.
+    /// The other nodes in the workload's networks have confirmed that they no longer send it new
+    /// connections, or the wait has timed out.
     PeersConfirmed,
-    /// The other nodes of the workload's networks have confirmed that they send it connections, or
-    /// their time is over.
+    /// The other nodes in the workload's networks have confirmed that they send it connections, or the
+    /// wait has timed out.
     PeersServe,
 }
 
-/// The phase of a workload's endpoints in the gossip.
+/// The phase of a workload's endpoints, as published through gossip.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum EndpointPhase {
-    /// It is reachable at its address, but gets no connections of its service.
+    /// Reachable at its own address, but not through its service.
     Starting,
     /// DNS answers with its address, but VIPs and published ports send it no connections.
     Discoverable,
-    /// It gets connections.
+    /// Receiving connections.
     Ready,
-    /// It keeps its connections, but gets no new ones.
+    /// Serving its open connections, but receiving no new ones.
     Draining,
-    /// It has ended.
+    /// Stopped or detached.
     Gone,
 }
 
@@ -142,7 +142,7 @@ impl Endpoints {
 }
 
 impl EndpointSupervisor {
-    /// The supervisor of a new workload. It publishes nothing yet.
+    /// Creates the supervisor for a new workload, without publishing anything yet.
     pub const fn new(endpoints: Endpoints, node: NodeNetwork) -> Self {
         Self {
             endpoints,
@@ -154,8 +154,8 @@ impl EndpointSupervisor {
         }
     }
 
-    /// The same for a workload that an earlier daemon has connected. The rules for its published
-    /// ports are in place.
+    /// Creates the supervisor for a workload that a previous daemon connected, and whose published
+    /// ports therefore already have their rules.
     pub fn adopted(endpoints: Endpoints, node: NodeNetwork) -> Self {
         let mut supervisor = Self::new(endpoints, node);
         supervisor.serves_ports = true;
@@ -178,8 +178,8 @@ impl EndpointSupervisor {
         }
     }
 
-    /// Gives the workload its names, but no new connections. Unlike a [`drain`](Self::drain), this
-    /// waits for no other node.
+    /// Keeps the workload in DNS but out of the load balancers. Unlike [`drain`](Self::drain), this
+    /// does not wait for other nodes.
     pub fn hold_back(&mut self, now: Instant) {
         if !matches!(self.stage, Stage::Discoverable | Stage::Gone) {
             self.wait(now, Stage::Discoverable);
@@ -187,7 +187,7 @@ impl EndpointSupervisor {
         }
     }
 
-    /// Gives the workload its names and new connections, also after a [`drain`](Self::drain).
+    /// Adds the workload to DNS and to the load balancers. This also undoes a [`drain`](Self::drain).
     pub fn serve(&mut self, now: Instant) {
         if self.is_serving() || self.stage == Stage::Gone {
             return;
@@ -201,7 +201,8 @@ impl EndpointSupervisor {
         self.publish();
     }
 
-    /// Begins to stop new connections on all nodes. See [`is_drained`](Self::is_drained).
+    /// Starts removing the workload from the load balancers of all nodes. See
+    /// [`is_drained`](Self::is_drained).
     pub fn drain(&mut self, now: Instant) {
         if self.stage <= Stage::Serving {
             self.wait(now, Stage::AwaitingDataPlane);
@@ -219,8 +220,8 @@ impl EndpointSupervisor {
         }
     }
 
-    /// Replaces the endpoints. An attachment joins and leaves the ingress network when the ports of
-    /// its service change. A drain that has ended without networks begins again when there are some.
+    /// Replaces the endpoints, for example when an attachment joins the ingress network because its
+    /// service has published a port. A drain that completed trivially for lack of networks is repeated.
     pub fn set_endpoints(&mut self, now: Instant, endpoints: Endpoints) {
         if self.is_drained() && self.endpoints.networks.is_empty() && !endpoints.networks.is_empty()
         {
@@ -249,7 +250,8 @@ impl EndpointSupervisor {
         }
     }
 
-    /// The condition of an [`EndpointOutput::Await`] holds. Ignores one that was abandoned.
+    /// Reports that the condition of an [`EndpointOutput::Await`] holds. Abandoned conditions are
+    /// ignored.
     pub fn handle_reached(&mut self, now: Instant, condition: &Condition) {
         if self.awaits(condition) {
             self.advance(now);
@@ -318,7 +320,8 @@ impl EndpointSupervisor {
     fn advance(&mut self, now: Instant) {
         match self.stage {
             Stage::AwaitingListener if self.node.has_gossip && self.is_in_mesh() => {
-                // With this record, only the workload's own node writes rules for the ports.
+                // Publishing `Starting` first lets this node set up the ports before other nodes send
+                // anything.
                 let ingress = self.node.ingress.into_iter().collect();
                 self.publish_in(EndpointPhase::Starting, ingress);
                 self.wait(now, Stage::AwaitingIngressRecord);
@@ -382,8 +385,8 @@ impl EndpointSupervisor {
         })
     }
 
-    /// Publishes the phase of the present stage; in the ingress network only if the ports may be
-    /// used.
+    /// Publishes the current stage's phase. The ingress network is left out until the published ports
+    /// are usable.
     fn publish(&mut self) {
         let Some(phase) = self.stage.phase() else {
             return;
@@ -434,10 +437,10 @@ impl Stage {
     }
 }
 
-/// Time for the last connections of a draining workload, after the rules of all nodes have changed.
+/// How long connections that are already on their way get to arrive, once all nodes have updated their
+/// rules.
 pub(super) const DRAIN_TIME: Duration = Duration::from_millis(300);
-/// Time for a restarted daemon to find the nodes that have to confirm a draining workload. It
-/// enables its data plane then.
+/// How long a drain waits for a restarted daemon to find its peers and enable its data plane.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a record of this node to appear in its own tables.
 pub(super) const OWN_RECORD_TIMEOUT: Duration = Duration::from_millis(200);

@@ -3,9 +3,10 @@
 //! A grant is one of the node's own attachments or reservations in its assignment. A grant without a
 //! workload is idle, and a workload may start on it because the managers never take one away.
 //!
-//! The danger is an outdated assignment: the node releases a grant, misses the confirmation or
-//! crashes, and then starts a workload on an address that another node has got meanwhile. So the node
-//! declares a grant void, on disk, before it sends a request that frees it or changes its meaning.
+//! The danger lies in an outdated assignment. A node could release a grant, crash or miss the
+//! confirmation, and then start a workload on an address that has been given to another node. To
+//! prevent that, it marks a grant as void on disk before sending any request that frees or repurposes
+//! it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,16 +26,16 @@ pub struct Grants {
     is_leaving: bool,
 }
 
-/// The grants that must not be used, each up to a version, the oldest entry first.
+/// The grants that must not be used, each with the last version that is void. Oldest entry first.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct VoidGrants(Vec<(TaskId, u64)>);
 
-/// What a node has to ask of the leader.
+/// A request that the node needs to send to the leader.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum GrantChange {
     /// Free the addresses of an idle grant.
     Release(TaskId),
-    /// Make the attachment of a workload that has stopped dormant.
+    /// Keep a stopped workload's attachment as a dormant reservation.
     Keep(TaskId),
     /// Create an attachment, or activate a grant.
     Attach(Box<AttachRequest>),
@@ -51,7 +52,8 @@ impl Grants {
         }
     }
 
-    /// For a node that cannot load its [`VoidGrants`]: any grant may have been released.
+    /// Treats all saved grants as void. Use this if the [`VoidGrants`] cannot be loaded, since any
+    /// grant may then have been released.
     pub fn distrusting(saved: &Assignment) -> Self {
         let grants = saved.own_attachments();
         Self::new(VoidGrants(
@@ -59,8 +61,8 @@ impl Grants {
         ))
     }
 
-    /// What has to be on disk before a change is sent for which [`needs_saving`](Self::needs_saving)
-    /// is true.
+    /// The data to persist before sending a change for which [`needs_saving`](Self::needs_saving) is
+    /// true.
     pub const fn void(&self) -> &VoidGrants {
         &self.void
     }
@@ -76,7 +78,7 @@ impl Grants {
         }
     }
 
-    /// Releases all idle grants from now on, because the node leaves the swarm.
+    /// Releases all idle grants from now on, in preparation for leaving the swarm.
     pub const fn leave(&mut self) {
         self.is_leaving = true;
     }
@@ -174,7 +176,7 @@ impl Grants {
         let own = assignment.own_attachments().map(|it| &**it);
         let mut idle: Vec<&Attachment> = own.filter(|it| !in_use.contains(&it.id)).collect();
 
-        // The workloads that have stopped last come first, and spares come after all of them.
+        // Sort by what is most worth keeping: recently stopped workloads first, and spares last.
         idle.sort_by_key(|it| (is_spare(it), !it.is_active(), Reverse(it.meta.version)));
 
         let running: BTreeSet<(NetworkId, &str)> = workloads

@@ -6,12 +6,12 @@
 //! | no | yes | away | stays | stay until the leader's timeout |
 //! | no | no | silent | ends | are replaced |
 //!
-//! Each node runs this machine, so traffic avoids a silent host without a leader, too. The result
-//! is [`AbsentMembers`]: the node selects its endpoints by it, and the leader marks nodes as down
-//! by that of its own node.
+//! Every node runs this state machine, so traffic avoids a silent host even when there is no leader.
+//! Each node uses the resulting [`AbsentMembers`] to choose endpoints, and the leader also uses its own
+//! to mark nodes as down.
 //!
-//! Managers tell each other which of these hosts they reach ([`Liveness::poll_report`]), so that the
-//! leader does not give up a node that is only cut off from it.
+//! Managers tell each other which of these hosts they can reach ([`Liveness::poll_report`]), so that a
+//! node is not declared down merely because it is cut off from the leader.
 //!
 //! The driver checks each host that [`Liveness::poll_check`] returns, and answers with
 //! [`Liveness::handle_answer`]. It polls again after each input and at [`Liveness::poll_timeout`].
@@ -22,56 +22,56 @@ use std::time::{Duration, Instant};
 
 use crate::{Assignment, NodeId};
 
-/// A member of the gossip.
+/// A node as the gossip layer sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Member {
     /// The node.
     pub node: NodeId,
-    /// Its address.
+    /// The node's address.
     pub addr: IpAddr,
-    /// Whether it is part of the cluster, also if it is suspected to have failed.
+    /// Whether the member is alive or merely suspected.
     pub is_up: bool,
-    /// Whether it is up, but has not answered a probe.
+    /// Whether the node is up, but has not answered a probe.
     pub is_suspected: bool,
-    /// Whether it has announced its end.
+    /// Whether the member has announced that it is leaving.
     pub has_left: bool,
 }
 
-/// What one node knows about the hosts of the others.
+/// One node's view of whether the other hosts are alive.
 #[derive(Debug, Default)]
 pub struct Liveness {
     /// The nodes of the assignment whose daemons are not known to be alive.
     peers: BTreeMap<NodeId, Peer>,
-    /// The hosts that the driver checks now.
+    /// The hosts that the driver is currently checking.
     checking: BTreeSet<NodeId>,
     /// The other managers; none if this node is a worker.
     managers: Vec<NodeId>,
     reports: VecDeque<HostReport>,
 }
 
-/// The nodes whose daemons the gossip does not reach. All others are up.
+/// The nodes whose daemons do not respond to gossip. All other nodes are up.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct AbsentMembers {
-    /// Their hosts answer, or are being checked for the first time.
+    /// Nodes whose hosts still respond, or have not been checked yet.
     pub away: BTreeSet<NodeId>,
-    /// They have failed: their hosts are silent, or the leader has given them up.
+    /// Nodes that have failed: their hosts are silent, or the leader has marked them as down.
     pub dead: BTreeSet<NodeId>,
-    /// Their hosts are silent, but may not have failed: another manager reaches them, or the gossip
-    /// has not seen them since its start, and they may still be booting.
+    /// Nodes whose hosts are silent but may be fine, either because another manager can reach them, or
+    /// because gossip has not seen them since it started and they may still be booting.
     pub unreachable: BTreeSet<NodeId>,
-    /// They have announced their end.
+    /// Nodes that have announced that they are leaving.
     pub left: BTreeSet<NodeId>,
 }
 
-/// The result of a check of a host.
+/// The result of checking a host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum HostAnswer {
     /// An echo has returned through the tunnel: the node's network is still in its kernel.
     Echo,
-    /// No echo is possible, but a connection was accepted or refused. A host that has rebooted
-    /// refuses it, too.
+    /// An echo could not be tried, but the host accepted or refused a connection. This is weaker
+    /// evidence, because a rebooted host refuses connections too.
     Connection,
-    /// Nothing has returned.
+    /// No response.
     Silence,
 }
 
@@ -120,8 +120,8 @@ impl AbsentMembers {
 }
 
 impl Liveness {
-    /// Continues after a restart of this daemon. The nodes that its predecessor has found silent
-    /// get no traffic until they answer.
+    /// Resumes after a daemon restart. Nodes that the previous daemon found silent receive no traffic
+    /// until they respond.
     pub fn resume(now: Instant, silent: impl IntoIterator<Item = NodeId>) -> Self {
         let mut liveness = Self::default();
         for node in silent {
@@ -132,7 +132,7 @@ impl Liveness {
         liveness
     }
 
-    /// Sets the nodes of the swarm and the members of the gossip.
+    /// Updates the swarm's nodes and their gossip status.
     pub fn set_nodes(&mut self, now: Instant, assignment: &Assignment, members: &[Member]) {
         let members: BTreeMap<NodeId, &Member> = members.iter().map(|it| (it.node, it)).collect();
         let mut former = std::mem::take(&mut self.peers);
@@ -173,7 +173,8 @@ impl Liveness {
     pub fn handle_answer(&mut self, now: Instant, node: NodeId, answer: HostAnswer) {
         self.checking.remove(&node);
 
-        // Every node checks every absent one. Managers have to keep their reports recent.
+        // Every node checks every absent one, so workers slow down when there are many. Managers
+        // cannot, because their reports would expire.
         let absent = if self.managers.is_empty() {
             self.peers.len()
         } else {
@@ -199,7 +200,7 @@ impl Liveness {
             }
         }
 
-        // A verdict that is still open needs a recent answer.
+        // Keep checking frequently while the node's fate is undecided.
         let is_open = peer.daemon == Daemon::Suspected || peer.reported.is_some();
         let interval = if peer.is_silent && !is_open {
             SILENT_CHECK_INTERVAL
@@ -214,7 +215,7 @@ impl Liveness {
         self.reports.pop_front()
     }
 
-    /// Another manager reaches the host of this node.
+    /// Records that another manager can reach this node's host.
     pub fn handle_report(&mut self, now: Instant, reached: NodeId) {
         if let Some(peer) = self.peers.get_mut(&reached) {
             peer.reported = Some(now);
@@ -226,7 +227,7 @@ impl Liveness {
         self.next_check().map(|(at, _)| at)
     }
 
-    /// The verdicts.
+    /// Classifies the nodes that are not up.
     pub fn absent_members(&self) -> AbsentMembers {
         let mut absent = AbsentMembers::default();
         for (node, peer) in &self.peers {
@@ -250,8 +251,8 @@ impl Liveness {
             return None;
         }
 
-        // Checking suspects only saves time later. Many at once are a sign of overload, to which the
-        // checks of all nodes would add.
+        // Checking a suspect early is only an optimisation. Many suspects at once indicate overload,
+        // which checks from every node would make worse.
         let is_suspect = |peer: &Peer| peer.daemon == Daemon::Suspected;
         let suspects = self.peers.values().filter(|peer| is_suspect(peer)).count();
 
@@ -265,7 +266,8 @@ impl Liveness {
 }
 
 impl Peer {
-    /// Checks begin with the suspicion, so that they do not delay the verdict of the gossip.
+    /// Checks start as soon as a node is suspected, so that the result is ready when gossip declares it
+    /// dead.
     fn new(now: Instant, daemon: Daemon) -> Self {
         let next_check = if daemon == Daemon::Unseen {
             now + JOIN_TIME
@@ -289,14 +291,14 @@ impl Peer {
 
 /// Pause between two checks of a host that answers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// With many absent nodes, the pause is this time for each of them.
+/// The minimum pause per absent node, which limits the total rate of checks.
 const CHECK_SPACING: Duration = Duration::from_millis(50);
 const MAX_CHECKED_SUSPECTS: usize = 4;
 /// Pause between two checks of a silent host.
 const SILENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which another manager's report counts: five of its checks.
+/// How long another manager's report stays valid, which covers five of its checks.
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
-/// Time for the gossip to find a node. Otherwise each start would check all hosts.
+/// Gives gossip time to find a node, so that a starting daemon does not check every host.
 const JOIN_TIME: Duration = Duration::from_millis(250);
-/// Checks at the same time. It limits the packets and sockets of a node after a large partition.
+/// Limits concurrent checks, and with them packets and sockets, after a large partition.
 const MAX_CHECKS: usize = 256;

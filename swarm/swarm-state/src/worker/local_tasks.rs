@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::object::{Task, TaskState, TaskStatus};
 use crate::{Assignment, TaskId};
 
-/// The tasks of one node, from the start of its daemon.
+/// Tracks a node's tasks for the lifetime of its daemon.
 #[derive(Debug)]
 pub struct LocalTasks {
     supervised: BTreeSet<TaskId>,
@@ -16,7 +16,7 @@ pub struct LocalTasks {
     ended: VecDeque<TaskId>,
 }
 
-/// What a daemon finds at its start.
+/// The tasks that a starting daemon inherits from the previous one.
 #[derive(Debug, Default)]
 pub struct EarlierTasks {
     /// The tasks whose programs still run.
@@ -28,15 +28,15 @@ pub struct EarlierTasks {
 /// Where an assignment comes from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum AssignmentSource {
-    /// The leader has sent it to this daemon.
+    /// Received from the leader by this daemon.
     Leader,
-    /// An earlier daemon has saved it. It may be outdated, so it neither starts a task nor ends one
-    /// that it does not contain.
+    /// Saved by a previous daemon. Because it may be outdated, it is never a reason to start a task, or
+    /// to stop one that it does not list.
     Saved,
 }
 
 impl LocalTasks {
-    /// The tasks of a daemon that has no supervisor yet.
+    /// Starts with the inherited tasks, none of which has a supervisor yet.
     pub const fn new(earlier: EarlierTasks) -> Self {
         Self {
             supervised: BTreeSet::new(),
@@ -47,8 +47,8 @@ impl LocalTasks {
 
     /// Returns the tasks for which the driver has to create a supervisor.
     ///
-    /// `statuses` is what the node reports. The ended tasks that are not assigned any more are
-    /// removed from it, because the managers know their end.
+    /// `statuses` holds what the node reports. Finished tasks are dropped from it once they leave the
+    /// assignment, which shows that the managers have received their final status.
     pub fn set_assignment(
         &mut self,
         assignment: &Assignment,
@@ -59,8 +59,9 @@ impl LocalTasks {
             assignment.task(*id).is_some() || status.state <= TaskState::Running
         });
 
-        // A task that has a status but no supervisor has ended. One that is new according to a saved
-        // assignment may have run since, and another task may have its slot and its address now.
+        // A task with a status but no supervisor has already finished. A task that looks new in a saved
+        // assignment is skipped too: it may have run since, and its slot and address may have been
+        // reused.
         let mut new: BTreeSet<TaskId> = assignment
             .tasks
             .iter()
@@ -86,7 +87,7 @@ impl LocalTasks {
         new
     }
 
-    /// The supervisor of this task has finished.
+    /// Records that a task's supervisor has finished.
     pub fn handle_finished(&mut self, task: TaskId) {
         self.supervised.remove(&task);
         self.ended.push_back(task);

@@ -1,6 +1,6 @@
-//! For which ports a task waits before VIPs and published ports send it connections and it counts as
-//! running. Updates, drains and clients wait for that state, so this is the only place that decides
-//! it. DNS never waits for a port, because a program may have to find its peers before it listens.
+//! Decides which ports a task must listen on before it receives connections through VIPs and published
+//! ports and is reported as running. Updates, drains and clients all wait for that state. DNS never
+//! waits for a port, because an application may need to find its peers before it listens.
 //!
 //! | port | earlier tasks have listened on it | the task waits |
 //! |---|---|---|
@@ -8,12 +8,12 @@
 //! | published | no | 10 s, unless it listens on published ports that were used before |
 //! | not published | yes | 30 s, if other tasks serve and it has no health check |
 //!
-//! A longer monitor time of the service's updates extends each of these times.
+//! If the service's update monitor period is longer, it replaces each of these timeouts.
 //!
-//! Afterwards the task runs, with one exception that protects a service from a broken version.
-//! During an update, a task that lacks a published port of the first row keeps waiting and is
-//! overdue, which fails the update, unless it is healthy or may be a standby, or the update has
-//! neither another task to keep nor a rollback to make.
+//! After the timeout the task is considered running anyway, with one exception that protects a service
+//! from a broken version. During an update, a task that lacks a port from the first row keeps waiting
+//! and becomes overdue, which fails the update. The exception does not apply if the task is healthy or
+//! may be a standby, or if the update has no other task to keep and no rollback to make.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,31 +22,31 @@ use crate::AssignedTask;
 use crate::object::{TaskPort, UNPUBLISHED_PORT_TIMEOUT};
 use crate::spec::Protocol;
 
-/// The ports of one program.
+/// The ports that a task is listening on.
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
     pub(super) ports: BTreeSet<TaskPort>,
-    /// A health check says better than a guess whether the program works.
+    /// A health check is better evidence that the task works than our guesses about its ports.
     pub(super) has_health_check: bool,
 }
 
-/// What a started program lacks at some time.
+/// How ready a started task is at a given moment.
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     /// The ports for which the task waits.
     pub(super) missing: BTreeSet<TaskPort>,
-    /// Published ones among them whose time is over.
+    /// The published ports among `missing` whose timeout has expired.
     pub(super) overdue: BTreeSet<TaskPort>,
     /// Whether its service's VIPs may forward to it.
     pub(super) may_serve: bool,
     /// Whether the routing mesh may forward to it.
     pub(super) may_serve_ports: bool,
-    /// The next time at which the verdict can change by itself.
+    /// When the next timeout expires.
     pub(super) next_change: Option<Instant>,
 }
 
 impl Listeners {
-    /// The verdict for a program that was started, or has become healthy, at `since`.
+    /// Assesses a task that started, or became healthy, at `since`.
     pub(super) fn judge(&self, assigned: &AssignedTask, since: Instant, now: Instant) -> Verdict {
         let rollout = assigned.rollout;
         let expected = &assigned.task.expected_ports;
@@ -86,8 +86,8 @@ impl Listeners {
                 .extend(unpublished.filter(|port| !port.is_among(&self.ports)));
         }
 
-        // Without another task, nobody gains if this one is hidden. Its program may even have to
-        // reach one of its other ports through the VIP before it can listen.
+        // If no other replica is serving, there is no point in holding this one back. It could even
+        // deadlock, if it has to reach one of its other ports through the VIP before it can listen.
         let is_alone = !rollout.others_serve;
         verdict.may_serve = verdict.missing.is_empty() || is_alone;
         verdict.may_serve_ports = verdict.missing.is_empty() || (is_alone && now >= alone_end);
@@ -101,7 +101,8 @@ impl Listeners {
     pub(super) fn to_report(&self, assigned: &AssignedTask) -> BTreeSet<TaskPort> {
         let published = published_ports(assigned);
 
-        // The sockets of UDP clients look like those of servers.
+        // A UDP client's socket is indistinguishable from a server's, so ignore ephemeral ports unless
+        // they are published.
         let mut ports = self.ports.clone();
         ports.retain(|port| {
             port.protocol != Protocol::Udp || !port.is_ephemeral() || published.contains(port)
@@ -124,7 +125,7 @@ pub(super) fn describe(ports: &BTreeSet<TaskPort>) -> Option<String> {
     })
 }
 
-/// The targets of the task's published ports. Nodes do not see the sockets of SCTP.
+/// The targets of the task's published ports, except for SCTP, whose sockets nodes cannot see.
 fn published_ports(assigned: &AssignedTask) -> BTreeSet<TaskPort> {
     let published = assigned.task.endpoint_spec.ports.iter();
     published

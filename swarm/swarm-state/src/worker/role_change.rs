@@ -1,4 +1,4 @@
-//! How a node gets the role that the managers want it to have.
+//! The steps by which a node is promoted or demoted.
 
 use crate::Assignment;
 use crate::spec::NodeRole;
@@ -17,17 +17,18 @@ pub enum RoleChange {
     Demote,
 }
 
-/// The manager of a node as a member of the Raft group.
+/// The standing of a node's manager in the Raft group.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ManagerState {
-    /// It does not lead.
+    /// The manager is not the leader.
     Follower,
-    /// It leads.
+    /// The manager is the leader.
     Leader,
-    /// It has not got a vote in the time for a join. It may have been removed without being told.
+    /// The manager did not become a voter before its join timed out. It may have been removed without
+    /// being told.
     Stranded,
-    /// It can never take part again: it was removed from the group, or its log is lost. The node
-    /// can become another member.
+    /// The manager can never participate again, because it was removed from the group or has lost its
+    /// log. The node can rejoin as a new member.
     Excluded,
 }
 

@@ -7,13 +7,13 @@
 //!   Reports ────────────────▶ └───────────────┘ ── poll_report ──▶ Report: task states, released addresses, heartbeats
 //! ```
 //!
-//! The driver connects to the manager that [`WorkerSession::poll_dial`] returns, sends what
-//! [`WorkerSession::poll_report`] returns, and calls both again after each input, after each change
-//! of the reports, and at [`WorkerSession::poll_timeout`]. It closes a connection when
-//! [`WorkerSession::manager`] does not return its manager any more.
+//! The driver connects to the manager that [`WorkerSession::poll_dial`] returns and sends whatever
+//! [`WorkerSession::poll_report`] returns. It polls both after each input, whenever the reports change,
+//! and at [`WorkerSession::poll_timeout`]. It closes the connection as soon as
+//! [`WorkerSession::manager`] no longer returns that manager.
 //!
-//! A manager that does not lead names the leader. If the worker cannot reach that one, it asks the
-//! manager to relay the session ([`WorkerSession::is_relayed`]).
+//! A follower redirects the worker to the leader. If the worker cannot reach the leader directly, it
+//! asks the follower to relay the session ([`WorkerSession::is_relayed`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -26,18 +26,18 @@ use crate::{Assignment, NodeId, TaskId, TaskStatusUpdate};
 /// The worker's side of its session with the leader.
 #[derive(Debug)]
 pub struct WorkerSession {
-    /// The managers of the last assignment; before the first one, those with which the node joins.
+    /// The managers from the latest assignment, or the join addresses until there is one.
     managers: Vec<Manager>,
     /// All nodes of the last assignment.
     nodes: Vec<IpAddr>,
     members: Vec<Member>,
-    /// The last message of a leader, or the start.
+    /// When we last heard from a leader, or when we started.
     last_contact: Instant,
-    /// The last node that was tried although it is no known manager.
+    /// The last node that we tried on the chance that it has been promoted.
     last_searched: Option<IpAddr>,
     /// Known managers that were tried since then, or since the last message of a leader.
     attempts_since_search: usize,
-    /// The next attempt, if the last one has determined it.
+    /// Where to dial next, if the previous attempt pointed somewhere.
     next_route: Option<Route>,
     /// The manager that fell silent during the last session.
     lost_manager: Option<SocketAddr>,
@@ -60,7 +60,7 @@ struct Route {
     manager: SocketAddr,
     /// Whether the manager is asked to relay the session.
     is_relayed: bool,
-    /// The manager that has named this one as the leader, until a message of the leader arrives.
+    /// The follower that redirected us here. Cleared by the leader's first message.
     named_by: Option<SocketAddr>,
 }
 
@@ -69,8 +69,8 @@ struct Connection {
     route: Route,
     /// The node that had this address in the gossip when the connection began.
     node: Option<NodeId>,
-    /// The gossip had declared the manager dead before. It is outdated, or there is no other
-    /// manager.
+    /// Set if gossip already considered the manager dead when we dialled, so either gossip is behind or
+    /// there was no alternative.
     ignores_gossip: bool,
     /// `None` while the driver connects.
     established: Option<Established>,
@@ -81,40 +81,41 @@ struct Established {
     read_deadline: Instant,
     next_heartbeat: Instant,
     is_registered: bool,
-    /// What the leader has got in this session.
+    /// The task statuses already sent in this session.
     tasks: BTreeMap<TaskId, TaskStatus>,
     release_seq: u64,
     routes: Option<HostNetworks>,
 }
 
-/// An event of the connection to a manager.
+/// An event on the connection to a manager.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum WorkerInput {
     /// The connection is established.
     Connected,
-    /// A message of the leader has arrived.
+    /// A message from the leader has arrived.
     Received,
-    /// The manager does not lead; it names the leader if it knows it.
+    /// The manager is not the leader. Carries the leader's address if the manager knows it.
     Redirected(Option<SocketAddr>),
     /// The connection is closed, or could not be established.
     Closed,
-    /// The node's certificate or container engine has changed. It registers again at the same
-    /// manager.
+    /// The node's certificate or container engine has changed, so it has to register again with the
+    /// same manager.
     DescriptionChanged,
-    /// The leader cannot tell yet whether this host is the node. It is asked again after a pause.
+    /// The leader cannot yet tell whether this host is the node or a clone. The worker retries after a
+    /// pause.
     Undecided,
-    /// The node was removed from the swarm. It contacts no manager any more.
+    /// The node was removed from the swarm, and stops contacting managers.
     Removed,
 }
 
-/// What the node has to report at present.
+/// Everything that the node currently has to report.
 #[derive(Clone, Copy, Debug)]
 pub struct Reports<'a> {
-    /// The states of its tasks, until the managers know their end.
+    /// The status of each task, until the managers have received its final one.
     pub tasks: &'a BTreeMap<TaskId, TaskStatus>,
-    /// The node uses no address that was released up to this release sequence; 0: unknown.
+    /// The node no longer uses any address released up to this sequence number. 0 if unknown.
     pub release_seq: u64,
-    /// The networks that its host reaches by itself; `None` before they are known.
+    /// The networks that the host uses outside the swarm, once they are known.
     pub routes: Option<&'a HostNetworks>,
 }
 
@@ -123,18 +124,18 @@ pub struct Reports<'a> {
 pub enum Report {
     /// The first message of a session, with [`Reports::routes`].
     Register(Option<HostNetworks>),
-    /// Other [`Reports::routes`].
+    /// A change of [`Reports::routes`].
     Routes(HostNetworks),
     /// The states of tasks: all of them in a new session, then those that have changed.
     Statuses(Vec<TaskStatusUpdate>),
-    /// [`Reports::release_seq`]; also in a new session, as an earlier leader may have got it.
+    /// [`Reports::release_seq`]. It is repeated in each new session, since the leader may have changed.
     Released(u64),
     /// Sent every [`HEARTBEAT_INTERVAL`], whatever else is sent.
     Heartbeat,
 }
 
 impl WorkerSession {
-    /// The session of a node that knows these managers, and those of the assignment that it had
+    /// Creates a session that will try `managers`, as well as the managers in the assignment saved
     /// before a restart.
     pub fn new(now: Instant, managers: Vec<SocketAddr>, assignment: Option<&Assignment>) -> Self {
         let mut known: Vec<Manager> = assignment.into_iter().flat_map(assigned_managers).collect();
@@ -160,14 +161,14 @@ impl WorkerSession {
         }
     }
 
-    /// The managers of a new assignment replace the known ones.
+    /// Replaces the known managers and nodes with those in a new assignment.
     pub fn set_assignment(&mut self, assignment: &Assignment) {
         self.managers = assigned_managers(assignment).collect();
         self.nodes = node_addresses(assignment);
     }
 
-    /// Sets the members of the gossip. Gives the connection up if its manager has failed or has
-    /// moved to another address, which is earlier than the timeout of the connection.
+    /// Updates the gossip membership. If the current manager has failed or moved, the connection is
+    /// dropped without waiting for its timeout.
     pub fn set_members(&mut self, now: Instant, members: impl IntoIterator<Item = Member>) {
         self.members = members.into_iter().collect();
         let Some(connection) = &self.connection else {
@@ -186,7 +187,7 @@ impl WorkerSession {
         }
     }
 
-    /// The manager with which there is a connection, or to which the driver connects.
+    /// The manager that the driver is connected or connecting to.
     pub fn manager(&self) -> Option<SocketAddr> {
         self.connection
             .as_ref()
@@ -199,8 +200,8 @@ impl WorkerSession {
         connection.is_some_and(|connection| connection.route.is_relayed)
     }
 
-    /// Time for the driver to connect; `None`: its own, longer timeout. It is short at first, so
-    /// that a node finds the one manager that it reaches before the leader gives it up.
+    /// The connect timeout, or `None` to use the driver's longer default. It starts out short, so that
+    /// a node that can reach only one manager finds it before being declared down.
     pub fn dial_timeout(&self, now: Instant) -> Option<Duration> {
         let timeout = QUICK_DIAL_TIMEOUT + queueing_time(self.nodes.len());
         (now < self.last_contact + QUICK_DIAL_TIME).then_some(timeout)
@@ -211,7 +212,7 @@ impl WorkerSession {
         session_timeout(self.nodes.len())
     }
 
-    /// Handles an event of the present connection.
+    /// Handles an event on the current connection.
     pub fn handle_input(&mut self, now: Instant, input: WorkerInput) {
         let read_deadline = now + self.read_timeout();
         let Some(connection) = &mut self.connection else {
@@ -330,7 +331,7 @@ impl WorkerSession {
         None
     }
 
-    /// The time at which one of the polls can return something without an input or another report.
+    /// When to poll again if there is no input and the reports do not change.
     pub fn poll_timeout(&self) -> Option<Instant> {
         if self.is_removed {
             return None;
@@ -344,7 +345,7 @@ impl WorkerSession {
         Some(session.next_heartbeat.min(session.read_deadline))
     }
 
-    /// Gives the connection up if the leader has been silent for too long.
+    /// Drops the connection if the leader has been silent for too long.
     fn expire(&mut self, now: Instant) {
         if let Some(connection) = &self.connection
             && let Some(session) = &connection.established
@@ -354,7 +355,7 @@ impl WorkerSession {
         }
     }
 
-    /// The connection has failed, was closed or is silent.
+    /// Handles a connection that failed, was closed or timed out.
     fn handle_end(&mut self, now: Instant) {
         let Some(connection) = &self.connection else {
             return;
@@ -371,7 +372,7 @@ impl WorkerSession {
         }
     }
 
-    /// Gives up a manager that does not answer.
+    /// Gives up on a manager that has stopped responding.
     fn lose_manager(&mut self, now: Instant, manager: SocketAddr) {
         self.disconnect(now, None);
         if self.lost_manager.is_some() {
@@ -379,15 +380,15 @@ impl WorkerSession {
         }
         self.lost_manager = Some(manager);
 
-        // The lost leader is tried last. Later losses must not move the turn: an address can be in
-        // the list twice, and the managers after it would never be tried.
+        // Try the lost leader last. Only the first loss repositions the rotation: an address can be
+        // listed twice, and doing it every time could starve the managers after it.
         let managers = self.reachable_managers();
         if let Some(position) = managers.iter().position(|it| *it == manager) {
             self.attempts = position + 1;
         }
     }
 
-    /// The way to the leader that a manager has named.
+    /// Chooses the route to a leader that we were redirected to.
     fn follow_redirect(&self, from: Route, leader: SocketAddr) -> Option<Route> {
         // A redirect to the same manager would make the worker dial again without a pause.
         if leader == from.manager {
@@ -403,7 +404,8 @@ impl WorkerSession {
         })
     }
 
-    /// The next attempt takes this route at once, or goes to another manager after a pause.
+    /// Drops the connection. The next attempt uses `next` immediately, or tries another manager after a
+    /// pause.
     fn disconnect(&mut self, now: Instant, next: Option<Route>) {
         self.connection = None;
         self.next_attempt = if next.is_some() {
@@ -423,7 +425,7 @@ impl WorkerSession {
         Some(Route::to(manager))
     }
 
-    /// The known managers in turn.
+    /// Cycles through the known managers.
     fn next_manager(&mut self) -> Option<SocketAddr> {
         let managers = self.reachable_managers();
         let next = managers.get(self.attempts % managers.len().max(1)).copied();
@@ -432,9 +434,9 @@ impl WorkerSession {
         next
     }
 
-    /// Another node that may be a manager by now: all known ones can be replaced while this node is
-    /// away. After [`SEARCH_DELAY`] without a leader, each round of the known managers is followed
-    /// by one other node, at the same port.
+    /// Picks a node that may have been promoted, since all known managers can be replaced while we are
+    /// away. After [`SEARCH_DELAY`] without a leader, each round of the known managers is followed by
+    /// one other node, on the same port.
     fn search(&mut self, now: Instant) -> Option<SocketAddr> {
         let managers = self.reachable_managers();
         if now < self.last_contact + SEARCH_DELAY || self.attempts_since_search < managers.len() {
@@ -442,8 +444,8 @@ impl WorkerSession {
         }
         let port = managers.first()?.port();
 
-        // The gossip is newer than the last assignment, so it overrides that list of nodes. A live
-        // member counts more than a dead one with the same address.
+        // Gossip is more recent than the last assignment, so it overrides that node list. Live members
+        // are added last, so that they win over dead ones with the same address.
         let mut others: BTreeSet<IpAddr> = self.nodes.iter().copied().collect();
         for member in self.members.iter().filter(|member| !member.is_up) {
             others.remove(&member.addr);
@@ -462,7 +464,7 @@ impl WorkerSession {
         Some(SocketAddr::new(next, port))
     }
 
-    /// The managers except those that the gossip has declared dead; all if none is left.
+    /// The managers that gossip has not declared dead, or all of them if that would leave none.
     fn reachable_managers(&self) -> Vec<SocketAddr> {
         let all: Vec<SocketAddr> = self
             .managers
@@ -487,8 +489,7 @@ impl WorkerSession {
         members.peek().is_some() && members.all(|member| !member.is_up)
     }
 
-    /// The address of a manager according to the gossip, which knows a changed address earlier than
-    /// the next assignment.
+    /// A manager's current address. Gossip learns of a change before the next assignment can arrive.
     fn present_addr(&self, manager: Manager) -> SocketAddr {
         match manager.node.and_then(|node| self.gossip_addr(node)) {
             Some(ip) => SocketAddr::new(ip, manager.addr.port()),
@@ -554,10 +555,10 @@ fn node_addresses(assignment: &Assignment) -> Vec<IpAddr> {
         .collect()
 }
 
-/// The time for which a swarm of this size collects changes while they keep coming.
+/// How long a swarm of this size batches changes while they keep coming.
 ///
-/// Every node learns of every change, so the work of the swarm is the product of the two numbers.
-/// This interval bounds it: there is none for up to 10 nodes, and a heartbeat's for 110 and more.
+/// Every node processes every change, so the total work is nodes times changes. To bound it, the
+/// interval grows from zero at 10 nodes to one heartbeat at 110.
 #[must_use]
 pub fn batch_interval(nodes: usize) -> Duration {
     let nodes = u32::try_from(nodes.saturating_sub(10)).unwrap_or(u32::MAX);
@@ -571,7 +572,7 @@ pub fn session_timeout(nodes: usize) -> Duration {
     MIN_SESSION_TIMEOUT + queueing_time(nodes)
 }
 
-/// What timeouts allow for a leader that serves this many nodes in turn.
+/// The extra time that timeouts allow for a leader that is busy with this many nodes.
 ///
 /// A node that gives up on a busy leader comes back with a TLS handshake, a log entry and a complete
 /// assignment, which makes the leader busier. The gossip finds a failed leader without these timeouts.

@@ -1,7 +1,7 @@
-//! The readiness of a member whose runtime reports no health: it follows the member's sockets.
+//! Infers a member's readiness from its sockets, for runtimes that do not report health.
 //!
-//! A service need not say on which ports it is used, so the other members are the evidence. A member
-//! listens if it has at least one port open, and lacks none of these:
+//! A service does not have to declare its ports, so we go by what the other members do. A member is
+//! considered listening if it has at least one open port and lacks none of these:
 //!
 //! | port | the member is held back |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | all other listening members have it | for 30 s after its first port, since a new version may not need it |
 //! | any published port, if none of them is open | for 30 s after its first port; without a limit if it has closed one |
 //!
-//! While no other member serves, holding one back would help nobody, so it receives connections
-//! anyway. That also covers sandboxes whose sockets the host cannot see.
+//! If no other member is serving, there is no point in holding this one back, so it receives
+//! connections anyway. That also covers sandboxes whose sockets the host cannot see.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,16 +21,16 @@ use crate::spec::{PortConfig, Protocol};
 /// Decides whether one member receives connections.
 #[derive(Debug)]
 pub struct SocketReadiness {
-    /// The ports with which it was last found to be listening.
+    /// The member's open ports when it was last considered listening.
     accepted: BTreeSet<TaskPort>,
-    /// The ports that it has had while it was listening.
+    /// The ports that the member has had at any time while listening.
     served: BTreeSet<TaskPort>,
     is_listening: bool,
-    /// The end of the wait for ports that it has never had. `None` while it has no port at all.
+    /// When to stop waiting for ports that the member has never had. `None` while it has no open port.
     wait_end: Option<Instant>,
     /// Until then, the node may not have received the records of the other members.
     records_due: Instant,
-    /// A previous daemon has seen its start, so it has had the time to open its ports.
+    /// The member started under a previous daemon, so it has already had time to open its ports.
     is_adopted: bool,
 }
 
@@ -39,7 +39,8 @@ pub struct SocketReadiness {
 pub struct OtherMembers {
     /// Whether the managers have assigned any.
     pub exist: bool,
-    /// Whether one of them receives connections, and not just because nobody listens.
+    /// Whether one of them is really serving, rather than receiving connections only because no member
+    /// listens.
     pub serve: bool,
     /// The ports of those that serve, as far as they are known.
     pub ports: Vec<BTreeSet<TaskPort>>,
@@ -58,8 +59,8 @@ impl SocketReadiness {
         }
     }
 
-    /// Returns whether the member receives connections, now that it has these `open` ports and its
-    /// service the `published` ones. Call it regularly. `others` is called only if they matter.
+    /// Returns whether the member should receive connections, given its `open` ports and its service's
+    /// `published` ones. Call this regularly. `others` is evaluated only when needed.
     pub fn update(
         &mut self,
         now: Instant,
@@ -67,7 +68,8 @@ impl SocketReadiness {
         published: &[PortConfig],
         others: impl FnOnce() -> OtherMembers,
     ) -> bool {
-        // Nodes do not see the sockets of SCTP, and those of UDP clients look like those of servers.
+        // Ignore SCTP, whose sockets nodes cannot see, and ephemeral UDP ports, which probably belong
+        // to clients.
         let mut targets: BTreeSet<TaskPort> = published.iter().map(TaskPort::target_of).collect();
         targets.retain(|port| port.protocol != Protocol::Sctp);
         open.retain(|it| {
@@ -150,7 +152,7 @@ impl SocketReadiness {
     }
 }
 
-/// Time for the gossip to bring the records of a network that is new on this node.
+/// How long gossip may take to deliver the records of a network that this node has just joined.
 const RECORDS_TIME: Duration = Duration::from_secs(2);
 /// Limits the memory for a program that keeps opening new ports, such as an FTP server.
 const MAX_SERVED_PORTS: usize = 1024;

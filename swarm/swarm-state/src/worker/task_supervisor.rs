@@ -1,5 +1,5 @@
-//! The life of one task on its node, as a state machine without I/O: what to do next, how long to
-//! wait, and what to report and publish.
+//! A state machine without I/O for the lifecycle of one task on its node. It decides what to do next,
+//! how long to wait, and what to report and publish.
 //!
 //! ```text
 //!   prepare ─▶ wait for the desired state ─▶ start ─▶ become healthy ─▶ listen ─▶ run ─▶ drain ─▶ stop
@@ -9,10 +9,10 @@
 //! It uses an [`EndpointSupervisor`] in the same way as the owner of an attachment does.
 //!
 //! The driver calls [`TaskSupervisor::poll_output`] after each input and at
-//! [`TaskSupervisor::poll_timeout`], and handles the outputs in their order. From
-//! [`TaskInput::Started`] or the adoption on, it also watches the program, and passes its end as
-//! [`TaskInput::Exited`] and its ports as [`TaskInput::Listening`]. If the task has a health check, it
-//! runs that and passes each change of the result.
+//! [`TaskSupervisor::poll_timeout`], and handles the outputs in order. Once the task is started or
+//! adopted, the driver also watches its process, and reports its exit as [`TaskInput::Exited`] and its
+//! ports as [`TaskInput::Listening`]. It runs the task's health check, if any, and reports each change
+//! of the result.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ pub struct TaskSupervisor {
     /// that has ended, but its endpoints must still be withdrawn from them.
     assigned: Option<AssignedTask>,
     desired_state: TaskState,
-    /// Whether an assignment has lacked the task.
+    /// Whether the task has ever been missing from an assignment.
     was_unassigned: bool,
     stage: Stage,
     endpoints: EndpointSupervisor,
@@ -56,23 +56,23 @@ struct PortWait {
 pub enum TaskHistory {
     /// The task never ran on this node, or its record was lost in a power failure.
     Unknown,
-    /// An earlier daemon has left its program running.
+    /// A previous daemon left the task running.
     Adopted(ContainerStatus),
-    /// The same, but it has a health check and has not been reported as running.
+    /// Like `Adopted`, but the task has a health check and has not been reported as running yet.
     AdoptedUnchecked(ContainerStatus),
-    /// Its program has ended under an earlier daemon.
+    /// The task exited under a previous daemon.
     Exited(TaskExit),
 }
 
-/// The result of a [`TaskAction`], or the end of the program.
+/// The result of a [`TaskAction`], or an event from the task's process.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum TaskInput {
     /// Answers [`TaskAction::Prepare`]; an error has the reason.
     Prepared(Result<(), String>),
     /// Answers [`TaskAction::Start`]; an error has the reason.
     Started(Result<ContainerStatus, String>),
-    /// Answers [`TaskAction::Start`] for a task with a health check. It counts as running only when
-    /// it is healthy, so it gets no connections and an update waits for it.
+    /// Answers [`TaskAction::Start`] for a task with a health check. Until it is healthy, the task
+    /// receives no connections and updates wait for it.
     StartedUnchecked(ContainerStatus),
     /// The health check has succeeded.
     Healthy,
@@ -84,7 +84,7 @@ pub enum TaskInput {
     Reached(Condition),
     /// Answers [`TaskAction::Stop`].
     Stopped(TaskExit),
-    /// The program has ended.
+    /// The process has exited.
     Exited(TaskExit),
 }
 
@@ -93,7 +93,7 @@ pub enum TaskInput {
 pub enum TaskOutput {
     /// Begin this action, and abandon the previous one if it has not finished.
     Action(TaskAction),
-    /// Report this status to the leader, with the present time as its timestamp.
+    /// Report this status to the leader, stamped with the current time.
     Report(TaskStatus),
     /// Publish the task's endpoints in the gossip.
     Publish {
@@ -106,18 +106,19 @@ pub enum TaskOutput {
     Finish(TaskStatus),
 }
 
-/// Something that takes time. The driver answers with a [`TaskInput`].
+/// A long-running operation, which the driver answers with a [`TaskInput`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum TaskAction {
-    /// Check that the task can run, and get its image. It is abandoned if the task must end.
+    /// Check that the task can run, and pull its image. Abandoned if the task is shut down in the
+    /// meantime.
     Prepare,
     /// Create the task's sandbox, connect it to its networks, and start the program.
     Start,
     /// Wait until the condition holds.
     Await(Condition),
-    /// End the program.
+    /// Stop the process.
     Stop {
-        /// The first signal; empty if the service names none.
+        /// The stop signal, or an empty string if the service does not specify one.
         signal: String,
         /// Time from the first signal to SIGKILL.
         grace: Duration,
@@ -133,10 +134,10 @@ enum Stage {
     AwaitingHealth,
     /// Until the program listens, and its endpoints are published as ready.
     AwaitingPorts,
-    /// Another task must not stop before all nodes use this one.
+    /// Waiting for all nodes to use this task, so that the one it replaces can stop safely.
     AwaitingPeers,
     Running,
-    /// No node may send it new connections when it gets its stop signal.
+    /// Waiting for all nodes to stop sending new connections, before the stop signal is sent.
     Draining,
     Stopping,
     Ended,
@@ -382,7 +383,8 @@ impl TaskSupervisor {
         self.follow_desired_state(now);
     }
 
-    /// Gives the task the connections that it can take, and lets it run when it gets all.
+    /// Sends the task as much traffic as its open ports allow, and reports it as running once it is
+    /// fully ready.
     fn follow_ports(&mut self, now: Instant) {
         let (Some(assigned), Some(wait)) = (&self.assigned, &mut self.port_wait) else {
             return;
@@ -448,8 +450,8 @@ impl TaskSupervisor {
     fn follow_endpoints(&mut self) {
         while let Some(output) = self.endpoints.poll_output() {
             self.outputs.push_back(match output {
-                // The node may have left the task's networks, and any other phase would attach it
-                // again. No node counts the records of such a task.
+                // The node may have left the task's networks, and publishing any other phase would
+                // rejoin them. Other nodes ignore the records of an unassigned task anyway.
                 EndpointOutput::Publish { networks, .. } if self.was_unassigned => {
                     let phase = EndpointPhase::Gone;
                     TaskOutput::Publish { phase, networks }
@@ -471,8 +473,8 @@ impl TaskSupervisor {
     }
 
     fn handle_exit(&mut self, exit: TaskExit) {
-        // A program that ends while it drains has no connections to wait for. It still counts as
-        // stopped, not as failed.
+        // If the process exits during the drain, there is nothing left to wait for. It was meant to
+        // stop, so this is not a failure.
         if self.stage == Stage::Draining {
             self.stop();
         } else if self.stage.has_program() {
@@ -554,7 +556,7 @@ fn desired_state(assigned: Option<&AssignedTask>) -> TaskState {
     assigned.map_or(TaskState::Remove, |assigned| assigned.task.desired_state)
 }
 
-/// The final status of a task whose program has ended by itself.
+/// The final status of a task that exited without being stopped.
 fn exit_status(TaskExit { code, cause }: TaskExit) -> TaskStatus {
     let error = match explain(cause) {
         None if code == 0 => return status(TaskState::Complete, "finished"),
