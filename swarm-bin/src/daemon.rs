@@ -30,11 +30,11 @@ Examples:
   swarm-bin daemon -H tcp://0.0.0.0:2376 --tlsverify --tlscacert ca.pem --tlscert cert.pem --tlskey key.pem
 
 The daemon listens on each --host, and on /run/swarm-bin.sock if none of them is a unix socket. It ignores DOCKER_HOST.
-Whoever can use one of them is root on this host. So tcp:// needs mutual TLS, except on a loopback address.
+Access to the API amounts to root on this host, so tcp:// needs mutual TLS, except on a loopback address.
 
 Images such as nginx need dockerd or `podman system service`, run by root. `--engine auto` uses the first that answers
-at /run/docker.sock, /var/run/docker.sock or /run/podman/podman.sock, also if it starts later. Without an engine, only
-the built-in images run: `hello`, and `host://` for programs of this computer.
+at /run/docker.sock, /var/run/docker.sock or /run/podman/podman.sock, even if it starts later. Without an engine, only
+the built-in images run: `hello`, and `host://` for host binaries.
 
 SIGTERM stops only the daemon: its tasks and their network keep running, and the next daemon takes them over.
 On SIGPWR, or when systemd shuts down the host, the daemon first drains its tasks and stops them.")]
@@ -45,14 +45,14 @@ pub(crate) struct DaemonArgs {
     /// Name of the node in the swarm [default: the host name]
     #[arg(long, value_name = "NAME")]
     hostname: Option<String>,
-    /// Group whose members may use the unix sockets, and so become root [default: that of the daemon]
+    /// Group whose members may use the unix sockets, which amounts to root access [default: the daemon's group]
     #[arg(short = 'G', long, value_name = "GROUP")]
     group: Option<String>,
     /// Container engine that runs images: the unix socket of Docker or Podman, `auto` or `none`
     #[arg(long, value_name = "SOCKET", default_value = "auto")]
     engine: EngineChoice,
-    /// Serves Prometheus metrics at /metrics of this address, such as 127.0.0.1:9323 or [::]:9323.
-    /// Everyone who reaches it can read the names of nodes, services and networks [default: off]
+    /// Serves Prometheus metrics on this address, such as 127.0.0.1:9323 or [::]:9323.
+    /// Anyone who can reach it can read the names of nodes, services and networks [default: off]
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
     /// Runs the built-in stand-in for `huyinghuan/helloworld` without trying to pull that image

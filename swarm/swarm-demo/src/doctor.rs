@@ -1,4 +1,4 @@
-//! `swarm-bin doctor`: checks the swarm of the daemon or, without one, what this computer supports.
+//! `swarm-bin doctor`: checks the daemon's swarm or, if there is none, whether this machine can run one.
 
 use std::io;
 use std::path::Path;
@@ -18,24 +18,22 @@ use swarm_node::unstable::DataPlaneFailure;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
-/// Checks the whole swarm, or this computer, and explains how to repair what is wrong
+/// Checks the swarm, or this machine, and suggests fixes
 ///
-/// If the daemon at --host or DOCKER_HOST is in a swarm, all nodes are asked what they observe:
-/// blocked ports, small MTUs, problems of their hosts and tasks. This works on every node and takes
-/// at most 10 s. The exit code is 1 if something is wrong, also if that daemon has stopped.
+/// If the daemon is in a swarm, this asks every node about blocked ports, MTU problems, and faults on its host or
+/// in its tasks. It works from any node, and exits with 1 if it finds a problem or the daemon has stopped.
 ///
-/// Otherwise, it checks in temporary namespaces what this computer supports, and changes nothing.
-/// The exit code is 0 if the demo can run.
+/// Otherwise it tests this machine's kernel in temporary namespaces, and exits with 0 if the demo can run.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[command(after_long_help = "Examples:
   swarm-bin doctor
   swarm-bin doctor --json | jq -r '.findings[].problem'
   swarm-bin doctor --computer")]
 pub struct DoctorArgs {
-    /// Checks this computer, also if it is in a swarm
+    /// Checks this machine, even if it is in a swarm
     #[arg(long)]
     computer: bool,
-    /// Prints JSON: an object for a swarm, a list for this computer
+    /// Prints JSON: an object for a swarm, a list for this machine
     #[arg(long)]
     json: bool,
 }
@@ -158,7 +156,7 @@ impl ProbeArgs {
             check_kernel(),
         );
 
-        // Last: a process whose children are in another PID namespace cannot start threads.
+        // This check comes last, because a process whose children are in another PID namespace cannot start threads.
         let created = unshare(Namespaces::PID);
         let has_pid_namespace = created.is_ok();
         print_result("PID namespace", true, explain_namespaces(created));
@@ -172,7 +170,7 @@ impl ProbeArgs {
 /// Explains how to solve a [`swarm_node::unstable::check_kernel`] failure.
 pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
     if failures.iter().any(|failure| failure.permission_denied) {
-        "the kernel does not permit this to ordinary users: run swarm-bin with sudo"
+        "the kernel does not allow unprivileged users to do this: run swarm-bin with sudo"
     } else {
         "load the kernel's modules with `sudo modprobe -a bridge macvlan veth vxlan nf_tables nf_nat nft_socket nft_fwd_netdev nft_dup_netdev nft_fib_inet`, or use a kernel that has them"
     }
@@ -181,9 +179,9 @@ pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
 fn check_root() -> CheckResult {
     let passed = geteuid().is_root();
     let note = if passed {
-        "this computer can be a node of a swarm"
+        "this machine can be a swarm node"
     } else {
-        "needed only for `swarm-bin daemon` outside of the demo: run it with sudo"
+        "needed only for `swarm-bin daemon` outside the demo: run it with sudo"
     };
     CheckResult::optional("root".to_owned(), passed, note.to_owned())
 }
@@ -254,7 +252,7 @@ fn run_probe() -> Vec<CheckResult> {
         .collect();
 
     if results.is_empty() {
-        let note = "swarm-bin cannot start itself again: mount /proc".to_owned();
+        let note = "swarm-bin cannot re-execute itself: mount /proc".to_owned();
         return vec![CheckResult {
             name: "/proc".to_owned(),
             passed: false,
@@ -304,9 +302,7 @@ fn check_proc() -> Result<String, String> {
         .status()
     {
         Ok(status) if status.success() => Ok(String::new()),
-        Ok(_) => {
-            Err("parts of this computer's /proc are hidden: run outside of a container".to_owned())
-        }
+        Ok(_) => Err("parts of /proc are masked: run outside a container".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -343,9 +339,9 @@ fn format_results(results: &[CheckResult]) -> String {
     }
 
     let conclusion = if can_run_demo(results) {
-        "The demo can run on this computer: swarm-bin demo"
+        "The demo can run on this machine: swarm-bin demo"
     } else {
-        "The demo cannot run on this computer yet."
+        "The demo cannot run on this machine yet."
     };
     format!("{}\n\n{conclusion}", table.render())
 }

@@ -454,8 +454,9 @@ impl Scenario {
         }
 
         self.log(format_args!(
-        "The replicas shared the load {min_share}:{max_share} and saw the client's real address, {}.",
-        cluster.client.node.addr,
+            "The replicas shared the load {min_share}:{} and saw the client's real address, {}.",
+            100 - min_share,
+            cluster.client.node.addr,
         ));
         self.measurements.requests = stats;
         Ok(())

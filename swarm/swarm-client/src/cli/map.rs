@@ -7,7 +7,7 @@ use crate::api::{Client, items, number, text};
 use crate::out;
 use crate::table::Table;
 
-/// Shows which service has connected to which, and suggests the labels that allow only that
+/// Shows which services talk to each other, and suggests access policies
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 Run it on a manager. The nodes count connections all the time, by service and port. They forget an
