@@ -8,40 +8,70 @@ use std::{collections::BTreeSet, net::IpAddr};
 use crate::{
     PortKey, PublishedPort,
     kernel::boundary::tally::{Observation, Path},
-    model::topology::{DesiredState, Topology},
+    model::{
+        tables::Ports,
+        topology::{DesiredState, Topology},
+    },
 };
 
-/// What a pass has removed.
+/// Tells which counters have lost their owner after a pass.
 #[derive(Debug)]
 pub(crate) struct Departures {
-    ports: BTreeSet<PortKey>,
-    /// Addresses on the gateway bridge.
-    workloads: BTreeSet<IpAddr>,
+    /// The ports that this pass has closed.
+    closed_ports: BTreeSet<PortKey>,
+    // What is left afterwards.
+    mesh_ports: Ports,
+    host_ports: BTreeSet<PortKey>,
+    bridge_addresses: BTreeSet<IpAddr>,
 }
 
 impl Departures {
-    /// Returns `None` if no port or workload was removed.
-    pub(crate) fn between(before: &DesiredState, after: &DesiredState) -> Option<Self> {
-        let changed = before.tables.ports.changed_keys(&after.tables.ports);
-        let mut ports: BTreeSet<PortKey> = changed.into_iter().copied().collect();
-        ports.retain(|port| after.tables.ports.get(port).is_none());
+    /// Returns `None` if no port or workload was removed. Without a previous state, as after a
+    /// restart, any may have been.
+    pub(crate) fn between(before: Option<&DesiredState>, after: &DesiredState) -> Option<Self> {
+        let mut closed_ports = BTreeSet::new();
+        if let Some(before) = before {
+            let changed = before
+                .tables
+                .ports
+                .changed_keys(&after.tables.ports)
+                .into_iter();
+            closed_ports = changed
+                .filter(|it| after.tables.ports.get(it).is_none())
+                .copied()
+                .collect();
 
-        let mut workloads = BTreeSet::new();
-        if before.topology != after.topology {
-            ports.extend(&host_ports(&before.topology) - &host_ports(&after.topology));
-            workloads = &bridge_addresses(&before.topology) - &bridge_addresses(&after.topology);
+            let (old, new) = (&before.topology, &after.topology);
+            let mut has_lost_workload = false;
+            if old != new {
+                closed_ports.append(&mut (&host_ports(old) - &host_ports(new)));
+                has_lost_workload = old
+                    .workloads
+                    .keys()
+                    .any(|it| !new.workloads.contains_key(it));
+            }
+            if closed_ports.is_empty() && !has_lost_workload {
+                return None;
+            }
         }
 
-        (!ports.is_empty() || !workloads.is_empty()).then_some(Self { ports, workloads })
+        Some(Self {
+            closed_ports,
+            mesh_ports: after.tables.ports.clone(),
+            host_ports: host_ports(&after.topology),
+            bridge_addresses: bridge_addresses(&after.topology),
+        })
     }
 
     pub(super) fn includes(&self, seen: &Observation, topology: &Topology) -> bool {
-        let is_closed = self.ports.contains(&seen.port);
         if seen.path == Path::Published {
-            return is_closed;
+            return self.mesh_ports.get(&seen.port).is_none()
+                && !self.host_ports.contains(&seen.port);
         }
-        self.workloads.contains(&seen.client)
-            || (is_closed && topology.is_host_address(seen.server))
+
+        let was_for_closed_port =
+            self.closed_ports.contains(&seen.port) && topology.is_host_address(seen.server);
+        was_for_closed_port || !self.bridge_addresses.contains(&seen.client)
     }
 }
 

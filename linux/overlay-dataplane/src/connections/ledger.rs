@@ -1,4 +1,4 @@
-//! The totals of connections, in a bounded amount of memory.
+//! Connection totals, kept in a bounded amount of memory.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,11 +13,11 @@ use crate::{AccessRule, Peer, PortKey, Protocol, kernel::boundary::tally::Outcom
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Connections {
-    /// The list that decides about them: the client's for `AllowTo`, otherwise the server's.
+    /// The list that governs these connections: the client's for `AllowTo`, otherwise the server's.
     pub rule: AccessRule,
-    /// Who has opened them.
+    /// The side that opened the connections.
     pub client: Peer,
-    /// Whom they were for.
+    /// The side that they were addressed to.
     pub server: Peer,
     /// The transport protocol.
     pub protocol: Protocol,
@@ -25,14 +25,14 @@ pub struct Connections {
     pub port: u16,
     /// The connections that have passed, including the audited ones.
     pub opened: u64,
-    /// The packets that were refused. Each attempt to connect is one.
+    /// The number of refused packets, normally one per connection attempt.
     pub denied: u64,
     /// The connections that a policy in audit mode would have denied. It is at least 1 if an older
     /// connection is still in use.
     pub audited: u64,
 }
 
-/// What a total is about.
+/// Identifies one total.
 #[derive(Clone, Debug)]
 pub(super) struct Edge {
     pub(super) rule: AccessRule,
@@ -71,7 +71,7 @@ impl Ledger {
         }
     }
 
-    /// `None` if it would be a new one, and there is no room.
+    /// Finds or creates the total for an edge. Returns `None` if the ledger is full.
     fn total(&mut self, edge: Edge, outcome: Outcome) -> Option<&mut Total> {
         let Edge {
             rule,
@@ -84,8 +84,9 @@ impl Ledger {
             AccessRule::AllowFrom | AccessRule::PublishFrom => (server, client),
         };
 
-        // Connections that pass have room of their own. Otherwise denied scanners would turn the next
-        // real client into "many addresses", and the suggested label would allow everyone.
+        // Denied attempts do not count against the limits for connections that pass. Otherwise a scan
+        // would turn the next real client into "many addresses", and the suggested label would allow
+        // everyone.
         let takes_room =
             |total: &Total| outcome == Outcome::Denied || total.opened > 0 || total.audited > 0;
 

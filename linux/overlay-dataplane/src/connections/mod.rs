@@ -1,4 +1,5 @@
-//! Who has connected to whom: reads the kernel's counters, and adds them up by service.
+//! The data behind the connection map. This module reads the kernel's counters and sums them up by
+//! service.
 
 mod departures;
 mod ledger;
@@ -24,7 +25,7 @@ pub(crate) struct ConnectionMap {
     counted: BTreeMap<u64, BTreeMap<Observation, u64>>,
 }
 
-/// A namespace, one of its counters, and by how much that has grown.
+/// A namespace's inode, one of its counters, and how much that counter has grown.
 pub(crate) type Increase = (u64, Observation, u64);
 
 impl ConnectionMap {
@@ -116,8 +117,8 @@ impl ConnectionMap {
     }
 }
 
-/// What an observation means for the policies. A connection from a workload to a published port
-/// concerns those of both ends.
+/// Attributes an observation to the policies that govern it. A connection from a workload to a
+/// published port yields two edges, for the client's `allow_to` and the server's `allow_from`.
 fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) -> Vec<Edge> {
     let edge = |rule, client, server, port| Edge {
         rule,
@@ -130,7 +131,8 @@ fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) 
 
     match seen.path {
         Path::Overlay | Path::UnknownSender => {
-            // A sender that has become known since was only starting, and has tried again.
+            // If an unknown sender is known by now, it was merely starting up. Its retry is counted
+            // separately.
             let client = state.peer_in_networks_of(namespace, seen.client);
             if (seen.path == Path::Overlay || client.is_none())
                 && let Some(server) = state.peer_in_networks_of(namespace, seen.server)
@@ -144,11 +146,14 @@ fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) 
                 return edges;
             };
 
-            let has_reached_port =
-                seen.outcome == Outcome::Opened && topology.is_host_address(seen.server);
-            if (seen.path == Path::WorkloadToPort || has_reached_port)
-                && let Some((server, target)) = state.peer_at_port(seen.port)
-            {
+            let published = if seen.path == Path::WorkloadToPort {
+                state.last_peer_at_port(seen.port)
+            } else if seen.outcome == Outcome::Opened && topology.is_host_address(seen.server) {
+                state.peer_at_port(seen.port)
+            } else {
+                None
+            };
+            if let Some((server, target)) = published {
                 let port = PortKey::new(seen.port.protocol, target);
                 edges.push(edge(AccessRule::AllowFrom, client.clone(), server, port));
             }
@@ -162,7 +167,7 @@ fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) 
             }
         }
         Path::Published => {
-            if let Some(server) = state.last_peer_at_port(seen.port) {
+            if let Some((server, _)) = state.last_peer_at_port(seen.port) {
                 edges.push(edge(
                     AccessRule::PublishFrom,
                     address(seen.client),

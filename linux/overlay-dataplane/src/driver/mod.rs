@@ -604,8 +604,7 @@ impl Passes {
         };
         let topology = Arc::clone(&desired.topology);
 
-        let applied = self.reconciler.applied();
-        let departures = applied.and_then(|before| Departures::between(before, &desired));
+        let departures = Departures::between(self.reconciler.applied(), &desired);
 
         self.routers.release_unused(&topology);
         let mut report = self.reconciler.sync(desired.clone());

@@ -70,8 +70,8 @@ pub struct State {
     claims: Claims,
     /// The most recent owners of released addresses.
     former_peers: BTreeMap<IpAddr, Peer>,
-    /// The last owners of host ports that have been closed.
-    former_host_ports: BTreeMap<PortKey, Peer>,
+    /// The last owners and targets of host ports that have been closed.
+    former_host_ports: BTreeMap<PortKey, (Peer, u16)>,
     gateway: GatewayAddresses,
     host_netns: Arc<NetNs>,
     /// Where an earlier data plane may have left the routers of virtual machines.

@@ -108,16 +108,17 @@ impl State {
 
     /// Who serves a published port, or served it last. A port is closed for a moment while its only
     /// task is replaced, which must not lose the connections counted until then.
-    pub(crate) fn last_peer_at_port(&self, port: PortKey) -> Option<Peer> {
-        if let Some((peer, _)) = self.peer_at_port(port) {
-            return Some(peer);
+    pub(crate) fn last_peer_at_port(&self, port: PortKey) -> Option<(Peer, u16)> {
+        if let Some(current) = self.peer_at_port(port) {
+            return Some(current);
         }
 
-        let mut services = self.services();
-        match services.find(|(_, service)| service.ports.iter().any(|it| it.key() == port)) {
-            Some((id, _)) => Some(Peer::Service(id.clone())),
-            None => self.former_host_ports.get(&port).cloned(),
+        for (id, service) in self.services() {
+            if let Some(published) = service.ports.iter().find(|it| it.key() == port) {
+                return Some((Peer::Service(id.clone()), published.target));
+            }
         }
+        self.former_host_ports.get(&port).cloned()
     }
 
     /// Remembers who owned a released address, because a short-lived job may be gone before its
@@ -135,7 +136,8 @@ impl State {
             if self.former_host_ports.len() >= MAX_FORMER_PEERS {
                 self.former_host_ports.pop_first();
             }
-            self.former_host_ports.insert(port.key(), peer.clone());
+            self.former_host_ports
+                .insert(port.key(), (peer.clone(), port.target));
         }
         self.remember_peer(removed.bridge_addr.into(), peer);
     }

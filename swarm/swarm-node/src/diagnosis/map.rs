@@ -1,4 +1,5 @@
-//! The map of a swarm: which service has connected to which, and the labels that allow exactly that.
+//! The connection map, which shows which services talk to each other and suggests labels that allow
+//! exactly that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ pub struct ConnectionMap {
     pub connections: Vec<MapEntry>,
     /// All services that can have a policy, ordered by name.
     pub services: Vec<MapService>,
-    /// The nodes that have not answered, or have seen more than they can keep.
+    /// The nodes that did not respond, or saw more connections than they can keep track of.
     pub incomplete_nodes: Vec<String>,
 }
 
@@ -29,13 +30,13 @@ pub struct ConnectionMap {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct MapEntry {
-    /// Who has opened them.
+    /// The side that opened the connections.
     pub client: MapPeer,
-    /// Whom they were for.
+    /// The side that they were addressed to.
     pub server: MapPeer,
     /// Such as `5432/tcp`. Beyond 32 ports, the others are counted together as `other/tcp`.
     pub port: String,
-    /// The label that decides about them.
+    /// The label that governs these connections.
     pub rule: AccessRule,
     /// The connections that the policy has allowed, or for which there was none.
     pub allowed: u64,
@@ -63,21 +64,21 @@ pub enum MapPeer {
 pub struct MapService {
     /// The name of the service.
     pub name: String,
-    /// The labels of its present policy.
+    /// The labels of the service's current policy.
     pub labels: Labels,
     /// The labels that allow the connections that have passed, and nothing else. Denied attempts are
     /// left out, because they may have been attacks.
     pub suggested_labels: Labels,
 }
 
-/// What an entry is about.
+/// Identifies one entry of the map.
 type Edge = (MapPeer, MapPeer, Protocol, u16, AccessRule);
 
 /// The connections that were opened, audited and denied.
 type Counts = [u64; 3];
 
 impl ConnectionMap {
-    /// Adds up what the nodes have answered. What concerns a removed service is left out.
+    /// Sums up the nodes' responses, leaving out services that have been removed.
     pub(crate) fn new(state: &State, answers: &BTreeMap<NodeId, Vec<Connections>>) -> Self {
         let mut totals: BTreeMap<Edge, Counts> = BTreeMap::new();
         for seen in answers.values().flatten() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use swarm_state::spec::NodeState;
-use swarm_state::{Operation, ServiceId};
+use swarm_state::{Operation, ServiceId, TaskId};
 
 use crate::support::{World, image, web};
 
@@ -194,6 +194,26 @@ fn an_attachment_cannot_take_the_address_of_a_missing_replica() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("task-addresses of service db"), "{error}");
+}
+
+#[test]
+fn spare_addresses_stay_out_of_a_range_at_the_end_of_the_subnet() {
+    let mut world = world();
+    let db = world.create_service(service("db", 0, &json!({"task-addresses": "10.5.0.30"})));
+
+    let (node, request) = (world.nodes[0], world.attach_request("container", "net"));
+    let network = world.attach(node, request).unwrap().interface.network_id;
+    let spares = vec![(TaskId::from_random(world.bits()), network)];
+    world.ok(Operation::Reserve {
+        node,
+        dormant: Vec::new(),
+        spares,
+    });
+    assert_eq!(world.state.reservations().len(), 1);
+
+    world.scale(db, 1);
+    converge(&mut world);
+    assert!(addresses(&world, db)[0].starts_with("10.5.0.30 "));
 }
 
 fn world() -> World {

@@ -92,11 +92,11 @@ impl Checkpoint {
             );
         }
 
-        // What remains has gone around the gateway bridge, as frames for link-local groups do.
+        // Anything left has bypassed the gateway bridge, as frames for link-local multicast groups do.
         chain.rule(deny(Rule::new()))
     }
 
-    /// Adds the chain of a source to the table, and the rules that lead there to `caller`.
+    /// Adds a source's chain to the table, and the rules that jump to it to `caller`.
     fn add_source(
         self,
         table: &mut Table,
@@ -203,9 +203,9 @@ impl Checkpoint {
                 (Source::Neighbour, everyone_else),
             ],
 
-            // Forwarded packets come by too. They have passed stricter rules than those for the
-            // host's processes, so it does no harm to take them for such. The exception is what
-            // this host routes or bridges between the data planes of two peers.
+            // Forwarded packets pass this hook too. They have already been through stricter rules, so
+            // treating them as coming from a host process is harmless. The exception is tunnel traffic
+            // that this host routes or bridges between two peers.
             Self::Departure => {
                 let to_vxlan_port = classify::to_vxlan_port(topology);
                 let from_data_plane = vec![

@@ -33,6 +33,8 @@ pub(super) const SENT_BY_DATA_PLANE: u32 = 0x5a00_0000;
 /// Each segment keeps the priority, so our VXLAN devices can drop it after decapsulation.
 pub(super) const UNVERIFIED: u32 = 0x5b00_0000;
 
+pub(super) const ICMP: u8 = 1;
+pub(super) const ICMPV6: u8 = 58;
 const NEIGHBOUR_SOLICITATION: u8 = 135;
 pub(super) const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 

@@ -1,4 +1,4 @@
-//! Keeps apart the networks of a workload that is in several.
+//! Keeps the networks of a multi-homed workload separate.
 //!
 //! Linux accepts a packet for any of its addresses, and from any source, on any interface. So a
 //! neighbour in one network could reach a server that listens only in the other, or pose as an

@@ -1,11 +1,11 @@
 //! Which source may reach which destination. `docs/handbook/isolation.md` shows the same matrix.
 
-/// Who sent a packet. This follows from the device on which it entered the host.
+/// Who sent a packet, as determined by the device on which it entered the host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Source {
     /// A workload of this host, through the gateway bridge.
     Workload,
-    /// The same, if all its networks are internal.
+    /// A local workload whose networks are all internal.
     InternalWorkload,
     /// A workload of another host, through the ingress network.
     RoutingMesh,
@@ -75,9 +75,9 @@ pub(super) enum Access {
     Deny,
     /// The packet passes the boundary. The host's own firewall may still drop it.
     Allow,
-    /// It passes only if the destination has opened the connection.
+    /// The packet passes only if its destination opened the connection.
     RepliesOnly,
-    /// It passes if the host would route it without the data plane.
+    /// The packet passes if the host would have routed it without the data plane.
     AsBefore,
 }
 

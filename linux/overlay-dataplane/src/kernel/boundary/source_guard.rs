@@ -1,5 +1,5 @@
-//! The chains on the host's end of each workload interface. They see every frame of that workload
-//! and no other, and the workload cannot change them.
+//! The source guard, which keeps workloads from spoofing addresses. Its chains sit on the host's end of
+//! each workload interface, where they see exactly that workload's frames and are out of its reach.
 //!
 //! | the frame's source, in IP, ARP and neighbour discovery | guarded, or on the gateway bridge | otherwise |
 //! |---|---|---|
@@ -28,7 +28,7 @@ use overlay_linux::{
 
 use super::{
     checkpoints::deny,
-    classify::{NEIGHBOUR_ADVERTISEMENT, UNVERIFIED},
+    classify::{ICMP, ICMPV6, NEIGHBOUR_ADVERTISEMENT, UNVERIFIED},
 };
 use crate::{
     LinkName, MacAddr, Vni,
@@ -59,11 +59,11 @@ struct Guard {
     pass: Statement,
     /// The network whose unassigned addresses the workload may use too.
     may_route_in: Option<Vni>,
-    /// The network in which it may send only to the addresses of endpoints.
+    /// The network in which the workload may only send to known endpoints.
     confined_to: Option<Vni>,
-    /// The rules that match its replies to the routing mesh, which have mesh addresses as sources.
+    /// Matches the workload's replies to the routing mesh, whose sources are mesh addresses.
     mesh_replies: Vec<Rule>,
-    /// The rules that match its replies to the host, which have overlay addresses as sources.
+    /// Matches the workload's replies to the host, whose sources are overlay addresses.
     host_replies: Vec<Rule>,
 }
 
@@ -107,7 +107,7 @@ impl SourceGuards {
             }
         }
 
-        // A chain for a missing device would fail the rules of the whole host.
+        // A chain on a missing device would make the kernel reject the host's entire ruleset.
         guards.retain(|device, _| indexes.of(device).is_some());
         Self(guards)
     }
@@ -131,6 +131,16 @@ impl Guard {
     fn on_gateway_bridge(topology: &Topology, namespace: &LocalNamespace) -> Self {
         let mac = MacAddr::from_ipv4(namespace.bridge_addr);
 
+        // The host at the other end of the mesh passes an ICMP error to whichever client it quotes,
+        // even one of another service. That matters if outsiders cannot simply connect to this one.
+        let mut workloads = namespace.workloads.iter();
+        let mut allowed = Rule::new();
+        if workloads.any(|it| it.is_confined() && it.access.publish_from.is_some()) {
+            allowed = allowed
+                .unless(Field::L4Protocol, ICMP)
+                .unless(Field::L4Protocol, ICMPV6);
+        }
+
         let mut addresses = Vec::new();
         let mut mesh_replies = Vec::new();
         for ip in topology.gateway.ip_versions() {
@@ -138,7 +148,8 @@ impl Guard {
                 addresses.push(topology.gateway.interface(addr, ip.version).addr());
             }
             for endpoint in namespace.mesh_endpoints() {
-                let reply = Rule::new()
+                let reply = allowed
+                    .clone()
                     .when_in_network(ip.source, mesh_network(ip.version))
                     .when(Field::EtherDestination, endpoint.mac);
                 mesh_replies.push(reply);
@@ -191,7 +202,8 @@ impl Guard {
             .map(move |addr| Rule::new().when(source, addr).then(self.pass.clone()))
     }
 
-    /// These messages can claim an address other than their source.
+    /// Neighbour discovery needs extra checks, because its messages can claim an address other than
+    /// their source.
     fn check_neighbour_discovery(&self) -> Vec<Rule> {
         let mut for_other = Rule::new().when(Field::Icmp6Type, NEIGHBOUR_ADVERTISEMENT);
         for addr in self.own(IpVersion::V6) {
@@ -324,7 +336,8 @@ fn routed(vni: Vni, tunnel: u32) -> Chain {
         .rule(deny(Rule::new()))
 }
 
-/// Drops unicast frames for addresses that belong to no endpoint. Nobody routes the other frames.
+/// Drops unicast frames to addresses that belong to no endpoint. Broadcast and multicast frames are
+/// harmless, because Linux does not route them.
 fn deny_other_destinations(vni: Vni) -> [Rule; 2] {
     IpFields::BOTH.map(|ip| {
         let unassigned = when_unassigned(vni, ip.destination, ip);

@@ -2,7 +2,7 @@
 
 use std::{
     io::{ErrorKind, Read},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, SocketAddr, UdpSocket},
     sync::Arc,
     time::Duration,
 };
@@ -67,6 +67,34 @@ fn an_icmp_error_about_a_flow_of_someone_else_does_not_leave_the_host() {
     });
 }
 
+#[test(namespaces, programs("ip"))]
+fn an_icmp_error_does_not_leave_through_the_routing_mesh() {
+    check(Domain::IPV4, ICMP, has_secret, |swarm, restrict| {
+        restrict();
+        add_host_port(swarm, 1, AccessPolicy::default());
+        let flow = udp_socket(&swarm.cluster.client, lan_addr(11, false), 9000);
+        expect_refusal(&flow);
+
+        let backend = swarm.cluster.sync(1).gateway_addresses["deaf"][0];
+        let error = port_unreachable(flow.local_addr().unwrap(), (backend, 80).into());
+
+        // A mesh reply goes to the sender's own ingress MAC address, and its source selects the host.
+        shell(
+            sender(swarm),
+            "ip neigh replace 192.0.2.99 lladdr 02:42:0a:00:00:0b dev eth1
+             ip route replace 192.0.2.99 dev eth1",
+        );
+        let socket = raw_socket(sender(swarm), Domain::IPV4, ICMP);
+        socket.set_ip_transparent_v4(true).unwrap();
+        socket
+            .bind(&SocketAddr::from(([0, 0, 0, 11 ^ 2], 0)).into())
+            .unwrap();
+        socket
+            .send_to(&error, &flow.local_addr().unwrap().into())
+            .unwrap();
+    });
+}
+
 /// A reply to a broadcast has a different source, so conntrack takes it for a new connection of the
 /// neighbour, which is free to leave the swarm.
 #[test(namespaces, programs("ip"))]
@@ -96,27 +124,27 @@ fn a_neighbour_cannot_be_made_to_reply_to_a_forged_outside_address() {
 #[test(namespaces)]
 fn a_confined_server_can_still_report_errors_to_its_own_clients() {
     let swarm = Swarm::new(Kind::Kernel);
-    let netns = Arc::new(NetNs::create().unwrap());
-    let mut workload = Workload::new(netns, [Interface::new("1", ip("10.0.1.60"))]);
-    workload
-        .host_ports
-        .push(PublishedPort::new(Protocol::Udp, 9000, 80));
-    workload.access = Some(closed());
-    swarm.cluster.planes[0]
-        .update(|state| state.set_workload("deaf", workload))
-        .unwrap();
-    swarm.cluster.update_all(|_| {});
+    add_host_port(
+        &swarm,
+        0,
+        AccessPolicy::default().allow_to("none".parse().unwrap()),
+    );
 
     for is_ipv6 in [false, true] {
         let socket = udp_socket(&swarm.cluster.client, lan_addr(10, is_ipv6), 9000);
-        expect(&ErrorKind::ConnectionRefused.to_string(), || {
-            let error = socket
-                .send(b"?")
-                .and_then(|_| socket.recv(&mut [0; 8]))
-                .err()?;
-            Some(error.kind().to_string())
-        });
+        expect_refusal(&socket);
     }
+}
+
+#[track_caller]
+fn expect_refusal(socket: &UdpSocket) {
+    expect(&ErrorKind::ConnectionRefused.to_string(), || {
+        let error = socket
+            .send(b"?")
+            .and_then(|_| socket.recv(&mut [0; 8]))
+            .err()?;
+        Some(error.kind().to_string())
+    });
 }
 
 /// Runs an attack against an enforced policy, and then in audit mode to prove that it would otherwise
@@ -135,8 +163,8 @@ fn check(
     let _warm = [false, true].map(|it| connect(sender(&swarm), lan_addr(99, it), 80).unwrap());
 
     for (policy, patience) in [
-        (closed(), Duration::from_millis(500)),
-        (closed().audit(), answer_timeout()),
+        (AccessPolicy::closed(), Duration::from_millis(500)),
+        (AccessPolicy::closed().audit(), answer_timeout()),
     ] {
         swarm.set_policy(0, &AccessPolicy::default());
         attack(&swarm, &|| swarm.set_policy(0, &policy));
@@ -151,8 +179,20 @@ fn check(
     }
 }
 
-fn closed() -> AccessPolicy {
-    AccessPolicy::default().allow_to("none".parse().unwrap())
+/// Adds a workload whose UDP port 80, on which nothing listens, is published as port 9000 of its host.
+fn add_host_port(swarm: &Swarm, host: usize, policy: AccessPolicy) {
+    let netns = Arc::new(NetNs::create().unwrap());
+    let mut workload = Workload::new(netns, [Interface::new("1", ip("10.0.1.60"))]);
+    workload
+        .host_ports
+        .push(PublishedPort::new(Protocol::Udp, 9000, 80));
+    workload.access = Some(policy);
+
+    let plane = &swarm.cluster.planes[host];
+    plane
+        .update(|state| state.set_workload("deaf", workload))
+        .unwrap();
+    swarm.cluster.update_all(|_| {});
 }
 
 fn sender(swarm: &Swarm) -> &NetNs {

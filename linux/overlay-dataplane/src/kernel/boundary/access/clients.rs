@@ -1,4 +1,4 @@
-//! `allow_from`: the clients that may connect to a workload through its overlay networks.
+//! Enforces `allow_from`, which limits who may connect to a workload over its overlay networks.
 //!
 //! ```text
 //!   senders-eth0   MAC address . address  → accept, the chain of its ports, or the refusal
@@ -7,8 +7,9 @@
 //!
 //! The chains depend only on the policy. When endpoints come and go, only elements change.
 //!
-//! The MAC address is a part of the key because a workload that routes may send from any address
-//! that its own host believes to be unassigned, and that host may be behind this one.
+//! The key includes the MAC address because an IP address alone can be borrowed. A routing workload may
+//! send from any address that its own host believes to be unassigned, and this host's tables may still
+//! list a client whose address has since been reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +43,8 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &Loc
         requests.rules.push(rule.verdict(Verdict::Accept));
     }
 
-    // Connections with DNAT have come through a published port. Their replies may seem to leave
-    // through an overlay network here, because they are routed again after this hook.
+    // Connections with DNAT came in through a published port, and are not our concern. Their replies
+    // can appear to leave through an overlay interface here, because they are rerouted after this hook.
     let without_dnat = Expression::from(Field::CtStatus).masked(Field::DNAT);
     let mut reply_rules = Vec::new();
 
@@ -103,7 +104,7 @@ fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
                 .map(|it| accept_ports(Rule::new(), Some(it))),
         );
 
-        let ping = Rule::new().when_in(Field::L4Protocol, [ICMP, ICMPV6]);
+        let ping = Rule::new().when_in(Field::L4Protocol, [classify::ICMP, classify::ICMPV6]);
         table.chain(
             chain_name,
             chain
@@ -113,8 +114,8 @@ fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
     }
 }
 
-/// Adds the elements for the `members` of an interface's network, except for those that `except` has
-/// too. The cost depends on the difference between the two.
+/// Adds map elements for the `members` of an interface's network, skipping those that `except` has too.
+/// The cost is proportional to the difference between the two.
 pub(crate) fn add_client_elements(
     ruleset: &mut Ruleset,
     protected: ProtectedInterface<'_>,
@@ -212,6 +213,3 @@ fn look_up(key: Expression, map: String) -> Rule {
         map: VerdictMapRef::Named(map),
     })
 }
-
-const ICMP: u8 = 1;
-const ICMPV6: u8 = 58;

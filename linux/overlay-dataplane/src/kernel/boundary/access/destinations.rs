@@ -1,4 +1,4 @@
-//! `allow_to`: where the namespace of a workload may connect through the gateway bridge.
+//! Enforces `allow_to`, which limits where a workload may connect through the gateway bridge.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -39,7 +39,8 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
         });
         let by_address: BTreeMap<_, _> = by_address.collect();
 
-        // The packet's own source counts here, so that one without a connection is refused too.
+        // Dispatch on the packet's source rather than on its conntrack entry, so that untracked and
+        // invalid packets are checked too.
         let from_bridge = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
         for rule in &discovery {
             forwarded.rules.extend(dispatch(
@@ -105,7 +106,7 @@ fn icmp_errors(topology: &Topology) -> Chain {
     chain.rule(Rule::new().verdict(Verdict::Accept))
 }
 
-/// Adds a chain for each list, and returns the one for each address on the bridge that has any.
+/// Adds one chain per distinct list, and returns the chain's name for each restricted bridge address.
 fn add_namespace_chains(table: &mut Table, topology: &Topology) -> BTreeMap<Ipv4Addr, String> {
     let mut names = BTreeMap::new();
     let mut by_address = BTreeMap::new();

@@ -9,7 +9,7 @@ use overlay_linux::nft::{
 
 use crate::{AllowList, PortRange, Protocol, model::ip_fields::IpFields};
 
-/// A chain that checks the packets of clients. Replies and ICMP errors pass.
+/// Starts a chain for checking clients' packets, which lets replies and ICMP errors through.
 pub(super) fn request_filter() -> Chain {
     let reply = Rule::new().when(Field::CtDirection, Field::REPLY);
     let error = Rule::new().when_any_bit(Field::CtState, Field::RELATED);
@@ -42,7 +42,7 @@ pub(super) fn replies() -> Rule {
     )
 }
 
-/// A rule with the statements of both.
+/// Concatenates two rules, so that a packet has to match both.
 pub(super) fn both(first: &Rule, second: &Rule) -> Rule {
     let statements: Vec<Statement> = [first, second].map(|it| it.statements.clone()).concat();
     Rule {
@@ -78,7 +78,7 @@ pub(super) fn accept_subnets(list: &AllowList<IpNet>, address: fn(IpFields) -> F
     rules.collect()
 }
 
-/// Continues with the verdict for the key; `None` if there are no verdicts.
+/// Appends a verdict map lookup to the rule. Returns `None` if the map would be empty.
 pub(super) fn dispatch(
     rule: Rule,
     key: impl Into<Expression>,

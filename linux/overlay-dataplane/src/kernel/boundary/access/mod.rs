@@ -6,11 +6,10 @@
 //! | `allow_to` | the host, on the gateway bridge | the workload cannot change these rules |
 //! | `publish_from`, and `allow_from` for published ports | the host that the client contacts, before DNAT | later a workload cannot be told from an outside client |
 //!
-//! Every packet from the client is checked, not only the first one, so removing a permission ends
-//! its connections without a search of conntrack. A TCP server stops when its client does. Other
-//! servers may keep sending, so their replies are checked too, as are all replies under
-//! `allow_to`. The rules look at the tuple with which the connection began, and so the same chains
-//! serve both directions.
+//! We check every packet from the client, not just the first, so revoking a permission cuts off its
+//! connections without a conntrack scan. A TCP server stalls once its client is blocked, but other
+//! servers may keep sending, so their replies are checked too, as are all replies under `allow_to`. The
+//! rules match on the connection's original tuple, which lets the same chains serve both directions.
 
 mod clients;
 mod destinations;
@@ -29,7 +28,7 @@ use crate::model::{
     topology::{LocalNamespace, Topology},
 };
 
-/// Adds the table of the host.
+/// Adds the host's table.
 pub(super) fn add_host_table(ruleset: &mut Ruleset, topology: &Topology) {
     let table = ruleset.table(TableKey::inet(TABLE));
     let from_workload = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
@@ -56,7 +55,7 @@ pub(super) fn add_host_table(ruleset: &mut Ruleset, topology: &Topology) {
     published::add_chains(table, topology);
 }
 
-/// Adds the table of a workload's namespace, without the part of [`add_client_elements`].
+/// Adds the table for a workload's namespace. Its maps are filled by [`add_client_elements`].
 pub(super) fn add_namespace_table(
     ruleset: &mut Ruleset,
     topology: &Topology,
@@ -93,5 +92,6 @@ fn counting(hook: Hook, rules: Vec<Rule>) -> Chain {
     }
 }
 
-/// The lowest priority that a NAT chain can have. The first chain that translates ends the hook.
+/// The earliest priority that a NAT chain can have. We must come first, because the kernel skips the
+/// remaining NAT chains once one has translated the packet.
 const BEFORE_ANY_NAT: i32 = -199;

@@ -1,7 +1,7 @@
-//! Who may use a published port whose service has a policy.
+//! Enforces `publish_from` and `allow_from` on published ports.
 //!
-//! A workload that connects to another host arrives there with the address of its own host. So each
-//! host checks its own workloads, whichever host they connect to.
+//! A workload that connects to another host is masqueraded, so the receiving host cannot identify it.
+//! Each host therefore checks its own workloads, whichever host they connect to.
 
 use std::collections::BTreeMap;
 
@@ -94,8 +94,9 @@ impl PortChains {
         chains
     }
 
-    /// The chain that finds out whether a connection is for the published port, and who its client
-    /// is. Requests and replies differ in how they show a workload and an address of this host.
+    /// Builds the chain that checks whether a connection is really for the published port, and sends it
+    /// to the rules for its kind of client. The matches for a local workload and for an address of this
+    /// host are parameters, because they differ between requests and replies.
     fn select(&self, of_workload: &[Rule], for_this_host: &Rule) -> Chain {
         let mut for_any_host = vec![for_this_host.clone()];
         let mut chain = Chain::regular();

@@ -9,7 +9,7 @@ pub(super) fn verdict(path: Path, is_audit: bool) -> Verdict {
     Verdict::Goto(chain_name(path, is_audit))
 }
 
-/// Adds the chain of a [`verdict`], and returns a rule that leads there.
+/// Adds the chain behind a [`verdict`], and returns a rule that jumps to it.
 pub(super) fn rule(table: &mut Table, path: Path, is_audit: bool) -> Rule {
     let rules = if is_audit {
         audit(table, path)
@@ -36,8 +36,9 @@ fn refuse(table: &mut Table, path: Path) -> Vec<Rule> {
     }
     rules.extend(tally::rules(table, &requests(), path, Outcome::Denied));
 
-    // An unknown sender may be an allowed client that has only just started. It tries again after a
-    // lost packet, but would give up after a refusal.
+    // Drop rather than reject an unknown sender. This host usually has no FDB entry to deliver a
+    // rejection with, and the sender may be an allowed client that we are late in learning about. Such
+    // a client retries after a lost packet, but would give up after a refusal.
     if path == Path::UnknownSender {
         rules.push(Rule::new().verdict(Verdict::Drop));
     } else {
@@ -58,7 +59,8 @@ fn audit(table: &mut Table, path: Path) -> Vec<Rule> {
     rules
 }
 
-/// Multicast and broadcast reach everyone in a network, so they say nothing about who needs whom.
+/// Matches the packets worth counting. Multicast and broadcast reach everyone in a network, so they say
+/// nothing about who depends on whom.
 fn requests() -> Rule {
     Rule::new()
         .when(Field::CtDirection, Field::ORIGINAL)

@@ -1,7 +1,7 @@
 //! Counts connections in the kernel, by client, server and port.
 //!
-//! Rules add the elements of these sets themselves, and the kernel removes those that stay unused. The
-//! client's port is not a part of the key, so nothing is stored per connection.
+//! The rules populate these sets dynamically, and the kernel expires idle elements. The client's port
+//! is not part of the key, so nothing is stored per connection.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -12,30 +12,31 @@ use overlay_linux::nft::{
 
 use crate::{PortKey, Protocol, model::ip_fields::IpFields};
 
-/// The way that a connection takes.
+/// The route by which a connection reached the rule that counts it.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Path {
     /// To a workload, through an overlay network.
     Overlay,
-    /// The same, from an address that belonged to no endpoint at that moment.
+    /// Like `Overlay`, but from an address that no known endpoint had at the time.
     UnknownSender,
     /// From a workload to the gateway bridge.
     Outgoing,
-    /// The same, as far as it is for a published port that has a policy.
+    /// From a workload to a published port that has a policy.
     WorkloadToPort,
     /// From an outside client to a published port.
     Published,
 }
 
-/// What has happened to a packet.
+/// What happened to a packet.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Outcome {
-    /// It has opened a connection.
+    /// The packet opened a connection.
     Opened,
     Denied,
-    /// It would have been denied, and has opened a connection.
+    /// The packet opened a connection only because the policy is in audit mode.
     Audited,
-    /// It would have been denied, and belongs to an open connection. That may be older than the policy.
+    /// The packet would have been denied, but belongs to an open connection, which may predate the
+    /// policy.
     StillAudited,
 }
 
@@ -58,7 +59,8 @@ impl Path {
         Self::Published,
     ];
 
-    /// The internet can fill the set of published ports, so workloads have their own.
+    /// Published ports have a set of their own, so that a scan from the internet cannot crowd out the
+    /// counters of workloads.
     const fn set(self) -> &'static str {
         match self {
             Self::Overlay | Self::UnknownSender => INCOMING,

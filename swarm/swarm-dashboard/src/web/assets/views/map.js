@@ -1,4 +1,4 @@
-// Which service has connected to which: a drawing, the counts, and the labels that allow only that.
+// The connection map: a diagram of who talks to whom, the counts, and suggested policy labels.
 
 import { h } from "../dom.js";
 import { count, plural, shortened } from "../format.js";
@@ -7,7 +7,10 @@ import { badge, empty, panel, row, table } from "./parts.js";
 
 const WIDTH = 560;
 const COLUMN_WIDTH = 150;
-const ROW_HEIGHT = 26;
+const ROW_HEIGHT = 24;
+const BAND_GAP = 6;
+/** Roughly what is visible without scrolling. Longer lines are faded, so that they don't hide the others. */
+const SCREEN_HEIGHT = 20 * ROW_HEIGHT;
 /** The table and the list of labels show this many. The search selects others. */
 const MAX_ROWS = 200;
 const MAX_POLICIES = 5;
@@ -21,8 +24,8 @@ export function mapView() {
   const notice = missing && h("div.notice.warning", null, `Connections on these nodes may be missing: ${missing}.`);
   if (entries.length === 0) return [notice, empty("No connections yet. The nodes count them all the time.")];
 
-  const details = h("div.stack", null, policies(map.services), counts(entries));
-  return h("div.stack", null, notice, h("div.map-columns", null, drawing(entries), details));
+  const overview = h("div.stack", null, drawing(entries), policies(map.services));
+  return h("div.stack", null, notice, h("div.map-columns", null, overview, counts(entries)));
 }
 
 function entryMatches(entry) {
@@ -45,14 +48,7 @@ function tone({ denied, audited }) {
 function drawing(entries) {
   const servers = uniquePeers(entries.map((it) => it.server));
   const clients = uniquePeers(entries.map((it) => it.client));
-  const height = Math.max(servers.length, clients.length) * ROW_HEIGHT;
-
-  // A short column is spread out, but stays on the first screen.
-  const place = (peers) => {
-    const step = Math.min(height, Math.max(peers.length, 20) * ROW_HEIGHT) / peers.length;
-    return new Map(peers.map((peer, index) => [peer.name, (index + 0.5) * step]));
-  };
-  const [left, right] = [place(clients), place(servers)];
+  const { left, right, height } = layout(clients, servers, entries);
 
   const pairs = Map.groupBy(entries, (it) => `${it.client.name} ${it.server.name}`);
   const edges = [...pairs].map(([key, group]) => edge(key, group, left, right));
@@ -60,7 +56,7 @@ function drawing(entries) {
 
   return panel(
     "From clients to servers",
-    h("p.muted", null, legend, " Select a service to see only its connections, and its labels."),
+    h("p.muted.map-legend", null, legend, "Select a service to see its connections and labels."),
     h(
       "svg.connection-map",
       { viewBox: `0 0 ${WIDTH} ${height}` },
@@ -69,6 +65,28 @@ function drawing(entries) {
       servers.map((peer) => vertex(peer, WIDTH - COLUMN_WIDTH, right.get(peer.name))),
     ),
   );
+}
+
+/** Gives each client a band of rows with its own servers next to it, which keeps most lines short. */
+function layout(clients, servers, entries) {
+  // A shared server goes with its least busy client. Otherwise a monitor would collect them all.
+  const byClient = Map.groupBy(entries, (it) => it.client.name);
+  const fanOut = (entry) => byClient.get(entry.client.name).length;
+  const busiestFirst = entries.toSorted((a, b) => fanOut(b) - fanOut(a));
+  const owners = new Map(busiestFirst.map((it) => [it.server.name, it.client.name]));
+  const bands = Map.groupBy(servers, (it) => owners.get(it.name));
+
+  const [left, right] = [new Map(), new Map()];
+  let height = 0;
+  for (const client of clients) {
+    const band = bands.get(client.name) ?? [];
+    band.forEach((server, index) => right.set(server.name, height + (index + 0.5) * ROW_HEIGHT));
+
+    const bandHeight = Math.max(band.length, 1) * ROW_HEIGHT;
+    left.set(client.name, height + Math.min(bandHeight, SCREEN_HEIGHT) / 2);
+    height += bandHeight + BAND_GAP;
+  }
+  return { left, right, height };
 }
 
 function uniquePeers(peers) {
@@ -80,10 +98,11 @@ function edge(key, group, left, right) {
   const [{ client, server }] = group;
   const [from, to, middle] = [left.get(client.name), right.get(server.name), WIDTH / 2];
   const worst = ["bad", "warning", "good"].find((it) => group.some((entry) => tone(entry) === it));
+  const classes = Math.abs(from - to) > SCREEN_HEIGHT ? `${worst} long` : worst;
 
   return h(
     "path",
-    { key, class: worst, d: `M${COLUMN_WIDTH} ${from} C${middle} ${from} ${middle} ${to} ${WIDTH - COLUMN_WIDTH} ${to}` },
+    { key, class: classes, d: `M${COLUMN_WIDTH} ${from} C${middle} ${from} ${middle} ${to} ${WIDTH - COLUMN_WIDTH} ${to}` },
     h("title", null, `${peerName(client)} → ${peerName(server)}: ${group.map((it) => it.port).join(", ")}`),
   );
 }
@@ -132,7 +151,7 @@ function policies(services) {
   if (selected.length === 0 || selected.length > MAX_POLICIES) return null;
 
   const rows = selected.map((it) => row(it.name, it.name, labels(it.labels), labels(it.suggested_labels)));
-  return panel("Policies", table(["Service", "Labels now", "Labels that allow only what has passed"], rows));
+  return panel("Policies", table(["Service", "Current labels", "Suggested from observed traffic"], rows));
 }
 
 function labels(byKey) {
