@@ -52,6 +52,7 @@ impl HostEnvironment<'_> {
             is_encrypted: network.is_encrypted(),
             client,
             server: SocketAddr::new(addr, port.unwrap_or(ANY_PORT)),
+            reply_port: None,
             port_offset: rand::random(),
         })
     }
@@ -67,9 +68,16 @@ impl Environment for HostEnvironment<'_> {
             .filter(|id| state.has_endpoint_at(id, peer));
         let ingress = self.topology.ingress.iter().map(|it| &it.id);
         let id = overlays.chain(ingress).choose(&mut rand::rng())?;
+        let local_servers = state.servers_at(id, self.topology.vtep);
         drop(state);
 
-        self.template(peer, id)
+        // Half of the surveys imitate the replies of a local server, if there is one.
+        let ports = local_servers.into_iter().filter_map(|(_, port)| port);
+        let reply_port = ports.choose(&mut rand::rng()).filter(|_| rand::random());
+        Some(Template {
+            reply_port,
+            ..self.template(peer, id)?
+        })
     }
 
     fn mtu(&self, vni: Vni) -> Option<u16> {

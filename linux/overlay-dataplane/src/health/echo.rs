@@ -1,5 +1,5 @@
-//! Echoes through the tunnel: they show that the kernel of another host still forwards, also while
-//! no program of ours runs there.
+//! Checks whether another host's kernel is still forwarding, by bouncing a frame off it through the tunnel.
+//! This works even when no daemon is running there.
 //!
 //! ```text
 //!   host A                                              host B
@@ -7,9 +7,9 @@
 //!     socket ◀─ tproxy ◀─────────────────────────────── the FDB has A's VTEP for this address
 //! ```
 //!
-//! The frame never reaches B's IP stack, so neither a filter for ICMP nor its rate limit applies.
-//! The rule matches a source address that names B. A host that has rebooted has no such rule, and
-//! another host with B's address has another one.
+//! The frame never reaches B's IP stack, so ICMP filters and rate limits do not apply. The rule only
+//! matches a source address derived from B's identity, so neither a rebooted host nor a different host at
+//! the same address will respond.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ use crate::{
     model::topology::{IngressNetwork, Topology},
 };
 
-/// The question whether a host answers. The reply is dropped if no echo can be sent to it.
+/// A request to check a host. The reply channel is dropped if no echo can be sent to it.
 #[derive(Debug)]
 pub(crate) struct EchoRequest {
     pub(crate) host: HostId,
@@ -48,7 +48,7 @@ struct PendingEcho {
 }
 
 impl Echoes {
-    /// Begins to send echoes, unless one of the two hosts lacks an ingress device in the kernel.
+    /// Starts sending echoes, unless either host lacks a kernel ingress device.
     pub(crate) fn start(
         &mut self,
         now: Instant,
@@ -88,9 +88,9 @@ impl Echoes {
         }
     }
 
-    /// Sends the echoes that are due, and ends the requests whose attempts are used up.
+    /// Sends the echoes that are due, and fails the requests that have run out of attempts.
     pub(crate) fn handle_timeout(&mut self, now: Instant, mut send: impl FnMut(IpAddr, &[u8])) {
-        // Attempts are counted instead of time, so that a pause of this process fails no request.
+        // Count attempts instead of time, so that a pause of this process cannot fail a request.
         for (nonce, mut echo) in std::mem::take(&mut self.pending) {
             if echo.next_attempt <= now {
                 if echo.sent == ATTEMPTS {

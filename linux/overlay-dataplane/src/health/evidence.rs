@@ -83,10 +83,19 @@ impl Evidence {
         evidence
     }
 
-    /// The observations as sentences, each followed by a space. `interface` has the tunnel address.
-    pub(super) fn observations(&self, own: &str, peer: &str, interface: &str) -> String {
+    /// The observations as sentences, each followed by a space. `interface` has the tunnel address. An
+    /// ordinary route is only worth mentioning in an outage, since otherwise it evidently works.
+    pub(super) fn observations(
+        &self,
+        own: &str,
+        peer: &str,
+        interface: &str,
+        is_outage: bool,
+    ) -> String {
         let mut text = String::new();
-        if let Some(route) = &self.route {
+        if let Some(route) = &self.route
+            && (is_outage || route.dev.as_str() != interface || route.table != Route::MAIN)
+        {
             text += &format!(
                 "{own} sends tunnel packets for {peer} through {}",
                 route.dev

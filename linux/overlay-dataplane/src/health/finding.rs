@@ -12,14 +12,15 @@ use std::fmt;
 pub struct Finding<C = Cause> {
     /// The kind of the problem.
     pub cause: C,
-    /// Whether something does not work.
+    /// Whether this is a problem or only a note.
     pub severity: Severity,
-    /// What distinguishes this finding from others with the same cause, such as the name of a
-    /// device. It stays the same while figures in the texts change. Empty if there can be only one.
+    /// Distinguishes findings of the same kind, for example by device name. Unlike the message, it is
+    /// stable for as long as the problem lasts. Empty if there can be only one.
     pub object: String,
-    /// What is wrong and what follows from it, in lower case and without a full stop.
+    /// What was observed and what follows from it, starting in lower case and without a final full stop. It
+    /// only states a cause for which there is evidence.
     pub problem: String,
-    /// What the operator can do, as a sentence without a full stop.
+    /// What the operator can do or, if the cause is unknown, check. It has no final full stop.
     pub remedy: String,
 }
 

@@ -1,5 +1,5 @@
-//! Finds out whether the kernel at an address has the network of a host, also while no program of
-//! ours runs there.
+//! Checks whether a given host's data plane is still installed at an address. The remote kernel answers the
+//! probe, so this works even when no daemon is running there.
 //!
 //! ```text
 //!   any machine                                         host B
@@ -23,12 +23,12 @@ use crate::{
     kernel::probe_rules::presence::{Answer, FLAGS, digest},
 };
 
-/// Probes from the local address `source`, until the kernel at `vtep` (with the port of VXLAN)
-/// answers that it has the network of `host`. Use it with a timeout.
+/// Sends probes from the local address `source` until the kernel at `vtep` (an address with the VXLAN port)
+/// confirms that it has the data plane of `host`. It never gives up, so wrap it in a timeout.
 ///
-/// A host with at least one peer answers, also while its data plane is paused or has ended, but not
-/// after a reboot. The answer is an ICMP error: it is not authenticated, a firewall may drop it,
-/// and Linux sends only one per second after the first six.
+/// Any host with at least one peer responds, even while its data plane is paused or stopped, but not after
+/// a reboot. The response is an ICMP error, so it is unauthenticated, a firewall may drop it, and Linux
+/// limits it to one per second after the first six.
 ///
 /// # Errors
 ///
@@ -44,7 +44,8 @@ pub async fn wait_for_presence(
     let socket = UdpSocket::bind((source, 0)).await?;
     socket.connect(vtep).await?;
     loop {
-        // The next call on the socket reports an ICMP error. Others than the answer mean nothing.
+        // An ICMP error surfaces on the next socket call, which may be either of these two. Errors other
+        // than the expected one are ignored.
         let send_error = socket.send(&probe).await.err();
         sleep(PROBE_INTERVAL).await;
 
@@ -55,7 +56,7 @@ pub async fn wait_for_presence(
     }
 }
 
-/// A VXLAN header without a VNI, and the host in place of the destination of a frame.
+/// A VXLAN header without a VNI, followed by the host's digest where a frame would have its destination.
 fn datagram(host: &HostId) -> Vec<u8> {
     let mut payload = vec![FLAGS, 0, 0, 0, 0, 0, 0, 0];
     payload.extend(digest(host).octets());

@@ -91,7 +91,7 @@ fn user_plane_packets(stats: &UserPlaneStats) -> BTreeMap<&'static str, u64> {
     ])
 }
 
-/// Takes the present sum of all ports, and returns the total.
+/// Takes the current sum over all ports, and returns the running total.
 fn grow(sum: &Mutex<GrowingSum>, present: u64) -> u64 {
     let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
     sum.total += present.saturating_sub(sum.last);

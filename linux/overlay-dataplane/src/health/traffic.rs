@@ -17,8 +17,8 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Reads the counters of the calling thread's namespace; `None` without `/proc`. Those of an
-    /// interface are lost when it is removed.
+    /// Reads the counters of the calling thread's namespace, or returns `None` without `/proc`. An
+    /// interface's counters are lost when it is removed.
     #[must_use]
     pub fn read() -> Option<Self> {
         Self::parse(&proc_net::read("dev").ok()?, &proc_net::read("snmp").ok()?)

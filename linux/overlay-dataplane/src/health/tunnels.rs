@@ -265,8 +265,12 @@ impl Group<'_> {
 
         let (cause, remedy) = match self.cause {
             None => {
-                let observations = self.record.evidence.observations(own, peer, interface);
-                let remedy = format!("The cause is unknown to {own}. {observations}{checks}");
+                let is_outage = self.record.unanswered > 0;
+                let observations = self
+                    .record
+                    .evidence
+                    .observations(own, peer, interface, is_outage);
+                let remedy = format!("The cause is unknown. {observations}{checks}");
                 return Finding::new(kind, seen, remedy);
             }
             Some(ProvenCause::NoRoute) => (

@@ -34,6 +34,7 @@ mod presence;
 mod programs;
 mod published_ports;
 mod restarts;
+mod samples;
 mod shared_namespaces;
 mod shared_ports;
 mod subnets;

@@ -30,14 +30,14 @@ fn blocked_ports_and_a_small_mtu_are_named_with_their_nodes() {
         ],
     );
     let expected = [
-        (1, "4789/udp from node01 to node02 is blocked"),
-        (2, "4789/udp from node01 to node02 is blocked"),
-        (3, "4789/udp from node04 to node03 is blocked"),
-        (4, "4789/udp from node03 to node04 is blocked"),
-        (1, "7946/udp from node01 to node03 is blocked"),
-        (3, "7946/udp between node03 and node01 is blocked"),
-        (2, "7946/tcp from node02 to node04 is blocked"),
-        (3, "2377/tcp from node03 to master is blocked"),
+        (1, "4789/udp from node01 to node02 does not get through"),
+        (2, "4789/udp from node01 to node02 does not get through"),
+        (3, "4789/udp from node04 to node03 does not get through"),
+        (4, "4789/udp from node03 to node04 does not get through"),
+        (1, "7946/udp from node01 to node03 does not get through"),
+        (3, "7946/udp between node03 and node01 does not get through"),
+        (2, "7946/tcp from node02 to node04 does not get through"),
+        (3, "2377/tcp from node03 to master does not get through"),
         (4, "the path MTU from node04 to node01 is 1380"),
     ];
     for (node, text) in expected {
@@ -82,8 +82,18 @@ fn a_tunnel_that_loses_packets_is_named() {
     // Every second large packet, so that the test does not depend on luck.
     let some = "udp dport 4789 ip length > 1000 numgen inc mod 2 0";
     drop_in_switch(&cluster, &[(0, 1, some)]);
-    let text = "4789/udp between master and node01 loses packets";
+    let text = "4789/udp from master to node01 loses packets";
     expect_finding(&cluster, 0, &[text]);
+
+    let doctor = cluster.swarm_bin(1, "doctor");
+    assert!(!doctor.succeeded, "{doctor:?}");
+    for text in [
+        "Traffic:  1 of 2",
+        "all of them full-size",
+        "The cause is unknown",
+    ] {
+        assert!(doctor.stdout.contains(text), "{doctor:?}");
+    }
 
     drop_in_switch(&cluster, &[]);
     expect_healthy(&cluster);
@@ -114,7 +124,11 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
         cluster.docker(0, command).expect_success();
     }
 
-    expect_finding(&cluster, 0, &["7946/tcp from master to node03 is blocked"]);
+    expect_finding(
+        &cluster,
+        0,
+        &["7946/tcp from master to node03 does not get through"],
+    );
     expect_finding(
         &cluster,
         3,
@@ -173,7 +187,7 @@ fn a_failed_node_is_not_taken_for_blocked_ports_with_a_long_heartbeat() {
     expect_finding(&cluster, 0, &["no answer at all from node02"]);
     let silent = expect_finding(&cluster, 1, &["no answer at all from node02"]);
     for node in [0, 1] {
-        assert!(!log(&cluster, node).contains("is blocked"));
+        assert!(!log(&cluster, node).contains("does not get through"));
     }
 
     run_remedy(&cluster, 0, &silent.remedy);

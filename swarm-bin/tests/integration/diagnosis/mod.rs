@@ -6,7 +6,9 @@
 
 mod hosts;
 mod links;
+mod nat;
 mod random_faults;
+mod reboots;
 mod tasks;
 mod trace;
 

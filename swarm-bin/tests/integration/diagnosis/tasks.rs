@@ -118,8 +118,8 @@ fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
     );
 
     for text in [
-        "service crash runs 1 of 1 replicas: crash.1 fails again and again",
-        "quits.1 ends again and again",
+        "service crash runs 1 of 1 replicas: crash.1 keeps failing",
+        "quits.1 keeps exiting with status 0",
         "global service nowhere has no task",
         "service web is only partly updated",
     ] {

@@ -136,12 +136,7 @@ impl SwarmCheck {
 
         let links = Vec::from_iter(reports.iter().flat_map(|it| items(it, "/links")));
         let up = Vec::from_iter(links.iter().filter(|it| text(it, "/state") == "up"));
-        write!(
-            f,
-            "Tunnels:  {} of {} carry packets both ways",
-            up.len(),
-            links.len()
-        )?;
+        write!(f, "Tunnels:  {} of {} answer probes", up.len(), links.len())?;
 
         let unknown = links.iter().filter(|it| text(it, "/state") == "unknown");
         let not_probed = unknown.count();
@@ -156,9 +151,24 @@ impl SwarmCheck {
             write!(f, "; smallest MTU {mtu}, longest round trip {slowest:.1?}")?;
         }
 
+        let results = Vec::from_iter(links.iter().filter_map(|it| passes_traffic(it)));
+        let passed = results.iter().filter(|has_passed| **has_passed).count();
+        write!(
+            f,
+            "\nTraffic:  {passed} of {} tunnels passed their last sample of TCP and UDP packets",
+            links.len()
+        )?;
+        if results.len() < links.len() {
+            write!(f, ", {} not sampled", links.len() - results.len())?;
+        }
+
         writeln!(
             f,
-            "\nChecked:  the ports between the nodes, their hosts and tasks, the quorum, services, addresses"
+            "\nChecked:  ports between nodes, host settings, listening sockets, quorum, replicas, free addresses"
+        )?;
+        writeln!(
+            f,
+            "Untested: DNS, applications, and traffic to and from other machines; use trace for those"
         )
     }
 
@@ -181,9 +191,14 @@ impl SwarmCheck {
 
             let label = if is_note { "NOTE" } else { "PROBLEM" };
             for (problem, findings) in problems.iter().take(MAX_PER_CAUSE) {
-                let remedy = findings.first().map_or("", |it| text(it, "/remedy"));
                 writeln!(f, "\n{label} ({}): {problem}", reporters(findings))?;
-                writeln!(f, "  Remedy: {remedy}")?;
+
+                // The two ends of a tunnel see the same problem, but each has its own evidence.
+                let mut remedies = Vec::from_iter(findings.iter().map(|it| text(it, "/remedy")));
+                remedies.dedup();
+                for remedy in remedies.iter().take(2) {
+                    writeln!(f, "  Remedy: {remedy}")?;
+                }
             }
             if problems.len() > MAX_PER_CAUSE {
                 let others = problems.len() - MAX_PER_CAUSE;
@@ -209,13 +224,15 @@ impl fmt::Display for SwarmCheck {
         self.write_findings(f)?;
 
         let mut links = self.nodes.iter().flat_map(|it| items(it, "/report/links"));
-        let has_lost_probes =
-            links.any(|it| matches!(text(it, "/state"), "silent" | "receive_only"));
+        let has_lost_probes = links.any(|it| {
+            matches!(text(it, "/state"), "silent" | "receive_only")
+                || passes_traffic(it) == Some(false)
+        });
 
         f.write_str(if !self.is_healthy() {
             "\nThe swarm needs attention."
         } else if has_lost_probes {
-            "\nSome tunnels have just stopped answering. Unless a daemon has restarted, ask again in 20 s."
+            "\nSome tunnels have just lost probes, which may be temporary. Run doctor again in 20 s."
         } else {
             "\nThe swarm is healthy."
         })
@@ -238,6 +255,10 @@ fn with_node(findings: &[Value], node: Option<&str>) -> Vec<Value> {
         fields.insert("node".to_owned(), node.into());
     }
     findings
+}
+
+fn passes_traffic(link: &Value) -> Option<bool> {
+    link.get("passes_traffic")?.as_bool()
 }
 
 fn is_note(finding: &Value) -> bool {

@@ -1,4 +1,4 @@
-//! Runs programs of the host in the network of a workload.
+//! Runs the host's programs inside a workload's network.
 
 use std::{fs, io, path::Path};
 
@@ -28,12 +28,12 @@ pub struct WorkloadNetwork {
     pub name: String,
     /// The host name of its node.
     pub node: String,
-    /// The node's process, as that sees itself. Replace it if you are in another PID namespace.
+    /// The node's process id in its own PID namespace. Replace it if you are in a different one.
     pub pid: u32,
-    /// The descriptor with which that process holds the network namespace; `None` if the workload
-    /// uses the process's own.
+    /// That process's file descriptor for the network namespace, or `None` if the workload shares the
+    /// process's own namespace.
     pub descriptor: Option<i32>,
-    /// The number of the namespace, as in `net:[4026531840]`.
+    /// The inode of the namespace, as in `net:[4026531840]`.
     pub inode: u64,
     /// The content of the workload's `/etc/resolv.conf`.
     pub resolv_conf: String,
@@ -45,8 +45,8 @@ impl WorkloadNetwork {
     /// Moves the calling thread into the network namespace, and into a mount namespace in which
     /// names resolve as in the workload. Programs that the thread starts inherit both.
     ///
-    /// It needs root. If the node runs in a user namespace, the user of that may enter, too, but
-    /// only in a process with one thread.
+    /// This requires root. If the node runs in a user namespace, its owner may enter as well, but only from
+    /// a single-threaded process.
     ///
     /// # Errors
     /// `NotFound` if the workload has ended or is on another host; `PermissionDenied`.
@@ -59,7 +59,7 @@ impl WorkloadNetwork {
             return Err(io::Error::other(text));
         }
 
-        // systemd-resolved and nscd would answer in the host's network.
+        // Bypass systemd-resolved and nscd, which would resolve names in the host's network.
         let nsswitch = Path::new("/etc/nsswitch.conf");
         let sources = with_plain_dns(&fs::read_to_string(nsswitch).unwrap_or_default());
 
@@ -78,12 +78,12 @@ impl WorkloadNetwork {
             None => NetNs::of_process(self.pid),
         };
 
-        // The descriptor may name something else by now.
+        // The descriptor may have been closed and reused in the meantime.
         match opened {
             Ok(netns) if netns.inode() == self.inode => Ok(netns),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
             Ok(_) | Err(_) => {
-                let text = "it has ended, or its node is another computer";
+                let text = "it has exited, or runs on a different host";
                 Err(io::Error::new(io::ErrorKind::NotFound, text))
             }
         }

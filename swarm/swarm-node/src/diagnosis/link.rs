@@ -19,6 +19,10 @@ pub struct Link {
     /// Bytes that this node has sent through the tunnel, with its headers and without the probes.
     /// The counter outlives a restart of the daemon. `None` until the kernel has it.
     pub sent_bytes: Option<u64>,
+    /// Whether the latest test packets that look like real traffic all arrived. `None` if the tunnel
+    /// has not been tested that way yet, or either node runs an older version.
+    #[serde(default)]
+    pub passes_traffic: Option<bool>,
 }
 
 /// Whether packets pass through a tunnel.
@@ -26,11 +30,11 @@ pub struct Link {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum LinkState {
-    /// No probe has ended yet.
+    /// No probe has completed yet.
     Unknown,
     /// Probes are answered.
     Up,
-    /// Packets of the peer arrive, but the peer does not get those of this node.
+    /// The peer's packets arrive, but this node's do not reach the peer.
     ReceiveOnly,
     /// Nothing arrives from the peer.
     Silent,
@@ -50,6 +54,7 @@ impl Link {
             round_trip_us: round_trip.and_then(|time| time.as_micros().try_into().ok()),
             mtu: tunnel.mtu,
             sent_bytes,
+            passes_traffic: tunnel.passes_traffic,
         }
     }
 }

@@ -54,14 +54,14 @@ pub struct NodeDiagnosis {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// Its present problems.
+    /// Its current problems.
     pub findings: Vec<Finding>,
     /// Its tunnels to the other nodes.
     pub links: Vec<Link>,
 }
 
 impl NodeReport {
-    /// Bounds the report of another node, in a swarm with this number of nodes.
+    /// Limits the size of an untrusted report, given the number of nodes in the swarm.
     pub(crate) fn sanitize(&mut self, nodes: usize) {
         self.links.truncate(nodes);
         self.findings.truncate(MAX_FINDINGS);

@@ -12,6 +12,7 @@ mod diagnosis;
 mod fence;
 mod leader;
 mod logs;
+mod nat;
 mod node_requests;
 mod peers;
 mod questions;

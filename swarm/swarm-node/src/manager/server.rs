@@ -15,7 +15,7 @@ use swarm_state::{
     spec::NodeRole,
 };
 
-use super::{control, fence, logs, raft_member::ManagerCore, raft_transport, relay, session};
+use super::{control, fence, logs, nat, raft_member::ManagerCore, raft_transport, relay, session};
 use crate::{
     clock,
     rpc::{
@@ -386,6 +386,18 @@ async fn issue(
     let id = new_node_id(&request);
     if let Err(error) = fence::check_version(manager, id, request.version, None) {
         return refuse(&error.to_string());
+    }
+
+    // This follows the token check, so that strangers cannot make the manager open connections.
+    if let Some(port) = request.callback_port {
+        let public = connection.remote_addr().ip().to_canonical();
+        let target = manager
+            .credentials()
+            .addresses
+            .target((public, port).into());
+        if let Err(error) = nat::check_reachable(target).await {
+            return refuse_because(error);
+        }
     }
 
     // Signing comes first, so that a bad request adds no node.

@@ -151,11 +151,11 @@ pub(super) fn confirm(
 pub(super) async fn check_gossip_port(
     addresses: &NodeAddresses,
     port: u16,
-) -> Result<(), RequestError> {
+) -> Result<TcpListener, RequestError> {
     let addr = SocketAddr::new(addresses.control.local, port);
     let bound = tokio::try_join!(UdpSocket::bind(addr), TcpListener::bind(addr));
     match bound {
-        Ok(_) => Ok(()),
+        Ok((_, listener)) => Ok(listener),
         Err(error) => Err(listen_error(&format!("{addr} for the gossip"), &error)),
     }
 }

@@ -285,7 +285,13 @@ impl Enrollment<'_> {
         let location = enrollment::locate(addr, &ca_pem).await.map_err(failed)?;
 
         let state = self.select_addresses(addr, &location, &ca_pem).await?;
-        advertise::check_gossip_port(&state.addresses, self.config.gossip_port).await?;
+
+        // From the inside, masquerading looks just like 1:1 NAT. To tell them apart, keep the gossip
+        // port open during the request, and ask the manager to connect to it.
+        let port = self.config.gossip_port;
+        let _listener = advertise::check_gossip_port(&state.addresses, port).await?;
+        let is_behind_nat =
+            state.addresses.control.is_behind_nat() && state.addresses.data_path.is_behind_nat();
 
         // The route lists could exceed the size limit for unauthenticated messages, so they follow in the
         // first session.
@@ -298,6 +304,7 @@ impl Enrollment<'_> {
             token: self.token.to_string(),
             availability: self.availability,
             networks: Box::new(networks),
+            callback_port: is_behind_nat.then_some(port),
             version: Version::current(),
         };
         let target = target(&state.addresses, &location);

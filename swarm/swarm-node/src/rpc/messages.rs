@@ -91,6 +91,10 @@ pub struct IssueRequest {
     /// The node's addresses and gateway bridge subnet. The request is rejected if they conflict with the swarm.
     #[serde(default)]
     pub networks: Box<HostNetworks>,
+    /// A TCP port on which a node behind NAT is listening. The manager connects to it at the node's
+    /// public address, and rejects the node if that fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub callback_port: Option<u16>,
     /// The version of the node.
     #[serde(default = "Version::unstated")]
     pub version: Version,

@@ -69,6 +69,19 @@ pub struct Task {
 }
 
 impl Task {
+    // Docker's task status has no field for who caused a failure, so these messages double as markers.
+    // Nodes of other versions send them too, so they must not change.
+    pub(crate) const NODE_RESTARTED: &str = "the node restarted";
+    pub(crate) const ENGINE_FAILED: &str =
+        "the container engine has stopped, or has lost the container";
+
+    /// Whether the task failed because of its host or container engine, through no fault of its own.
+    pub fn was_failed_by_node(&self) -> bool {
+        let error = &self.status.err;
+        self.status.state == TaskState::Failed
+            && (error == Self::NODE_RESTARTED || error.ends_with(Self::ENGINE_FAILED))
+    }
+
     /// The task's slot within a service of this mode.
     pub(crate) fn task_slot(&self, mode: &ServiceMode) -> TaskSlot {
         match self.node_id {

@@ -195,7 +195,7 @@ impl TaskSupervisor {
             (TaskHistory::Exited(exit), _) => supervisor.finish(exit_status(exit)),
             // A task runs at most once.
             (TaskHistory::Unknown, Some(state)) if state >= TaskState::Starting => {
-                let error = "the node restarted".to_owned();
+                let error = Task::NODE_RESTARTED.to_owned();
                 supervisor.finish(error_status(TaskState::Failed, "started", error));
             }
             (TaskHistory::Unknown, Some(_)) => {
@@ -574,7 +574,7 @@ const fn explain(cause: ExitCause) -> Option<&'static str> {
         ExitCause::StopTimeout => {
             Some("killed because it did not stop within its grace period; see --stop-grace-period")
         }
-        ExitCause::Engine => Some("the container engine has stopped, or has lost the container"),
+        ExitCause::Engine => Some(Task::ENGINE_FAILED),
     }
 }
 

@@ -56,7 +56,7 @@ enum Direction {
     Outbound,
 }
 
-/// What one rule or policy drops of the traffic between hosts.
+/// The traffic between hosts that a single rule or policy drops.
 #[derive(Default)]
 struct Blocked<'f> {
     ports: BTreeSet<(u16, Transport)>,
@@ -273,7 +273,8 @@ fn forwarding_remedy(blocker: &Blocker) -> String {
         return format!("If that rule is not meant for the swarm, {accept}");
     };
 
-    // The new rules go directly before what drops, so that the administrator's rules still apply.
+    // Insert the new rules just before the one that drops, so that the administrator's earlier rules still
+    // apply.
     let Blocker { tool, table, .. } = blocker;
     let place = match &blocker.rule {
         Some((chain, position)) => format!("-I {chain} {position}"),
@@ -336,5 +337,5 @@ const FORWARDED_DEVICES: &str = "swarm-gateway swarm-ingress vg.+";
 const WORKLOAD_LINK: &str = "vg.00000000";
 const SAVE: &str = "and add the same to the firewall's saved configuration";
 
-/// No rule is likely to name it.
+/// An arbitrary port that no rule is likely to single out.
 const REMOTE_PORT: u16 = 49_153;

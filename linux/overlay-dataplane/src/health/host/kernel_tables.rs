@@ -23,7 +23,7 @@ struct Counter {
 #[derive(Debug)]
 pub(super) struct KernelTables {
     evicted_connections: Counter,
-    /// With the IP version in the names of their sysctls.
+    /// Each counter is paired with its IP version, as spelled in the sysctl names.
     neighbour_overflows: [(Counter, &'static str); 2],
 }
 
@@ -148,7 +148,7 @@ fn full_host_table(count: u64, max: u64, evicted: u64) -> Option<Finding> {
     };
     let problem = format!(
         "the conntrack table of this host is {state} ({count} of {max} entries); a full table drops \
-         new connections, also those of published ports and tasks"
+         new connections, including those of published ports and tasks"
     );
     Some(Finding::new(
         Cause::FullConntrack,
@@ -217,7 +217,7 @@ impl Counter {
         }
     }
 
-    /// Since the last call. 0 if the kernel lacks the counter.
+    /// The increase since the last call, or 0 if the kernel lacks the counter.
     fn increase(&mut self) -> u64 {
         let present = proc_net::table_counter(self.table, self.column);
 

@@ -24,7 +24,7 @@ pub(crate) struct Discovery {
     rounds: BTreeSet<(Instant, IpAddr)>,
     /// When the searches for all other peers start.
     checks: BTreeSet<(Instant, IpAddr)>,
-    /// No round starts earlier.
+    /// The earliest time at which the next round may start.
     next_round: Instant,
     former: Option<FormerResult>,
     /// The smallest MTU that this host has measured itself.
@@ -41,21 +41,21 @@ pub(crate) enum Output {
         to: IpAddr,
         message: Message,
     },
-    /// The path to a peer has another MTU than was assumed.
+    /// The MTU of the path to a peer differs from what was assumed.
     Measured {
         peer: IpAddr,
         mtu: u16,
     },
-    /// A check of a peer has ended, or a probe of it has arrived.
+    /// A check of a peer has completed, or one of its probes has arrived.
     Observed {
         peer: IpAddr,
         tunnel: Tunnel,
     },
-    /// The path MTU of the cluster has changed. `None`: it is that of this host's interface.
+    /// The cluster's path MTU has changed. `None` means that it equals this host's interface MTU.
     PathMtu(Option<u16>),
 }
 
-/// The MTUs stay while the peer does not answer.
+/// What is known about a peer. The MTUs are kept while it does not respond.
 #[derive(Debug)]
 struct Peer {
     /// The MTU of the path to it.
@@ -72,7 +72,7 @@ struct Peer {
     is_check_due: bool,
 }
 
-/// The path MTU before a restart. It counts until the peers had time to answer.
+/// The path MTU from before a restart, which stays in force until the peers have had time to respond.
 #[derive(Clone, Copy, Debug)]
 struct FormerResult {
     mtu: u16,
@@ -113,8 +113,9 @@ impl Discovery {
         let added = vteps.iter().filter(|vtep| !self.peers.contains_key(vtep));
         let added: Vec<IpAddr> = added.copied().collect();
         for (position, vtep) in (0_u32..).zip(added) {
-            // A host that joins a large cluster takes its time, because the others ignore it until they
-            // know it, and then probe it themselves. A former result has to be confirmed soon.
+            // Spread out the first checks when joining a large cluster: peers ignore this host until they
+            // learn of it, and then probe it themselves. After a restart, however, the stored result must
+            // be confirmed before it expires.
             let mut deadline = now;
             if self.former.is_none() {
                 deadline += SHORT_SPACING * position.saturating_sub(FIRST_CHECKS_AT_ONCE);
@@ -187,8 +188,9 @@ impl Discovery {
         let has_returned = peer.history.state(now, interval) == TunnelState::Silent;
         peer.history.handle_probe(now);
 
-        // The source address of a probe may be forged, so only an ack is believed.
-        // New hosts probe each other at the same time, and the running search will tell the limit.
+        // A probe's source address may be forged, so a new limit in it only triggers a check of our own.
+        // That is unnecessary if the first search is already running, as it is when two new hosts probe
+        // each other.
         let is_asking = peer.limit.is_none() && peer.search.is_some();
         if has_returned || (peer.limit != Some(probe.limit) && !is_asking) {
             self.check_soon(now, from);
@@ -224,12 +226,12 @@ impl Discovery {
         }
         let (is_complete, deadline) = (search.is_complete(), peer.deadline);
 
-        // Later acks of a search may have been overtaken, and contain an older limit.
+        // Use only the first ack of a search, since a reordered one could carry an outdated limit.
         if is_first && peer.limit.replace(ack.limit) != Some(ack.limit) {
             self.update_results(now);
         }
 
-        // The usual case needs no timer.
+        // Usually the largest probe passes, and there is no need to wait for more acks.
         if is_complete {
             self.rounds.remove(&(deadline, from));
             self.end_round(now, from);
@@ -299,7 +301,7 @@ impl Discovery {
             peer.history.end_check(now, search.nonce);
         }
 
-        // A tunnel with a fault is checked more often, so that its finding begins and ends soon.
+        // Check a broken tunnel more often, so that its finding appears and clears quickly.
         let interval = if peer.history.is_answering() {
             self.check_interval()
         } else {
@@ -363,12 +365,13 @@ impl Discovery {
             .chain(self.former.map(|former| former.mtu))
             .fold(self.interface_mtu, u16::min);
 
-        // A probe with another limit makes its receiver ask for it.
+        // Announce the new limit: a peer that sees it in a probe will verify it with a check of its own.
         if mem::replace(&mut self.limit, limit) != limit {
             self.check_all_soon(now);
         }
 
-        // The limits of others are not passed on. Otherwise a small one would circulate for ever.
+        // Peers' limits affect the result but are never re-advertised, or a small one would circulate
+        // forever.
         let of_peers = self.peers.values().filter_map(|peer| peer.limit);
         let smallest = of_peers.fold(limit, u16::min).max(MIN_SIZE);
 

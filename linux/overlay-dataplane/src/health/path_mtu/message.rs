@@ -16,7 +16,7 @@
 //! |                     Padding of a probe …
 //! ```
 //!
-//! The I flag of VXLAN is not set. So no VNI is reserved, and no VTEP takes a probe for a frame.
+//! VXLAN's I flag is clear, so no VNI has to be reserved and no VTEP mistakes a probe for a frame.
 
 use std::net::IpAddr;
 
@@ -32,7 +32,7 @@ pub(crate) struct Message {
     pub(super) limit: u16,
     /// The MTU of the sender's interface.
     pub(super) interface_mtu: u16,
-    /// Random for each search. It keeps those who cannot read the probes from forging acks.
+    /// Random for each search, so that an off-path attacker cannot forge acks.
     pub(super) nonce: u64,
 }
 
@@ -43,7 +43,7 @@ pub(super) enum Kind {
 }
 
 impl Message {
-    /// `None` if it is no message, or a probe that is shorter or longer than it says.
+    /// Returns `None` for other payloads, and for a probe whose length differs from its stated size.
     pub(crate) fn parse(payload: &[u8], from: IpAddr) -> Option<Self> {
         let [
             PATH_MTU_FLAGS,

@@ -6,11 +6,10 @@
 //!     socket ◀─ tproxy ◀─────────────────────────────── ack: N, and the limit of B
 //! ```
 //!
-//! Each host measures the paths to all others. Its *limit* is the smallest result, and every ack
-//! carries it. The smallest limit of all hosts is the *path MTU* of the cluster, from which
-//! [`Topology::mtu_of`] and [`Topology::ingress_mtu`] follow. So all hosts have the same value,
-//! even if only one direction of one path is small. They must: an overlay network is one link, and
-//! an interface drops frames that exceed its own MTU.
+//! Each host measures the paths to all others, and includes the smallest result, its *limit*, in every ack.
+//! The smallest limit of any host is the cluster's *path MTU*, which determines [`Topology::mtu_of`] and
+//! [`Topology::ingress_mtu`]. All hosts must agree on it even if only one direction of one path is small,
+//! because an overlay network is a single link and an interface drops frames that exceed its own MTU.
 //!
 //! | module | concern |
 //! |---|---|
@@ -44,7 +43,7 @@ use crate::{
     model::{topology::Topology, underlay::HostIpv6},
 };
 
-/// Reports what cannot work with the path MTU. Workloads start nevertheless.
+/// Reports the features that the path MTU is too small for. Workloads are started regardless.
 pub(crate) fn add_failures(report: &mut Report, topology: &Topology) {
     let underlay = &topology.underlay;
 

@@ -1,7 +1,7 @@
 //! The search for the MTU of one path.
 //!
-//! A round sends several probes at once. The last one has a size that is known to pass. A lost
-//! probe counts only if that one is answered, so a dead or slow host proves nothing.
+//! Each round sends several probes, the last of a size that is known to pass. Losses only count if that one
+//! is acknowledged, so a dead or slow host cannot shrink the MTU.
 //!
 //! | round | sizes, for a path that has shrunk from 1500 to 1380 |
 //! |---|---|
@@ -16,7 +16,7 @@ pub(super) struct Search {
     pub(super) nonce: u64,
     /// The MTU of this host's interface.
     max: u16,
-    /// The former result. `None` after the first round.
+    /// The previous result, or `None` after the first round.
     expected: Option<u16>,
     /// The largest size with an ack; 0 before the first one.
     passed: u16,
@@ -62,8 +62,8 @@ impl Search {
         }
     }
 
-    /// The probes of this round, in the order in which they must be sent. A full queue then drops
-    /// the small one, too.
+    /// The probes of this round, in sending order. The small one goes last, so that a full queue drops it
+    /// too and congestion is not mistaken for a small MTU.
     pub(super) fn sizes(&self) -> &[u16] {
         &self.sizes
     }
@@ -77,7 +77,7 @@ impl Search {
         self.passed == self.max
     }
 
-    /// Takes the ack of a probe of any round. Returns whether it is the first answer of this one.
+    /// Records an ack from any round, and returns whether it is the first one in the current round.
     pub(super) fn handle_ack(&mut self, size: u16) -> bool {
         if size < self.passed || size > self.max {
             return false;
@@ -148,7 +148,7 @@ impl Search {
 pub(super) const MIN_SIZE: u16 = 256;
 /// Each round divides the range of possible results by this.
 const STEPS: u16 = 5;
-/// A confirmation has one probe that passes and six that are too large. Random loss of any rate
-/// lets only the former pass in this many rounds with a probability of less than 7⁻⁶.
+/// A confirmation round has one probe that passes and six that are too large. Whatever the rate of random
+/// loss, the chance that it produces this pattern so many times is below 7⁻⁶.
 const CONFIRMATIONS: u8 = 6;
 const MAX_SILENT_ROUNDS: u8 = 5;

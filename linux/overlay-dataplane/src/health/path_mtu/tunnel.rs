@@ -24,14 +24,14 @@ pub struct Tunnel {
     /// them, for example because it has not had its turn yet or runs an older version.
     pub passes_traffic: Option<bool>,
     pub(crate) loss: Option<Loss>,
-    /// When the last probe or ack of the other host has arrived. Its data plane was running then.
+    /// When the other host's last probe or ack arrived, which proves that its data plane was running then.
     pub last_heard: Option<Instant>,
 }
 
 /// In which directions packets pass through a [`Tunnel`]. Only a running data plane answers probes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum TunnelState {
-    /// The first probes have not ended yet.
+    /// The first probes have not completed yet.
     #[default]
     Unknown,
     /// At least one of the last three checks was answered.
@@ -58,7 +58,7 @@ impl Tunnel {
 /// The recent probes and acks of one peer.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// When the running check has begun, until its first ack.
+    /// When the current check started. Cleared by its first ack.
     check_started: Option<Instant>,
     last_ack: Option<Instant>,
     last_probe: Option<Instant>,
@@ -94,7 +94,7 @@ impl History {
         outage.nonce = nonce;
     }
 
-    /// Takes an ack for the running check.
+    /// Records an ack for the current check.
     pub(super) fn handle_ack(&mut self, now: Instant) {
         if let Some(started) = self.check_started.take() {
             self.round_trip = Some(now.duration_since(started));
@@ -103,7 +103,8 @@ impl History {
         self.outage = None;
     }
 
-    /// Takes an ack for no running check. A tunnel that is only slow is not broken.
+    /// Records an ack that arrived after its check timed out, so that a slow tunnel is not considered
+    /// broken.
     pub(super) fn handle_late_ack(&mut self, now: Instant, nonce: u64) {
         if self.outage.take_if(|it| it.nonce == nonce).is_some() {
             self.last_ack = Some(now);
@@ -114,7 +115,7 @@ impl History {
         self.last_probe = Some(now);
     }
 
-    /// Whether checks were lost, but too few for a verdict.
+    /// Whether checks have been lost, but too few to call the tunnel broken.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.outage.is_some_and(|it| it.checks < LOST_CHECKS)
     }
@@ -132,7 +133,8 @@ impl History {
             };
         };
 
-        // A probe from before the outage says nothing about it. One lost probe changes no verdict.
+        // Only probes received during the outage count. Allow three intervals, so that a single lost probe
+        // does not flip the state.
         let is_heard = self
             .last_probe
             .is_some_and(|at| at > outage.since && now < at + interval * 3);

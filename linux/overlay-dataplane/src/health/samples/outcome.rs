@@ -105,9 +105,7 @@ impl fmt::Display for TunnelProbe {
         let detail = match self.pattern {
             None => return write!(f, "all {} test packets arrived", self.sent),
             Some(LossPattern::All) => ", although other datagrams reach the same port",
-            Some(LossPattern::Flows) => {
-                ", all of those from some source ports and none from the others"
-            }
+            Some(LossPattern::Flows) => ": some source ports lost every packet, the others none",
             Some(LossPattern::FullSize) => ", all of them full-size",
             Some(LossPattern::Tcp) => ", all of them with TCP inside",
             Some(LossPattern::Udp) => ", all of them with UDP inside",

@@ -32,6 +32,8 @@ pub(crate) struct Template {
     /// The inner source address, of the same IP version as `server`.
     pub(crate) client: IpAddr,
     pub(crate) server: SocketAddr,
+    /// If set, the samples imitate replies from this local port instead of requests to the server's.
+    pub(crate) reply_port: Option<u16>,
     /// Selects the outer source ports.
     pub(crate) port_offset: u8,
 }
@@ -124,8 +126,11 @@ impl Template {
     /// A TCP segment or UDP datagram of `len` bytes, with a valid checksum.
     fn segment(&self, index: u8, len: u16) -> Vec<u8> {
         let flow = index / PER_FLOW;
-        let source_port = FIRST_INNER_PORT + u16::from(flow);
-        let destination_port = self.server.port();
+        let ephemeral = FIRST_INNER_PORT + u16::from(flow);
+        let (source_port, destination_port) = match self.reply_port {
+            Some(port) => (port, ephemeral),
+            None => (ephemeral, self.server.port()),
+        };
 
         if !contains(TCP, index) {
             let payload_len = len - 8;

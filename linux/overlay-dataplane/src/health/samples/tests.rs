@@ -297,6 +297,7 @@ fn template(port_offset: u8) -> Template {
         is_encrypted: false,
         client: [10, 0, 1, 2].into(),
         server: ([10, 0, 1, 3], 80).into(),
+        reply_port: None,
         port_offset,
     }
 }

@@ -24,9 +24,12 @@ pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     let probes = Rule::new()
         .when(Field::UdpDestination, topology.vxlan_port)
         .when(Field::VxlanFlags, PATH_MTU_FLAGS);
+
+    // The boundary has already given the datagrams of strangers and foreign networks a non-zero priority.
     let samples = Rule::new()
         .when(Field::UdpDestination, topology.vxlan_port)
-        .when(Field::VxlanEtherSource, SAMPLE_MAC);
+        .when(Field::VxlanEtherSource, SAMPLE_MAC)
+        .when(Field::Priority, 0_u32);
 
     // The user-space data plane claims all packets of its networks at priority -150, including samples.
     // The last `tproxy` statement wins, so this chain runs after that one.

@@ -1,8 +1,8 @@
 //! Finds the ports on which the programs of a network namespace listen.
 //!
-//! The kernel does not announce new sockets, so they are polled, less often as a program gets older.
-//! A list of sockets needs a thread in the namespace. So it is read only when the namespace's number
-//! of such sockets has changed.
+//! The kernel does not announce new sockets, so they are polled, less often as a process gets older.
+//! Listing sockets requires a thread inside the namespace, so it is only done when the much cheaper socket
+//! count has changed.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ pub(crate) struct PortWatcher {
     lists: [SocketList; 2],
     ports: BTreeSet<TaskPort>,
     start: Instant,
-    /// The times of the last poll, and of the last one that read all lists, from `start`.
+    /// When the last poll and the last full poll took place, relative to `start`.
     last_poll: Duration,
     last_full_poll: Duration,
 }
@@ -41,7 +41,7 @@ pub(crate) struct PortWatcher {
 #[derive(Debug)]
 struct SocketList {
     protocol: Protocol,
-    /// The numbers of all sockets with IPv4 and IPv6 when the ports were read.
+    /// The IPv4 and IPv6 socket counts at the time the ports were read.
     counts: [u64; 2],
     ports: BTreeSet<TaskPort>,
 }
@@ -84,8 +84,8 @@ impl PortWatcher {
         }
     }
 
-    /// Returns the ports when they have changed. `is_awaited`: somebody waits for a port. It can be
-    /// cancelled.
+    /// Waits until the ports change, and returns them. Polls more often if `is_awaited` says that something
+    /// is blocked on a port. This is cancel-safe.
     pub(crate) async fn changed(&mut self, is_awaited: bool) -> BTreeSet<TaskPort> {
         loop {
             let age = self.last_poll;
@@ -113,7 +113,8 @@ impl PortWatcher {
 
     /// Returns the current ports, for a caller that has its own schedule.
     pub(crate) async fn read(&mut self, is_awaited: bool) -> BTreeSet<TaskPort> {
-        // A count stays the same if one socket is closed and another one is opened.
+        // Closing one socket and opening another leaves the count unchanged, so list them anyway from time
+        // to time.
         let is_full = is_awaited && self.last_poll > self.last_full_poll + FULL_POLL_INTERVAL;
         self.poll(is_full).await;
 
@@ -121,7 +122,7 @@ impl PortWatcher {
         lists.flat_map(|list| &list.ports).copied().collect()
     }
 
-    /// Keeps the former ports of a list that cannot be read.
+    /// Refreshes the lists, keeping the previous ports of any that cannot be read.
     async fn poll(&mut self, is_full: bool) {
         if self.counters.is_empty() {
             let netns = Arc::clone(&self.netns);
@@ -205,14 +206,14 @@ fn reachable_ports(protocol: Protocol) -> io::Result<BTreeSet<TaskPort>> {
     Ok(ports)
 }
 
-/// Afterwards an attachment gets connections in any case: it may use other ports than its service
-/// says.
+/// After this time an attachment receives connections regardless, since it may not use the ports that its
+/// service declares.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_AWAITED_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_AWAITED_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const FULL_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Ports that a running task opens later are not part of its start.
+/// Ports that are opened later than this are not considered part of a task's startup.
 const WATCH_TIME: Duration = Duration::from_secs(10 * 60);
 
 #[cfg(test)]

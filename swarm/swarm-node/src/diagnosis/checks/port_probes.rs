@@ -29,14 +29,14 @@ use crate::{
     },
 };
 
-/// The time for the answers of a round. TCP repeats a lost SYN once within it.
+/// How long a round waits for responses. This is enough for TCP to retransmit a lost SYN once.
 const ROUND: Duration = Duration::from_secs(2);
-/// A packet shows for this time that its sender runs.
+/// How long a packet is taken as proof that its sender is running.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(3);
-/// A peer whose pings have arrived within this time is not the one whose packets are dropped.
+/// If a peer's pings have arrived within this time, the loss must be in the other direction.
 const PING_LIFETIME: Duration = Duration::from_secs(20);
 
-/// The probe of the gossip's UDP port, with its sender.
+/// A probe of the gossip UDP port, carrying its sender's id.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Message {
@@ -129,7 +129,7 @@ impl Prober<'_> {
         let received = self.receive(assignment.node, &ids, messages);
         let (mut outcomes, pongs) = tokio::join!(join_all(connections), received);
 
-        // The pong for an earlier round counts, too: a slow link is not blocked.
+        // Accept pongs from earlier rounds too, so that a slow link is not reported as broken.
         for peer in pinged.into_iter().chain(pongs.iter().copied()) {
             outcomes.push(Outcome {
                 peer,
@@ -173,7 +173,7 @@ impl Prober<'_> {
         }
     }
 
-    /// A message that cannot be sent is a lost one: the gossip has never heard of that peer.
+    /// Sending fails if gossip has never heard of the peer, which is treated as a lost probe.
     async fn send(&self, to: NodeId, message: Message) {
         if let Ok(to) = to.as_str().parse()
             && let Ok(payload) = serde_json::to_vec(&message)
@@ -272,7 +272,7 @@ impl Prober<'_> {
     }
 }
 
-/// A refused connection is no answer, because firewalls also reject.
+/// A refused connection counts as a failure, because firewalls can reject as well as drop.
 async fn connect(node: &LocalNode, peer: NodeId, port: Port, addr: Option<SocketAddr>) -> Outcome {
     let mut is_answered = true;
     if let Some(addr) = addr {
@@ -287,7 +287,8 @@ async fn connect(node: &LocalNode, peer: NodeId, port: Port, addr: Option<Socket
     }
 }
 
-/// A node without a session may be marked as down, and then no peer answers its probes.
+/// Losses are ignored without a session: this node may be marked as down, in which case peers ignore its
+/// probes.
 fn tunnel_outcomes(tunnels: &BTreeMap<HostId, Tunnel>, has_session: bool) -> Vec<Outcome> {
     let outcomes = tunnels.iter().filter_map(|(host, tunnel)| {
         let is_broken = matches!(tunnel.state, TunnelState::ReceiveOnly | TunnelState::Silent);
@@ -300,7 +301,7 @@ fn tunnel_outcomes(tunnels: &BTreeMap<HostId, Tunnel>, has_session: bool) -> Vec
     outcomes.collect()
 }
 
-/// The other nodes. The managers report those that are down.
+/// The other nodes, except those that are down, which the managers already report.
 fn peers(assignment: &Assignment) -> impl Iterator<Item = &AssignedNode> {
     let nodes = assignment.nodes.iter();
     nodes.filter(|node| node.id != assignment.node && !node.down && node.addr.is_some())

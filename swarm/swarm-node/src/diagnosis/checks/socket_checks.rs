@@ -28,14 +28,14 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(8);
-/// A round comes earlier if the grace period of a task ends.
+/// The next round is brought forward when a task's grace period expires, but no closer than this.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A task whose sockets are listed.
 struct Candidate {
     id: TaskId,
     published: Vec<PortConfig>,
-    /// The ports of earlier tasks; `None` once it counts as running.
+    /// The ports that its predecessors listened on, or `None` once the task is running.
     awaited: Option<BTreeSet<TaskPort>>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn run(
                 continue;
             }
 
-            // A program may need long to start. An update waits for it.
+            // Don't report an application that is merely slow to start while an update waits for it.
             if !task
                 .awaited
                 .is_some_and(|ports| problem.may_be_starting(&ports))
@@ -145,15 +145,15 @@ fn expects_clients(assigned: &AssignedTask) -> bool {
         && (!task.endpoint_spec.ports.is_empty() || has_network_clients)
 }
 
-/// A task without published ports is in order as soon as it has a port that others can reach.
+/// A task without published ports needs no further checks once it has any reachable port.
 fn needs_check(status: &TaskStatus, published: &[PortConfig]) -> bool {
     let has_program = status.container.is_some() && status.state <= TaskState::Running;
     has_program && (!published.is_empty() || status.listening.is_empty())
 }
 
-/// Examines the calling thread's namespace. `None` also if the kernel does not list its sockets.
+/// Checks the calling thread's namespace. Reports nothing if the sockets cannot be listed.
 fn examine(published: &[PortConfig]) -> Option<Unreachable> {
-    // For most tasks, the TCP sockets show that all is well.
+    // The TCP sockets are enough to clear most tasks, which saves listing the UDP ones.
     let mut all = listeners(Protocol::Tcp).ok()?;
     listening::examine(published, all.clone())?;
 

@@ -12,7 +12,7 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// Begins a round. Keeps the new workloads, and those of the others that have waited longest.
+    /// Starts a round, keeping all new workloads and the known ones that have waited longest.
     pub(crate) fn select<T>(&mut self, workloads: &mut BTreeMap<TaskId, T>) {
         self.round += 1;
         self.last_visits.retain(|id, _| workloads.contains_key(id));
@@ -28,7 +28,7 @@ impl Turns {
         }
     }
 
-    /// Lets a workload be visited in the next round, too.
+    /// Makes sure that a workload is visited again in the next round.
     pub(crate) fn repeat(&mut self, id: TaskId) {
         self.last_visits.remove(&id);
     }

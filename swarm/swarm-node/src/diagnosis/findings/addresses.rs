@@ -3,8 +3,8 @@
 use super::{Cause, Finding};
 use crate::addresses::{MappedAddr, NodeAddresses};
 
-/// A finding for each address that may be mistyped. Other nodes check the address of the
-/// control plane when they join.
+/// Reports each address that may be mistyped. The control plane address is verified as soon as another node
+/// joins, so it is only reported while this node is alone.
 pub(crate) fn examine(addresses: &NodeAddresses, may_have_peers: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !addresses.control.is_confirmed && !may_have_peers {

@@ -22,15 +22,21 @@ pub(crate) struct SwarmView<'a> {
 pub(crate) fn examine(data_plane: &DataPlane, view: &SwarmView<'_>) -> Vec<Finding> {
     let report = data_plane.reports().borrow().clone();
 
-    // A node's description contradicts itself only while two changes overtake each other.
+    // The description is only inconsistent briefly, when updates arrive out of order, so ignore that.
     let failures = report
         .failures
         .iter()
         .filter(|failure| failure.object != FailedObject::Description)
         .map(|failure| explain(failure, view.assignment));
 
-    let findings = data_plane.findings_with(view).into_iter();
-    failures.chain(findings.map(from_data_plane)).collect()
+    let findings = data_plane
+        .findings_with(view)
+        .into_iter()
+        .map(|mut finding| {
+            finding.problem = with_network_names(finding.problem, view.assignment);
+            from_data_plane(finding)
+        });
+    failures.chain(findings).collect()
 }
 
 impl ClusterView for SwarmView<'_> {
@@ -68,10 +74,7 @@ impl ClusterView for SwarmView<'_> {
 
 /// Describes a failure with the names that the operator knows, instead of ids.
 fn explain(failure: &DataPlaneFailure, assignment: Option<&Assignment>) -> Finding {
-    let mut problem = failure.to_string();
-    for network in assignment.iter().flat_map(|it| &it.networks) {
-        problem = problem.replace(network.id.as_str(), &network.name);
-    }
+    let mut problem = with_network_names(failure.to_string(), assignment);
     if let FailedObject::Workload(workload) = &failure.object {
         let mut tasks = assignment.iter().flat_map(|it| &it.tasks);
         if let Some(assigned) = tasks.find(|it| it.task.id.as_str() == workload.as_str()) {
@@ -82,9 +85,16 @@ fn explain(failure: &DataPlaneFailure, assignment: Option<&Assignment>) -> Findi
     let remedy = if failure.permission_denied {
         "Run the daemon as root"
     } else if failure.object == FailedObject::OtherProgram {
-        "Change that program or setting; the node then continues by itself"
+        "Change that program or setting; the node then recovers automatically"
     } else {
-        "The node tries again by itself. If this lasts, look for missing kernel modules with \"swarm-bin doctor --computer\""
+        "The node keeps retrying. If this persists, look for missing kernel modules with \"swarm-bin doctor --computer\""
     };
     Finding::new(Cause::DataPlaneFailure, problem.clone(), remedy).about(problem)
+}
+
+fn with_network_names(mut text: String, assignment: Option<&Assignment>) -> String {
+    for network in assignment.iter().flat_map(|it| &it.networks) {
+        text = text.replace(network.id.as_str(), &network.name);
+    }
+    text
 }

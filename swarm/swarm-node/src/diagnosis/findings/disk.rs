@@ -17,12 +17,12 @@ use crate::clock;
 
 /// With less free space, the next write of the Raft log or of an assignment may fail.
 const MIN_FREE_BYTES: u128 = 1 << 20;
-/// With less, one image or a day of logs can fill the disk.
+/// Below this, a single image or a day of logs can fill the disk.
 const LOW_FREE_BYTES: u128 = 500 << 20;
 
 /// Writes that take this long delay each change of the swarm noticeably.
 const SLOW_WRITE: Duration = Duration::from_millis(500);
-/// Single writes of a busy disk can take a second.
+/// A busy disk can take a second for an occasional write, so one slow write is not reported.
 const SLOW_WRITES_IN_A_ROW: u32 = 3;
 
 /// The durations of the last calls of [`write_and_sync`].
@@ -59,7 +59,7 @@ impl WriteTimes {
     }
 }
 
-/// Examines the file system of the data directory. Blocks while a network file system is away.
+/// Checks the file system of the data directory. This blocks if a network file system is unreachable.
 pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
     let file_system = statvfs(data_dir).ok()?;
     let dir = data_dir.display();
@@ -68,7 +68,7 @@ pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
         return Some(Finding::new(
             Cause::ReadOnlyDisk,
             format!("the disk of {dir} is read-only, so this node cannot save its state"),
-            "Look for disk errors with \"dmesg\", and mount the file system for writing",
+            "Look for disk errors with \"dmesg\", and remount the file system read-write",
         ));
     }
 
@@ -77,7 +77,7 @@ pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
         return Some(Finding::new(
             Cause::NearlyFullDisk,
             format!(
-                "the disk of {dir} is nearly full ({left} left); then this node cannot save its state"
+                "the disk of {dir} is nearly full ({left} left); once it is full, this node cannot save its state"
             ),
             "Enlarge that disk, or free space on it outside the data directory",
         ));
@@ -85,12 +85,12 @@ pub(crate) fn examine(data_dir: &Path) -> Option<Finding> {
     Some(Finding::new(
         Cause::FullDisk,
         format!("the disk of {dir} is full ({missing}), so this node cannot save its state"),
-        "Free space on that disk outside the data directory; the node then continues by itself",
+        "Free space on that disk outside the data directory; the node then recovers automatically",
     ))
 }
 
-/// Writes and fsyncs the time of the directory, which needs no free space. Blocks while the disk
-/// hangs. Returns how long it took. Errors are ignored: [`examine`] finds their usual causes.
+/// Measures how long it takes to update and fsync the directory's timestamp, which works even on a full
+/// disk. Blocks while the disk hangs. Errors are ignored because [`examine`] reports their usual causes.
 pub(crate) fn write_and_sync(data_dir: &Path) -> Duration {
     let start = clock::instant();
     let now = UNIX_EPOCH + Duration::from_millis(clock::now().as_millis());
@@ -116,7 +116,7 @@ pub(crate) async fn report_if_hanging<T>(
     report(Finding::new(
         Cause::SlowDisk,
         format!("the disk of {dir} hangs, so this node cannot save its state or start tasks"),
-        "Look for disk errors with \"dmesg\" and for other load with \"iostat -x\"; the node continues by itself",
+        "Look for disk errors with \"dmesg\" and for other load with \"iostat -x\"; the node recovers automatically",
     ));
     access.await
 }
@@ -133,7 +133,7 @@ fn missing_resource(file_system: &Statvfs) -> Option<&'static str> {
     }
 }
 
-/// What is left of a resource that is low both in absolute terms and for the size of the disk.
+/// The remaining space or inodes, if they are low both in absolute terms and relative to the disk's size.
 fn scarce_resource(file_system: &Statvfs) -> Option<String> {
     let total_bytes = u128::from(file_system.blocks()) * u128::from(file_system.fragment_size());
     let free_bytes = free_bytes(file_system);

@@ -1,4 +1,4 @@
-//! Hosts that have the identity of another one, as a manager or the original hears of them.
+//! Tracks clones: hosts that use another node's identity. The managers and the original node report them.
 
 use std::{
     collections::BTreeMap,
@@ -12,12 +12,12 @@ use swarm_state::NodeId;
 use super::{Cause, Finding};
 use crate::clock;
 
-/// A copy reports itself every few seconds until it leaves the swarm or is turned off.
+/// A clone announces itself every few seconds, so one that is quiet for this long has gone away.
 const RETENTION: Duration = Duration::from_secs(15);
-/// Nodes can report any number of addresses.
+/// The addresses come from other nodes, so their number has to be bounded.
 const MAX_COPIES: usize = 16;
 
-/// The time of the last sign of each copy, by its node and address.
+/// When each clone was last heard from, by node and address.
 #[derive(Debug, Default)]
 pub(crate) struct Duplicates(Mutex<BTreeMap<(NodeId, IpAddr), Instant>>);
 
@@ -38,7 +38,7 @@ impl Duplicates {
                     "the host at {copy} is a clone of node {node}: it has a copy of that node's \
                      data directory, and is refused as a duplicate"
                 ),
-                // The peer has named that address itself, so it is no evidence.
+                // The address is only the peer's claim, so the operator must verify it before acting.
                 format!(
                     "Only if \"docker info\" on {copy} also says that it is a clone, run \"docker swarm \
                      leave --force\" there, not on the original, and join it as a new node"

@@ -1,15 +1,15 @@
-//! Another network of the host that overlaps with the gateway bridge.
+//! Detects host networks that overlap with the gateway bridge.
 
 use ipnet::IpNet;
 use swarm_state::object::HostNetworks;
 
 use super::{Cause, Finding};
 
-/// The bridge gets a free subnet, but a container engine or an operator can take it afterwards.
+/// The bridge's subnet was free when it was chosen, but a container engine or an operator may use it later.
 pub(crate) fn examine(host: &HostNetworks) -> Option<Finding> {
     let gateway = host.gateway?;
 
-    // Single addresses include DNS servers and routers, which stay reachable through other routes.
+    // Ignore single addresses, such as DNS servers and routers, which stay reachable through other routes.
     let mut subnets = host
         .attached
         .iter()

@@ -10,26 +10,26 @@ use std::{
 use super::{Cause, Finding};
 use crate::{clock, security::PeerIdentity};
 
-/// An election or the restart of a manager takes less than this, and needs no operator.
+/// Elections and manager restarts finish within this time, and are not worth reporting.
 const MIN_DURATION: Duration = Duration::from_secs(4);
-/// Managers can name any number of addresses as their leader.
+/// The addresses include redirects from managers, so their number has to be bounded.
 const MAX_MANAGERS: usize = 16;
 
-/// The attempts of a worker to get a session with the leader.
+/// Tracks a worker's attempts to open a session with the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderContact {
     /// `None` while there is a session.
     outage: Mutex<Option<Outage>>,
 }
 
-/// How an attempt to get a session has ended.
+/// Why an attempt to open a session failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum SessionFailure {
-    /// No connection, or it has ended; with the reason.
+    /// The connection failed or was closed, for the given reason.
     Unreachable(String),
-    /// The manager has answered, but it does not lead.
+    /// The manager responded, but is not the leader.
     NotLeader,
-    /// One side does not accept the certificate of the other; with the reason.
+    /// One side rejected the other's certificate, for the given reason.
     Certificate(String),
     /// The manager does not accept this node's version; with the reason.
     Version(String),
@@ -111,8 +111,8 @@ fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> F
         );
     }
 
-    // A manager that has answered accepts the certificate. The other addresses may belong to
-    // another swarm by now.
+    // If any manager responded, the certificate is fine. Addresses that reject it may belong to a different
+    // swarm by now.
     if reaches_manager {
         return Finding::new(
             Cause::NoLeader,
@@ -136,7 +136,7 @@ fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> F
         format!(
             "this node has no leader, because it reaches no manager; its tasks keep running ({details})"
         ),
-        "Start the managers, and check that firewalls allow TCP connections to these addresses",
+        "Check that the managers are running, and that routes and firewalls allow TCP connections to these addresses",
     )
 }
 

@@ -1,4 +1,4 @@
-//! Tasks that clients cannot reach, because of the sockets that their programs have.
+//! Detects tasks that clients cannot reach because they listen on the wrong port or address.
 //!
 //! | the task | its sockets | it is reported after |
 //! |---|---|---|
@@ -7,8 +7,8 @@
 //! | has a target port | none | 20 s |
 //! | has only networks | TCP ports, but all on loopback | 15 s, unless the service has [`LOOPBACK_LABEL`] |
 //!
-//! A task for which an update still waits is reported only if its sockets differ from those of the
-//! task before it.
+//! While an update is waiting for a task, the task is reported only if its sockets differ from its
+//! predecessor's.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
@@ -20,10 +20,10 @@ use swarm_state::{
 
 use super::{Cause, Finding};
 
-/// A service with this label has no clients, or only programs in the same task.
+/// Marks a service that intentionally listens only on loopback.
 pub(crate) const LOOPBACK_LABEL: &str = "loopback-only";
 
-/// A socket on which a program waits for clients.
+/// A listening socket.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Listener {
     pub(crate) addr: SocketAddr,
@@ -33,20 +33,20 @@ pub(crate) struct Listener {
 /// What is wrong with the sockets of one task.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Unreachable {
-    /// The published ports to whose targets no client can connect.
+    /// The published ports whose target port is not open to clients.
     closed: Vec<PortConfig>,
     listeners: Vec<Listener>,
     /// The ports that clients could use, and that are not the target of a published port.
     unused: BTreeSet<TaskPort>,
 }
 
-/// `None` if the task listens on the targets of its published ports. Without those, it needs either
-/// a port that others can reach, or none at all.
+/// Returns `None` if the task listens on the target of every published port. A task without published ports
+/// is fine unless all its sockets are on loopback.
 pub(crate) fn examine(
     published: &[PortConfig],
     mut listeners: Vec<Listener>,
 ) -> Option<Unreachable> {
-    // Nodes do not see the sockets of SCTP.
+    // SCTP sockets are not listed, so their ports cannot be checked.
     let mut closed = published.to_vec();
     closed.retain(|port| port.protocol() != Protocol::Sctp);
 
@@ -62,7 +62,7 @@ pub(crate) fn examine(
         return None;
     }
 
-    // The sockets of UDP clients look like those of servers.
+    // A UDP client's socket looks like a server's, so leave out ephemeral ports.
     let targets: BTreeSet<TaskPort> = published.iter().map(target).collect();
     listeners.retain(|it| !is_ephemeral_udp(it.port()) || targets.contains(&it.port()));
     unused.retain(|port| !is_ephemeral_udp(*port) && !targets.contains(port));
@@ -75,7 +75,7 @@ pub(crate) fn examine(
 }
 
 impl Unreachable {
-    /// How long it must last before it is reported.
+    /// How long the problem must persist before it is reported.
     pub(crate) fn grace(&self) -> Duration {
         if self.target_on_loopback().is_some() {
             Duration::from_secs(7)
@@ -86,8 +86,8 @@ impl Unreachable {
         }
     }
 
-    /// Whether these can be the first sockets of a slow program, whose earlier tasks have listened
-    /// on the `expected` ports. Such a program often opens a port for monitoring before the others.
+    /// Whether the application may simply be slow to start, given that its predecessors listened on the
+    /// `expected` ports. Such applications often open a monitoring port well before the others.
     pub(crate) fn may_be_starting(&self, expected: &BTreeSet<TaskPort>) -> bool {
         let has_moved = self.listeners.iter().any(|listener| {
             let port = listener.port();
@@ -131,7 +131,7 @@ impl Unreachable {
                 publish_option(port, likely)
             ),
             None => format!(
-                "Let the program listen on {}, or change the target port. If it only starts slowly, give the service a health check. If the port is not needed, run \"docker service update -d {removal} {service}\"",
+                "Configure the application to listen on {}, or change the target port. If it is just slow to start, give the service a health check. If the port is not needed, run \"docker service update -d {removal} {service}\"",
                 target(port)
             ),
         }
@@ -211,7 +211,7 @@ fn publish_option(port: &PortConfig, target: TaskPort) -> String {
     option
 }
 
-/// Whether the kernel has probably selected the number, as for the port of a debugger.
+/// Whether the port was probably assigned by the kernel, as a debugger's would be.
 const fn is_ephemeral(port: TaskPort) -> bool {
     port.number >= 32_768
 }

@@ -1,10 +1,10 @@
-//! Writes findings to the log when they begin and when they end.
+//! Logs each finding once when it appears and once when it is resolved.
 
 use std::collections::BTreeMap;
 
 use super::{Cause, Finding, Severity};
 
-/// The findings that are logged and have not ended.
+/// The findings that have been logged and are still unresolved.
 #[derive(Debug, Default)]
 pub(crate) struct FindingLog {
     open: BTreeMap<(Cause, String), Finding>,

@@ -1,7 +1,7 @@
 //! Problems of this node that need the operator's attention.
 //!
-//! A finding is computed from the node's present state and is never stored, so it ends with its
-//! cause. [`Node::findings`](crate::Node::findings) lists the sources.
+//! Findings are computed from the node's current state and never stored, so they disappear when the problem
+//! does. [`Node::findings`](crate::Node::findings) lists their sources.
 
 pub(crate) mod addresses;
 pub(crate) mod data_plane;
@@ -33,23 +33,23 @@ pub type Finding = overlay_dataplane::Finding<Cause>;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {
-    /// The port of the tunnels is blocked between two nodes.
+    /// No tunnel packets get through between two nodes. A firewall is only one possible reason.
     BlockedTunnel,
-    /// The port of the gossip is blocked between two nodes.
+    /// Gossip does not get through between two nodes.
     BlockedGossip,
-    /// The port of a manager is blocked for this node.
+    /// This node cannot connect to a manager's port.
     BlockedManagerPort,
     /// The network between two nodes drops packets that their interfaces allow.
     SmallPathMtu,
-    /// Some packets of the tunnel to another node are lost.
+    /// The tunnel to another node loses some of the packets that look like real traffic.
     LossyTunnel,
-    /// The kernel lacks a part of the networks, or another program is in their way.
+    /// Part of the network could not be configured, or another program is in the way.
     DataPlaneFailure,
     /// The node advertises an address that its host does not have.
     UnconfirmedAddress,
     /// The leader has marked nodes as down.
     NodeDown,
-    /// Nodes that are not down have not answered a diagnosis, or answer no probe.
+    /// Nodes that are not marked as down respond neither to a diagnosis nor to probes.
     SilentNode,
     /// Other nodes have findings.
     OtherNodes,
@@ -79,7 +79,7 @@ pub enum Cause {
     FullDisk,
     /// The file system of the data directory is read-only.
     ReadOnlyDisk,
-    /// The swarm was continued without this manager.
+    /// A new cluster was forced without this manager.
     FormerManager,
     /// Two hosts have the identity of one node.
     DuplicateNode,
@@ -137,8 +137,8 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
     })
 }
 
-/// Replaces a remedy that names commands of Docker or of our daemon, which a program that embeds a
-/// node does not have.
+/// Replaces remedies that mention Docker or `swarm-bin` commands, which are not available to an application
+/// that embeds a node.
 pub(crate) fn in_plain_words(mut finding: Finding) -> Finding {
     if let Some((_, remedy)) = PLAIN_REMEDIES.iter().find(|it| it.0 == finding.cause) {
         (*remedy).clone_into(&mut finding.remedy);
@@ -146,7 +146,7 @@ pub(crate) fn in_plain_words(mut finding: Finding) -> Finding {
     finding
 }
 
-/// Bounds the texts of a finding that contains the words of another node.
+/// Truncates a finding from another node and strips its control characters.
 pub(crate) fn sanitize(finding: &mut Finding) {
     for text in [
         &mut finding.object,
@@ -180,7 +180,7 @@ const PLAIN_REMEDIES: [(Cause, &str); 6] = [
     ),
     (
         Cause::DataPlaneFailure,
-        "The node tries again by itself. If this lasts, check the process's privileges, the kernel's modules, and any program that the problem names",
+        "The node keeps retrying. If this persists, check the process's privileges, the kernel's modules, and any program that the problem names",
     ),
 ];
 

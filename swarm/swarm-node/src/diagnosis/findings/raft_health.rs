@@ -6,18 +6,20 @@ use overlay_raft::Health;
 
 use super::{Cause, Finding};
 
-/// Single writes of a busy disk can take a second.
+/// Leaves room for a busy disk, where an occasional write takes a second.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
-/// The problem of a manager with this health. A full disk has a finding of its own.
+/// Reports a manager that is stuck. A full disk is reported separately.
 pub(crate) fn examine(health: &Health, data_dir: &Path) -> Option<Finding> {
     let dir = data_dir.display();
     if health.apply_wait >= LONG_WAIT {
         let seconds = health.apply_wait.as_secs();
         return Some(Finding::new(
             Cause::StuckManager,
-            format!("this manager has applied no change for {seconds} s, although there are some"),
-            "Check the CPU and memory of this host. If this lasts, restart the daemon",
+            format!(
+                "this manager has applied no change for {seconds} s, although changes are pending"
+            ),
+            "Check the CPU and memory of this host. If this persists, restart the daemon",
         ));
     }
 
@@ -28,12 +30,12 @@ pub(crate) fn examine(health: &Health, data_dir: &Path) -> Option<Finding> {
 
     let seconds = health.disk_wait.as_secs();
     let problem = format!(
-        "the disk of {dir} hangs: a write has not finished for {seconds} s, so this manager does not count for the quorum"
+        "the disk of {dir} hangs: a write has not finished for {seconds} s, so this manager does not count towards the quorum"
     );
     Some(Finding::new(
         Cause::SlowDisk,
         problem,
-        "Look for disk errors with \"dmesg\" and for other load with \"iostat -x\"; the manager continues by itself",
+        "Look for disk errors with \"dmesg\" and for other load with \"iostat -x\"; the manager recovers automatically",
     ))
 }
 

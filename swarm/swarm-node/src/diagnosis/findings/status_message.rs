@@ -8,12 +8,12 @@ use std::{
 use super::{Cause, Finding};
 use crate::untrusted_text::printable;
 
-/// The rest of a longer message is cut off.
+/// Longer messages are truncated.
 pub(crate) const MAX_MESSAGE_LEN: usize = 2000;
-/// Each message is an entry of the Raft log, so figures that change are updated only this often.
+/// Every message is written to the Raft log, so one that differs only in its figures is rate-limited.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The message that the leader has. It is empty at the start of a session.
+/// The message last sent to the leader. Each session starts with an empty one.
 #[derive(Debug, Default)]
 pub(crate) struct StatusMessage {
     text: String,

@@ -7,8 +7,8 @@ use crate::{
     security::PeerIdentity,
 };
 
-/// A node renews its certificate before the last fifth of its validity. In the last tenth, that has
-/// failed for a while.
+/// Certificates are renewed before the last fifth of their lifetime, so reaching the last tenth means that
+/// renewal has been failing for a while.
 const OVERDUE_FRACTION: u32 = 10;
 
 pub(crate) fn examine(certificate: &PeerIdentity, now: SystemTime) -> Option<Finding> {
@@ -30,10 +30,10 @@ pub(crate) fn examine(certificate: &PeerIdentity, now: SystemTime) -> Option<Fin
     Some(Finding::new(
         Cause::ExpiringCertificate,
         format!(
-            "this node's certificate {state}, and renewing it has not helped; without a valid one, \
+            "this node's certificate {state}, and renewal has not fixed that; without a valid one, \
              the node cannot connect to managers"
         ),
-        "Check the clock of this host, that the swarm has a leader, and the errors of the renewal in the daemon's log",
+        "Check the clock of this host, that the swarm has a leader, and any renewal errors in the daemon's log",
     ))
 }
 

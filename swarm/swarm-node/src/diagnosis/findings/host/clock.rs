@@ -6,11 +6,11 @@ use swarm_state::Timestamp;
 
 use crate::diagnosis::findings::{Cause, Finding};
 
-/// NTP keeps clocks within milliseconds. Smaller differences do not confuse the readers of logs.
+/// Far more than NTP would allow, and enough to confuse someone who compares logs.
 const MAX_OFFSET: Duration = Duration::from_secs(5);
 
-/// The leader has read its clock between `asked` and `answered` on this host's clock. Delays only
-/// widen that interval, so they cause no finding.
+/// The leader read its clock at some point between `asked` and `answered`. Only an offset outside that
+/// interval is reported, so network delays cannot cause a false alarm.
 pub(crate) fn examine(
     asked: Timestamp,
     answered: Timestamp,

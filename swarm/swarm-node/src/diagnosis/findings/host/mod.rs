@@ -8,14 +8,14 @@ use swarm_state::spec::ContainerEngine;
 
 use super::{Cause, Finding};
 
-/// The finding of a node that has this container engine.
+/// Reports a container engine that has failed.
 pub(crate) fn examine_engine(engine: &ContainerEngine) -> Option<Finding> {
     let failure = engine.failure.as_ref()?;
     Some(Finding::new(
         Cause::FailedEngine,
         format!(
-            "the container engine does not work, so this node gets no tasks that need it ({failure})"
+            "the container engine does not work, so this node is not assigned tasks that need it ({failure})"
         ),
-        "Start or restart the engine; the node then continues by itself",
+        "Start or restart the engine; the node then recovers automatically",
     ))
 }

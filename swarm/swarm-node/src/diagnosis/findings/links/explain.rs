@@ -1,4 +1,5 @@
-//! The texts of the findings about links. Peers with the same fault share one finding.
+//! Words the findings about control ports. A lost probe does not reveal why it was lost, so they state what
+//! was observed and what to check. Peers with the same symptom share one finding.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -21,7 +22,7 @@ pub(crate) enum Fault {
     Outbound(ControlPort, u16),
     /// Packets are lost in one direction or in both.
     Unanswered(ControlPort, u16),
-    /// The peer's daemon answers at no port, and may have failed.
+    /// The peer's daemon does not respond on any port, and may have failed.
     Silent { tunnel_port: u16, gossip_port: u16 },
 }
 
@@ -68,7 +69,7 @@ fn blocked(
     };
 
     let remedy = format!(
-        "Allow {number}/{protocol} {from} {} {to} {} in the firewalls of these hosts and of the network between them, such as a cloud's security groups",
+        "The cause is unknown. Check the routes of both hosts, and that firewalls, cloud security groups and NAT gateways pass {number}/{protocol} {from} {} {to} {}",
         addresses(sources),
         addresses(destinations),
     );
@@ -78,7 +79,12 @@ fn blocked(
         host_names(sources),
         host_names(destinations)
     );
-    Finding::new(cause, format!("{link} is blocked, so {effect}"), remedy).about(link)
+    Finding::new(
+        cause,
+        format!("{link} does not get through, so {effect}"),
+        remedy,
+    )
+    .about(link)
 }
 
 /// The text does not name this node, so that `doctor` prints it once for all nodes.
@@ -89,7 +95,7 @@ fn silent(peers: &[Endpoint<'_>], tunnel_port: u16, gossip_port: u16) -> Finding
          Its tasks are not replaced yet, because the swarm has a long heartbeat period"
     );
     let remedy = format!(
-        "Start the host and its daemon. If they run, allow {tunnel_port}/udp, {gossip_port}/udp and {gossip_port}/tcp between all nodes. \
+        "Check that the host and its daemon are running, and that {tunnel_port}/udp, {gossip_port}/udp and {gossip_port}/tcp get through between all nodes. \
          To replace the tasks of failed nodes sooner, run \"docker swarm update --dispatcher-heartbeat 5s\""
     );
     Finding::new(Cause::SilentNode, problem, remedy).about(names)

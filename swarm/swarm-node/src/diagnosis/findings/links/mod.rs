@@ -1,4 +1,4 @@
-//! Ports that are blocked between this node and others.
+//! Detects ports on which this node cannot reach other nodes.
 //!
 //! | port | probe | sent by |
 //! |---|---|---|
@@ -6,9 +6,9 @@
 //! | 7946/udp | a message of the gossip, and its reply; never through a third node | `checks::port_probes` |
 //! | 7946/tcp, and 2377/tcp of managers | a connection, which is closed at once | `checks::port_probes` |
 //!
-//! A node that has failed answers no probe either. So a lost probe counts only as far as something
-//! else shows that the peer runs ([`Evidence`]). `monitor` decides, and `explain` writes the texts.
-//! For the tunnels, the decision goes to the [data plane](super::data_plane), which reports them.
+//! A failed node does not answer probes either, so a lost probe only counts if there is other [`Evidence`]
+//! that the peer is running. `monitor` makes that decision and `explain` words the findings, except for
+//! tunnels, which the [data plane](super::data_plane) reports.
 
 mod explain;
 mod monitor;

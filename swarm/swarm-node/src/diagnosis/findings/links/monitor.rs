@@ -1,6 +1,6 @@
 //! Selects the peers to probe in each round, and decides which of their ports are blocked.
 //!
-//! It counts rounds instead of time, so a pause of this process blocks no port.
+//! It counts rounds instead of time, so that a pause of this process is not mistaken for an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +15,15 @@ pub(crate) enum Port {
     Manager,
 }
 
-/// What shows that a peer's daemon runs, although it has not answered a probe.
+/// The reason to believe that a peer's daemon is running even though it missed a probe.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Evidence {
-    /// It answers at another port, or to other nodes.
+    /// The peer responds on another port, or to other nodes.
     Answers,
-    /// The leader has not marked it as down. That is also true for a daemon that restarts, and with
-    /// a long heartbeat period for one that has failed.
+    /// The leader has not marked the peer as down. This is weaker, because it also holds for a daemon that
+    /// is restarting or, with a long heartbeat period, has failed.
     Ready,
-    /// Nothing: this node has no leader that could tell.
+    /// There is no evidence, because this node has no leader to ask.
     None,
 }
 
@@ -52,8 +52,8 @@ struct Losses {
 }
 
 impl LinkMonitor {
-    /// Begins a round with the peers that are not down. Returns those that are to be probed: a
-    /// bounded number, however large the swarm is.
+    /// Starts a round, given the peers that are not down, and returns the ones to probe. Their number is
+    /// bounded regardless of the size of the swarm.
     pub(crate) fn start_round(&mut self, peers: &BTreeSet<NodeId>) -> Vec<NodeId> {
         self.round += 1;
         self.peers.retain(|id, _| peers.contains(id));
@@ -61,11 +61,11 @@ impl LinkMonitor {
             self.peers.entry(*id).or_default();
         }
 
-        // Peers with losses do not wait for their turn, so that a finding begins and ends soon.
+        // Peers that have missed probes skip the queue, so that findings appear and clear quickly.
         let mut selected = self.select(MAX_IN_DOUBT, Peer::is_in_doubt);
         selected.extend(self.select(MAX_BLOCKED, |peer| !peer.losses.is_empty()));
 
-        // One blocked port is a reason to expect more.
+        // Faults rarely affect just one peer, so probe more of them after a loss.
         let in_turn = if selected.is_empty() {
             IN_TURN
         } else {
@@ -82,7 +82,7 @@ impl LinkMonitor {
         self.round.is_multiple_of(slowdown.max(1).into())
     }
 
-    /// Takes an answer. A port that the peer does not have any more counts as answered.
+    /// Records a response. A port that the peer no longer serves is treated as responding.
     pub(crate) fn answered(&mut self, peer: NodeId, port: Port) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.losses.remove(&port);
@@ -111,8 +111,8 @@ impl LinkMonitor {
         })
     }
 
-    /// Whether the daemon of a peer answers neither this node nor, in the gossip, others. TCP does not
-    /// count, because the kernel accepts connections for a daemon that hangs.
+    /// Whether a peer's daemon responds neither to this node nor to the gossip of others. TCP is ignored
+    /// because the kernel accepts connections even if the daemon hangs.
     pub(crate) fn is_silent(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| {
             !peer.answers_elsewhere
@@ -121,7 +121,7 @@ impl LinkMonitor {
         })
     }
 
-    /// Those that have waited longest come first.
+    /// Selects up to `count` peers, starting with those that have waited longest.
     fn select(&mut self, count: usize, is_wanted: impl Fn(&Peer) -> bool) -> Vec<NodeId> {
         let round = self.round;
         let mut wanted: Vec<_> = self
@@ -152,7 +152,7 @@ impl Losses {
     }
 }
 
-/// The signs of life of a daemon that has just ended last for two rounds.
+/// Must exceed the two rounds for which a daemon still looks alive after it has exited.
 const LOSSES_WHILE_ANSWERING: u8 = 4;
 /// More than the 15 s after which the leader marks a silent daemon as down.
 const LOSSES_WHILE_READY: u8 = 9;
@@ -164,5 +164,5 @@ const IN_TURN: usize = 2;
 const IN_TURN_AFTER_LOSS: usize = 12;
 const MAX_IN_DOUBT: usize = 16;
 const MAX_BLOCKED: usize = 16;
-/// The shortest pause for a peer that answers.
+/// The minimum interval between probes of a responsive peer.
 const ROUNDS_BETWEEN_PROBES: u64 = 2;

@@ -1,4 +1,4 @@
-//! Why the certificate authority should be replaced, or cannot be.
+//! Reports when the certificate authority should be rotated, and what is holding up a rotation.
 
 use overlay_dataplane::health::list_names;
 use swarm_state::{State, spec::NodeState};
@@ -14,8 +14,7 @@ pub(super) fn examine(state: &State) -> impl Iterator<Item = Finding> {
         .flatten()
 }
 
-/// Nodes that are not managers any more may have the key. This follows each demotion, so it is
-/// only a note.
+/// Demoted managers may still have the key. This is true after every demotion, so it is only a note.
 fn former_managers(state: &State) -> Option<Finding> {
     let former_managers = &state.cluster()?.root_ca.issuer().former_managers;
     if former_managers.is_empty() {
@@ -37,7 +36,7 @@ fn former_managers(state: &State) -> Option<Finding> {
     Some(finding.into_note())
 }
 
-/// Nodes that are down delay the replacement.
+/// A rotation cannot finish until every node has a new certificate, including those that are down.
 fn delayed_rotation(state: &State) -> Option<Finding> {
     let cluster = state.cluster()?;
     if !cluster.is_rotating_root() {

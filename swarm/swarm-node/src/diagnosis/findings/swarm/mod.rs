@@ -17,7 +17,7 @@ use super::{Cause, Finding};
 pub(crate) use ingress::unencrypted_ingress;
 pub(crate) use nodes::{LEFT, nodes_with_findings, silent_nodes};
 
-/// `running` are the nodes whose daemons answer in the gossip.
+/// Checks the cluster state. `running` lists the nodes that gossip considers alive.
 pub(crate) fn examine(state: &State, clock: Timestamp, running: &BTreeSet<NodeId>) -> Vec<Finding> {
     let mut findings = nodes::examine(state, running);
     findings.extend(services::examine(state, state.time_at(clock)));
@@ -37,7 +37,8 @@ fn full_networks(state: &State, clock: Timestamp) -> Vec<Finding> {
     for network in state.networks().values() {
         let usage = state.network_usage_at(network.id, clock);
 
-        // A task needs an address of each family. Those in quarantine return by themselves.
+        // A task needs an address of each family. Quarantined addresses will be free soon, so they count as
+        // room.
         for is_ipv4 in [true, false] {
             let subnets = usage
                 .iter()

@@ -15,9 +15,9 @@ use crate::diagnosis::findings::{Cause, Finding};
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Absence {
     Failed,
-    /// Its daemon runs, but has no session.
+    /// The daemon is running but has no session with the leader.
     CutOff,
-    /// The operator has let it leave, or has drained it.
+    /// The node has left the swarm or was drained.
     Intended,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding>
     findings
 }
 
-/// The finding of a diagnosis in which these nodes have not answered.
+/// Reports the nodes that did not respond to a diagnosis even though they are not marked as down.
 pub(crate) fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> {
     let nodes = silent.iter().filter_map(|id| state.node(*id));
     let ready = nodes.filter(|node| !is_down(node));
@@ -47,8 +47,8 @@ pub(crate) fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> 
 
     Some(Finding::new(
         Cause::SilentNode,
-        format!("no answer from {names}: the daemon restarts, hangs or has just failed"),
-        "Ask again in a moment. If this lasts, run \"swarm-bin doctor\" there, and read the daemon's log",
+        format!("no answer from {names}: the daemon may be restarting, stuck or cut off"),
+        "Try again in a moment. If this persists, run \"swarm-bin doctor\" there, and read the daemon's log",
     ))
 }
 
@@ -104,14 +104,14 @@ fn down_nodes(state: &State, absence: Absence, nodes: &[&Node]) -> Finding {
             format!(
                 "{subject}: the daemon does not answer, and its tasks are replaced on other nodes"
             ),
-            format!("Start the host and its daemon, and check its network. {removal}"),
+            format!(
+                "Check that the host and its daemon are running, and check its network. {removal}"
+            ),
         ),
         Absence::CutOff => Finding::new(
             Cause::NodeDown,
-            format!(
-                "{subject}: the daemon answers in the gossip, but has no session with the leader"
-            ),
-            "Allow the managers' port (by default 2377/tcp) from there to all managers; \"swarm-bin doctor\" on that node shows what it sees",
+            format!("{subject}: the daemon responds to gossip, but has no session with the leader"),
+            "The cause is unknown. Check that the node can reach every manager's port (2377/tcp by default); \"swarm-bin doctor\" on that node shows what it sees",
         ),
         Absence::Intended => {
             let problem = format!("{subject} after leaving the swarm or being drained");
@@ -121,7 +121,7 @@ fn down_nodes(state: &State, absence: Absence, nodes: &[&Node]) -> Finding {
     finding.about(names)
 }
 
-/// The command that removes the first of these nodes. Managers have to be demoted before.
+/// The command that removes the first few of these nodes, demoting any managers first.
 fn removal_command(state: &State, nodes: &[&Node]) -> String {
     let nodes = nodes.get(..MAX_ARGUMENTS).unwrap_or(nodes);
     let removal = format!("docker node rm {}", arguments(state, nodes));
@@ -137,10 +137,11 @@ fn removal_command(state: &State, nodes: &[&Node]) -> String {
     )
 }
 
-/// The words by which `docker node` finds these nodes.
+/// The arguments that identify these nodes to `docker node`.
 fn arguments(state: &State, nodes: &[&Node]) -> String {
     let words = nodes.iter().map(|node| {
-        // A host that has joined again has the same name twice. Each node chooses its own name.
+        // Fall back to the id if the name is ambiguous, as after a rejoin, or is unsafe to paste into a
+        // shell. Nodes choose their own names.
         let name = node.display_name();
         let namesakes = state
             .nodes()
@@ -185,7 +186,7 @@ fn quorum_at_risk(state: &State) -> Option<Finding> {
     ))
 }
 
-/// As many as the text of a finding names.
+/// Matches the number of names that a finding lists.
 const MAX_ARGUMENTS: usize = 4;
 
 /// The status message of a node that has left the swarm.

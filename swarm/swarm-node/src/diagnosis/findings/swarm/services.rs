@@ -1,4 +1,4 @@
-//! Services that lack replicas for a reason that does not end by itself, and paused updates.
+//! Reports services that are persistently short of replicas, and paused updates.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,12 +12,19 @@ use crate::diagnosis::findings::{Cause, Finding};
 
 /// A task may wait this long for a node or an address, as during an update.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-/// A replica fails repeatedly if it has failed twice within this time.
+/// Two failures of a replica within this time are considered a crash loop.
 const FAILURE_WINDOW: Duration = Duration::from_secs(120);
-/// With a longer restart delay, a program that ends without an error is a periodic job.
+/// With a longer restart delay, a process that exits successfully is assumed to be a periodic job.
 const MAX_SERVER_DELAY: Duration = Duration::from_secs(5);
-/// A program that puts itself into the background ends within this time.
+/// A process that daemonizes exits within this time.
 const MAX_START_TIME: Duration = Duration::from_secs(5);
+
+/// Why a replica is missing.
+struct Reason {
+    text: String,
+    /// Whether the application itself ran and exited, so that its logs are worth reading.
+    is_application: bool,
+}
 
 pub(super) fn examine(state: &State, now: Timestamp) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -43,34 +50,48 @@ fn missing_replicas(state: &State, service: &Service, now: Timestamp) -> Option<
         replicas.entry(&task.name).or_default().push(task);
     }
 
-    // A replica that fails again and again counts as running for a part of the time.
+    // A crash-looping replica is running part of the time, so the counts alone would miss it.
     let counts = state.task_counts(service);
-    let mut reason = replicas.values().find_map(|it| crash_loop(state, it, now));
+    let mut reason = replicas
+        .values()
+        .find_map(|it| restart_loop(state, it, now, |task| !task.was_failed_by_node()));
     if counts.running < counts.desired {
         let obstacle = replicas.values().find_map(|it| obstacle(state, it, now));
-        reason = obstacle.or(reason);
+
+        // Reboots say nothing about the service, so they only matter while a replica is missing.
+        let interruptions = replicas
+            .values()
+            .find_map(|it| restart_loop(state, it, now, Task::was_failed_by_node));
+        reason = obstacle.or(reason).or(interruptions);
     }
     let reason = reason?;
 
     let name = &service.spec.name;
+    let mut remedy = format!("See \"docker service ps --no-trunc {name}\"");
+    if reason.is_application {
+        remedy += &format!(" and \"docker service logs {name}\"");
+    }
     let finding = Finding::new(
         Cause::MissingReplicas,
         format!(
-            "service {name} runs {} of {} replicas: {reason}",
-            counts.running, counts.desired
+            "service {name} runs {} of {} replicas: {}",
+            counts.running, counts.desired, reason.text
         ),
-        format!("See \"docker service ps --no-trunc {name}\" and \"docker service logs {name}\""),
+        remedy,
     );
     Some(finding.about(name))
 }
 
-/// Why the replica with these tasks is not started; `None` if it runs, or is only starting.
-fn obstacle(state: &State, tasks: &[&Task], now: Timestamp) -> Option<String> {
+/// Why the replica with these tasks is not being started, or `None` if it is running or starting normally.
+fn obstacle(state: &State, tasks: &[&Task], now: Timestamp) -> Option<Reason> {
     if let Some(task) = tasks.iter().find(|task| task.should_run()) {
         let is_waiting = task.status.state != TaskState::Running
             && !task.status.err.is_empty()
             && now.since(task.meta.created_at) > MAX_WAIT;
-        return is_waiting.then(|| format!("{} waits: {}", task.name, task.status.err));
+        return is_waiting.then(|| Reason {
+            text: format!("{} is waiting: {}", task.name, task.status.err),
+            is_application: false,
+        });
     }
 
     let failed = tasks
@@ -78,23 +99,28 @@ fn obstacle(state: &State, tasks: &[&Task], now: Timestamp) -> Option<String> {
         .filter(|task| has_failed(task) && state.is_up_to_date(task));
     let last = failed.max_by_key(|task| task.status.timestamp)?;
     let is_final = now.since(last.status.timestamp) > MAX_WAIT;
-    is_final.then(|| {
-        format!(
-            "{} has failed and is not restarted, {}",
-            last.name,
-            describe_end(state, last)
-        )
-    })
+    let what = if last.was_failed_by_node() {
+        "was interrupted by its node and is not restarted"
+    } else {
+        "has failed and is not restarted"
+    };
+    is_final.then(|| describe_end(state, last, what))
 }
 
-/// The last end of a replica whose tasks keep ending; `None` if they do not.
-fn crash_loop(state: &State, tasks: &[&Task], now: Timestamp) -> Option<String> {
+/// Describes a replica whose tasks keep exiting.
+fn restart_loop(
+    state: &State,
+    tasks: &[&Task],
+    now: Timestamp,
+    is_relevant: fn(&Task) -> bool,
+) -> Option<Reason> {
     let present = tasks.iter().find(|task| task.should_run())?;
 
-    // Failures with an earlier specification may be repaired by now.
+    // Ignore tasks with an outdated spec, since the update may have fixed them.
     let mut ended = tasks.to_vec();
     ended.retain(|task| {
         (has_failed(task) || has_exited_as_server(task))
+            && is_relevant(task)
             && now.since(task.status.timestamp) < FAILURE_WINDOW
             && state.is_up_to_date(task)
     });
@@ -103,7 +129,7 @@ fn crash_loop(state: &State, tasks: &[&Task], now: Timestamp) -> Option<String> 
         return None;
     };
 
-    // The cause is gone if the present task has clearly outlived the last one.
+    // The loop is over once the current task has clearly outlived the previous one.
     let lifetime = last.status.timestamp.since(last.meta.created_at);
     let has_recovered = present.status.state == TaskState::Running
         && now.since(present.meta.created_at) > lifetime + MAX_WAIT;
@@ -111,20 +137,30 @@ fn crash_loop(state: &State, tasks: &[&Task], now: Timestamp) -> Option<String> 
         return None;
     }
 
-    let verb = if has_failed(last) { "fails" } else { "ends" };
-    Some(format!(
-        "{} {verb} again and again, {}",
-        last.name,
-        describe_end(state, last)
-    ))
+    let what = if last.was_failed_by_node() {
+        "keeps being interrupted by its node"
+    } else if !has_started(last) {
+        "cannot be started"
+    } else if has_failed(last) {
+        "keeps failing"
+    } else {
+        "keeps exiting with status 0"
+    };
+    Some(describe_end(state, last, what))
+}
+
+/// Whether a finished task got as far as running its process. As in Docker, the message of a failed
+/// task is the step that it had reached.
+fn has_started(task: &Task) -> bool {
+    task.status.state != TaskState::Rejected && task.status.message != "starting"
 }
 
 fn has_failed(task: &Task) -> bool {
     matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
 }
 
-/// Whether a program that should keep running has ended at once without an error. One that has
-/// worked for a while may end on purpose.
+/// Whether a process that should keep running exited successfully right after it started. One that worked
+/// for a while may have exited on purpose.
 fn has_exited_as_server(task: &Task) -> bool {
     let run_time = match (task.running_since, task.ended_at) {
         (Some(start), Some(end)) => end.since(start),
@@ -136,17 +172,27 @@ fn has_exited_as_server(task: &Task) -> bool {
         && task.spec.restart_policy().delay().duration() <= MAX_SERVER_DELAY
 }
 
-fn describe_end(state: &State, task: &Task) -> String {
+fn describe_end(state: &State, task: &Task, what: &str) -> Reason {
     let node = task.node_id.and_then(|id| state.node(id));
-    let place = node.map_or("no node", |node| node.display_name());
+    let place = node.map(|node| format!(" (most recently on {})", node.display_name()));
+    let detail = if has_failed(task) {
+        task.status.err.as_str()
+    } else {
+        "a service's main process must stay in the foreground"
+    };
 
-    if has_failed(task) {
-        return format!("last on {place}: {}", task.status.err);
+    Reason {
+        text: format!(
+            "{} {what}{}: {detail}",
+            task.name,
+            place.unwrap_or_default()
+        ),
+        is_application: has_started(task) && !task.was_failed_by_node(),
     }
-    format!("last on {place}: its program exits with 0, but has to stay in the foreground")
 }
 
-/// A global service has no task that could tell the reason. It may be meant for future nodes.
+/// A global service that matches no node has no task to carry an error. It may be intended for nodes that
+/// join later, so this is only a note.
 fn no_matching_node(state: &State, service: &Service, now: Timestamp) -> Option<Finding> {
     if !matches!(service.spec.mode, ServiceMode::Global(_))
         || state.tasks_of(service.id).next().is_some()
