@@ -62,7 +62,7 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
         ("far shop_api:8080", "dns", "far is in network loose"),
         ("web idle:8080", "dns", "scaled to 0"),
         ("web shy:80", "socket", "only on loopback"),
-        ("203.0.113.9 node01:9001", "socket", "but on 8080/tcp"),
+        ("192.168.99.10 node01:9001", "socket", "but on 8080/tcp"),
         ("locked 192.168.99.10:7000", "firewall", "(internal)"),
     ];
     thread::scope(|scope| {
@@ -75,7 +75,7 @@ fn the_printed_command_repairs_each_mistake_in_a_service() {
                     &expect_failure(cluster, 0, arguments, kind, text),
                 );
                 match arguments.split_once(' ').unwrap() {
-                    ("203.0.113.9", _) => wait_for_client(cluster, "bare", "192.168.99.101:9001"),
+                    ("192.168.99.10", _) => wait_for_client(cluster, "bare", "192.168.99.101:9001"),
                     (source, destination) => wait_for_client(cluster, source, destination),
                 }
                 expect_connection(cluster, 0, arguments);
@@ -124,7 +124,15 @@ fn a_cause_is_reported_with_its_evidence() {
     ));
     wait_for_tasks(cluster, "app odd searching stuck");
     wait_for_command(cluster, "app", "getent hosts shut stuck odd");
-    wait_for_command(cluster, "stuck", "grep -q :0050 /proc/net/tcp");
+    wait_until("a connection fills the accept queue", TIMEOUT, || {
+        cluster
+            .swarm_bin(0, "enter app -- curl -s -m 1 -w %{num_connects} stuck")
+            .stdout
+            .trim()
+            == "1"
+    });
+    wait_for_backends(cluster, "searching", "web", 2);
+    wait_for_command(cluster, "odd", "curl -s -m 2 odd:8080");
     wait_for_backends(cluster, "app", "web", 2);
 
     expect_failure(cluster, 0, "app stuck:80", "reply", "full_accept_queue");
@@ -159,6 +167,10 @@ fn a_cause_is_reported_with_its_evidence() {
         "{steps}"
     );
 
+    expect_faults_of_hosts_explained(cluster);
+}
+
+fn expect_faults_of_hosts_explained(cluster: &Cluster) {
     run(
         cluster,
         1,
@@ -202,6 +214,12 @@ fn a_cause_is_reported_with_its_evidence() {
         run(cluster, node, fault);
         expect_alarm(cluster, arguments, text);
     }
+
+    run(cluster, 0, "ip address add 192.168.99.200/24 dev eth1");
+    let steps = cluster
+        .swarm_bin(0, "trace node01 192.168.99.200:8080")
+        .stdout;
+    assert!(steps.contains("web publishes its port"), "{steps}");
 
     // With a permanent neighbour entry, only outside clients can end up at the second owner.
     run(
@@ -267,7 +285,7 @@ fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
         1,
         "app db:8080",
         "request",
-        "only the full-size packets were seen arriving at db.",
+        "The full-size ones were seen arriving at db.",
     );
     in_task("delete table inet own");
 
@@ -278,7 +296,7 @@ fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
     expect_failure(
         &cluster,
         1,
-        "203.0.113.9 node02:8080",
+        "192.168.99.10 node02:8080",
         "port",
         "does not answer the managers",
     );
@@ -305,7 +323,7 @@ fn expect_host_rules_named(cluster: &Cluster) {
         ),
         (
             "iptables-legacy -A OUTPUT -d 192.168.99.100 -p udp --dport 4789 -j DROP",
-            "203.0.113.9 master:8080",
+            "192.168.99.10 master:8080",
             "reply",
             "node02 drops packets from 192.168.99.102 to 192.168.99.100:4789/udp",
         ),

@@ -10,7 +10,7 @@ use crate::diagnosis::{Trace, TraceRequest, WorkloadNetwork, trace::workload::Wo
 
 impl RawNode {
     /// Follows a connection with real probes, up to the reply or the step that fails. The backends
-    /// see connections without data, or datagrams of white space. Each of its five rounds takes at most 4 s.
+    /// see connections without data, or datagrams of white space. It has up to six rounds of at most 4 s.
     ///
     /// # Errors
     /// The request is invalid, its source does not exist, this node is not a manager, or there is no leader.

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use swarm_state::{
-    NetworkId, State,
+    NetworkId, NodeId, State,
     object::{Network, Node, Service},
     spec::{PortConfig, Protocol, PublishMode, PublishOn},
 };
@@ -16,7 +16,7 @@ use super::{
     remedies,
     source::Source,
     text::list,
-    workload::{Host, Workload, find_node, spread},
+    workload::{Host, Workload, spread},
 };
 
 /// The path that a connection should take.
@@ -79,13 +79,14 @@ pub(crate) struct BackendService {
 
 impl Path {
     /// The path to `addr`, one of the `addresses` of the destination's name. An error is the step
-    /// that no connection can pass.
+    /// that no connection can pass. `node` is the node that has `addr`, if any.
     pub(crate) fn plan(
         state: &State,
         source: &Source,
         destination: &Destination,
         addr: IpAddr,
         addresses: &[IpAddr],
+        node: Option<NodeId>,
     ) -> Result<Self, Box<Step>> {
         let mut path = Self {
             source: source.clone(),
@@ -111,12 +112,7 @@ impl Path {
             return Ok(path);
         }
 
-        let node = if addr.is_loopback() && source.namespace().is_none() {
-            state.node(source.host.id)
-        } else {
-            find_node(state, &addr.to_string())
-        };
-        if let Some(node) = node {
+        if let Some(node) = node.and_then(|id| state.node(id)) {
             path.plan_at_node(state, node);
         }
 

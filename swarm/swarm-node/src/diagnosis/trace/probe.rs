@@ -37,6 +37,8 @@ pub(crate) enum Envelope {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Probe {
     Resolve(ResolveRequest),
+    /// Asks whether one of the host's interfaces has this address.
+    HasAddress(IpAddr),
     /// Starts capturing the flows.
     Watch {
         flows: Flows,
@@ -60,6 +62,7 @@ pub(crate) enum ProbeResult {
         resolution: Option<Resolution>,
         proxy: Option<String>,
     },
+    HasAddress(bool),
     Watching,
     Attempts(Vec<Attempt>),
     Inspection(Inspection),

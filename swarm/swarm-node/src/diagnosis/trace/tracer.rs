@@ -24,6 +24,7 @@ use super::{
     },
     remedies,
     source::Source,
+    workload::find_node,
 };
 
 /// What a trace needs from a manager.
@@ -85,9 +86,10 @@ impl<S: Swarm> Tracer<'_, S> {
         let Some(&addr) = addresses.iter().min_by_key(|addr| addr.is_ipv6()) else {
             return Ok(());
         };
+        let node = self.node_with(source, addr).await;
         let mut path = match self
             .0
-            .read(|it| Path::plan(it, source, destination, addr, &addresses))
+            .read(|it| Path::plan(it, source, destination, addr, &addresses, node))
         {
             Ok(path) => path,
             Err(step) => {
@@ -187,6 +189,42 @@ impl<S: Swarm> Tracer<'_, S> {
         }
         steps.push(step);
         Ok(resolution.addresses)
+    }
+
+    /// The node that has this address. The managers only store the advertised addresses, so for any
+    /// other they ask the nodes in its subnet.
+    async fn node_with(&self, source: &Source, addr: IpAddr) -> Option<NodeId> {
+        let own = source.host.id;
+        if addr.is_loopback() {
+            return source.namespace().is_none().then_some(own);
+        }
+        if let Some(node) = self
+            .0
+            .read(|state| Some(find_node(state, &addr.to_string())?.id))
+        {
+            return Some(node);
+        }
+
+        let candidates: Vec<NodeId> = self.0.read(|state| {
+            let nearby = state.nodes().values().filter(|node| {
+                let mut subnets = state
+                    .host_networks(node.id)
+                    .into_iter()
+                    .flat_map(|it| &it.attached);
+                node.id != own && node.may_be_running() && subnets.any(|it| it.contains(&addr))
+            });
+            // The source's node comes first, because addresses such as that of `docker0` exist on many.
+            [own]
+                .into_iter()
+                .chain(nearby.map(|it| it.id))
+                .take(MAX_CANDIDATES)
+                .collect()
+        });
+        let answers = candidates.into_iter().map(|node| async move {
+            let result = self.0.probe(node, Probe::HasAddress(addr)).await.ok()??;
+            matches!(result, ProbeResult::HasAddress(true)).then_some(node)
+        });
+        join_all(answers).await.into_iter().flatten().next()
     }
 
     /// Starts the captures. Returns the nodes that responded, each with its workloads on the path.
@@ -308,3 +346,4 @@ fn cannot_probe(source: &Source, result: Option<ProbeResult>) -> Step {
 const FIRST_CLIENT_PORT: u16 = 61_100;
 /// More than fit into a DNS response.
 const MAX_ADDRESSES: usize = 1024;
+const MAX_CANDIDATES: usize = 256;

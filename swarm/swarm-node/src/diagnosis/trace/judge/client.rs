@@ -65,8 +65,15 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let path = &evidence.path;
     let entry = &path.entry.name;
     let configured = format!("{} connects to {}", path.source.client?, path.addr);
-    let step = Step::new(StepKind::Client, &configured).on(entry);
-    let mut step = step.seen(&format!(
+    let step = Step::new(StepKind::Client, &configured);
+    if matches!(path.route, Route::Outside) {
+        let advice = "Only the stand-in's own connection is tested. If this is a load balancer, trace to the nodes behind it";
+        return Some(
+            step.seen("no node was found to have this address")
+                .warning(Remedy::advice(advice)),
+        );
+    }
+    let mut step = step.on(entry).seen(&format!(
         "{entry} checked its own configuration for this client, and found an obstacle"
     ));
 

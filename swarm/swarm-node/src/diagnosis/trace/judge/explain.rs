@@ -277,6 +277,13 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
             "Check {pattern}how the routers, firewalls and virtual switches from {} to {} treat {traffic}",
             last.host.name, missed.host.name
         )
+    } else if *journey.reply == Reply::Refused
+        && last.checkpoint == Checkpoint::ClientSocket
+        && matches!(path.route, Route::Vip { .. })
+    {
+        format!(
+            "If the service has only just changed, try again. Otherwise check the firewall inside {place}"
+        )
     } else if is_in_one_workload {
         return check_own_firewall(evidence, last, missed).unwrap_or_else(|| {
             Remedy::advice(format!("Check the routes, neighbours and tc filters inside {place}, using \"swarm-bin enter\""))

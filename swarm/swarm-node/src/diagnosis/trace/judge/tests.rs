@@ -140,7 +140,7 @@ fn a_connection_fails_if_only_small_packets_pass() {
     assert!(
         failure(&evidence, StepKind::Request)
             .observed
-            .contains("only the full-size")
+            .contains("small packets got through")
     );
 }
 

@@ -7,10 +7,18 @@ use super::{
     hops::{self, Fate, Journey},
 };
 use crate::diagnosis::trace::{
-    Direction, Loss, Outcome, Remedy, Step, StepKind,
+    Checkpoint, Direction, Loss, Outcome, Remedy, Step, StepKind,
     probe::{Attempt, PacketKind, Reply, Tap},
     text::list,
 };
+
+/// The packets at one checkpoint.
+#[derive(Default)]
+struct Total<'a> {
+    expected: usize,
+    seen: usize,
+    names: BTreeSet<&'a str>,
+}
 
 /// Returns the steps of both directions.
 pub(super) fn judge(evidence: &Evidence, journeys: &[Journey<'_>]) -> [Step; 2] {
@@ -58,27 +66,48 @@ pub(super) fn judge(evidence: &Evidence, journeys: &[Journey<'_>]) -> [Step; 2] 
 
 /// For example `6 sent, 6 left web.1, 6 left node01, 4 reached node02, 4 reached db.1, 4 delivered`.
 fn counts(journeys: &[Journey<'_>], direction: Direction) -> String {
-    let mut totals = BTreeMap::<_, (usize, BTreeSet<&str>)>::new();
+    let mut totals = BTreeMap::<_, Total<'_>>::new();
     for stop in journeys.iter().flat_map(|it| &it.stops) {
         if stop.direction == direction
             && let Some(count) = stop.count
         {
-            let (total, names) = totals.entry((stop.checkpoint, stop.tap)).or_default();
-            *total += usize::from(count > 0);
-            names.insert(stop.name());
+            let total = totals.entry((stop.checkpoint, stop.tap)).or_default();
+            total.expected += 1;
+            total.seen += usize::from(count > 0);
+            total.names.insert(stop.name());
         }
     }
 
-    let texts = totals.into_iter().map(|((_, tap), (total, names))| {
-        let names = list(names).replace(", ", "/");
-        match tap {
-            Tap::Sent if direction == Direction::Reply => format!("{total} due"),
-            Tap::Sent => format!("{total} sent"),
-            Tap::Out | Tap::TunnelOut => format!("{total} left {names}"),
-            Tap::In | Tap::TunnelIn => format!("{total} reached {names}"),
-            Tap::Delivered => format!("{total} delivered"),
-        }
-    });
+    let texts = totals.into_iter().map(
+        |(
+            (checkpoint, tap),
+            Total {
+                expected,
+                seen,
+                names,
+            },
+        )| {
+            let names = match (names.len(), checkpoint) {
+                (2.., Checkpoint::ServerTunnel) => "the other nodes".to_owned(),
+                (2.., _) => "the backends".to_owned(),
+                _ => list(names),
+            };
+
+            // Packets for a local backend skip the tunnel, which must not look like a loss.
+            let total = if expected == journeys.len() {
+                seen.to_string()
+            } else {
+                format!("{seen} of {expected}")
+            };
+            match tap {
+                Tap::Sent if direction == Direction::Reply => format!("{total} due"),
+                Tap::Sent => format!("{total} sent"),
+                Tap::Out | Tap::TunnelOut => format!("{total} left {names}"),
+                Tap::In | Tap::TunnelIn => format!("{total} reached {names}"),
+                Tap::Delivered => format!("{total} delivered"),
+            }
+        },
+    );
     let mut texts = Vec::from_iter(texts);
     if direction == Direction::Reply {
         texts.reverse();
@@ -104,8 +133,14 @@ fn with_loss(
     let flows = flow_count(same_way);
     let affected = flow_count(lost.iter().copied());
 
-    let (packets, pattern) = if lost.iter().all(|it| it.kind == PacketKind::FullSizeEcho) {
-        ("only the full-size packets", "the MTU of each link, and ")
+    let (packets, pattern) = if all
+        .iter()
+        .all(|it| it.gap().is_empty() || it.kind == PacketKind::FullSizeEcho)
+    {
+        (
+            "small packets got through. The full-size ones",
+            "the MTU of each link, and ",
+        )
     } else if affected < flows {
         (
             "packets",
@@ -116,6 +151,8 @@ fn with_loss(
     };
     let absence = if last.direction == missed.direction {
         "not"
+    } else if *journey.reply == Reply::Refused {
+        "no successful reply was seen"
     } else {
         "no reply was seen"
     };

@@ -10,7 +10,7 @@ use overlay_dataplane::{
 use overlay_linux::{
     address_conflict,
     firewall::{Blocker, Device, Firewall, FlowState, Packet, Tool},
-    link::{Interface, IpVersion, Netlink, Route, RouteDecision, RouteQuery},
+    link::{Interface, IpVersion, Netlink, ResolvedRoute, Route, RouteDecision, RouteQuery},
     nft::Hook,
 };
 use swarm_state::spec::Protocol;
@@ -82,15 +82,7 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
         }
 
         (_, RouteDecision::Forward(route)) if is_outgoing => {
-            if route.dev != interface.name
-                || (route.table != Route::MAIN && passage != Passage::Replied)
-            {
-                clue = Some(format!(
-                    "sends packets for {peer} through {}, according to routing table {} (see \"ip rule\"); \
-                     their source address is on {device}",
-                    route.dev, route.table
-                ));
-            }
+            clue = route_clue(&netlink, &packet, interface, &route);
             if passage == Passage::Sent {
                 dropping_rule(
                     &packet,
@@ -117,10 +109,41 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
     Some(Examination { cause, clue })
 }
 
+pub(super) fn has_address(addr: IpAddr) -> bool {
+    let interfaces = Netlink::open().ok().and_then(|it| it.interfaces().ok());
+    interfaces.is_some_and(|it| owner(&it, addr).is_some())
+}
+
 fn owner(interfaces: &[Interface], addr: IpAddr) -> Option<&Interface> {
     interfaces
         .iter()
         .find(|it| it.addresses.iter().any(|net| net.addr() == addr))
+}
+
+/// `interface` is the one that has the packet's source address.
+fn route_clue(
+    netlink: &Netlink,
+    packet: &HostPacket,
+    interface: &Interface,
+    route: &ResolvedRoute,
+) -> Option<String> {
+    let peer = packet.header.to.ip();
+    let ResolvedRoute { dev, table, .. } = route;
+
+    // The replies of published ports normally use a routing table of their own.
+    if *dev != interface.name || (*table != Route::MAIN && packet.passage != Passage::Replied) {
+        return Some(format!(
+            "sends packets for {peer} through {dev}, according to routing table {table} (see \"ip rule\")"
+        ));
+    }
+
+    let next_hop = route.via.unwrap_or(peer);
+    let is_unresolved = packet.passage == Passage::Sent
+        && interface.mac.is_some()
+        && netlink.neighbour_mac(dev, next_hop).ok()?.is_none();
+    is_unresolved.then(|| {
+        format!("has no MAC address for its next hop {next_hop} on {dev} (see \"ip neigh\")")
+    })
 }
 
 fn duplicate_address(netlink: &Netlink, interface: &Interface, addr: IpAddr) -> Option<Cause> {

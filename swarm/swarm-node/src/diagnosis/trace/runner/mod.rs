@@ -45,6 +45,12 @@ pub(crate) async fn run(
     let node = &diagnostics.node;
     let result = match *probe {
         Probe::Resolve(request) => resolve::run(node, name_files, request).await,
+        Probe::HasAddress(addr) => {
+            run_in(node, None, move || {
+                ProbeResult::HasAddress(examine::has_address(addr))
+            })
+            .await
+        }
         Probe::Watch { flows, namespaces } => {
             for namespace in namespaces {
                 // A namespace that cannot be watched has no recording, and is reported as unobserved.
