@@ -462,8 +462,8 @@ fn expect_connection(cluster: &Cluster, node: usize, arguments: &str) -> String 
     output.expect_success()
 }
 
-/// Waits until all tasks of these services are running. Returns the process id of one of them.
-pub(super) fn wait_for_tasks(cluster: &Cluster, services: &str) -> u32 {
+/// Waits until all tasks of these services are running.
+pub(super) fn wait_for_tasks(cluster: &Cluster, services: &str) {
     let list = format!("service ps {services} -f desired-state=running");
     wait_until(&format!("{services} run"), TIMEOUT, || {
         let states = cluster
@@ -472,14 +472,6 @@ pub(super) fn wait_for_tasks(cluster: &Cluster, services: &str) -> u32 {
         states.lines().count() >= services.split(' ').count()
             && states.lines().all(|it| it.starts_with("Running"))
     });
-
-    let ids = cluster.docker(0, &format!("{list} -q")).expect_success();
-    let id = ids.lines().next().unwrap();
-    let pid = cluster.docker(
-        0,
-        &format!("inspect --type task -f {{{{.Status.ContainerStatus.PID}}}} {id}"),
-    );
-    pid.expect_success().trim().parse().unwrap()
 }
 
 /// Waits until a real client on the first node has been served by this many tasks.
@@ -519,7 +511,7 @@ fn wait_for_command(cluster: &Cluster, source: &str, command: &str) {
 
 /// Runs a command on a node, as its operator does.
 #[track_caller]
-fn run(cluster: &Cluster, node: usize, command: &str) -> String {
+pub(super) fn run(cluster: &Cluster, node: usize, command: &str) -> String {
     let directory = cluster.session().program.parent().unwrap().display();
     shell(
         cluster,
