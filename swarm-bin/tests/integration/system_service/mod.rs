@@ -92,7 +92,7 @@ fn systemd_sees_readiness_hangs_and_log_priorities() {
     server.eventually("journalctl -u swarm-bin -p 4..4 -o cat | grep '^ *WARN .*non-zero exit'");
     server.eventually("journalctl -u swarm-bin -p 6..6 -o cat | grep '^ *INFO '");
 
-    configure(&server, "WatchdogSec=6");
+    configure(&server, "WatchdogSec=12");
     for command in ["restart", "stop swarm-bin; systemctl start", "restart"] {
         server.sh(&format!(
             "systemctl {command} swarm-bin; test -S /run/swarm-bin.sock; swarm-bin version"

@@ -8,7 +8,7 @@ wait_for() { timeout 60 sh -c "until $1; do sleep 0.02; done"; }
 
 case $1 in
 on)
-    rm -f /root/init.pid /root/mapped
+    rm -f /root/init.pid /root/mapped /root/forked
     unshare --user sh "$0" user &
     wait_for "[ \$(readlink /proc/$!/ns/user) != '$(readlink /proc/self/ns/user)' ]"
     echo '0 0 65536' > /proc/$!/uid_map
@@ -16,7 +16,7 @@ on)
     echo $! > "$CGROUP/cgroup.procs"
     touch /root/mapped
 
-    wait_for "grep -q . /proc/$!/task/$!/children && grep -qx unshare /proc/$!/comm"
+    wait_for '[ -e /root/forked ]'
     init=$(tr -d ' ' < /proc/$!/task/$!/children)
     ip link add eth0 link eth1 address "02:00:00:00:99:0${2##*.}" netns "$init" type macvlan
     nsenter -t "$init" -n ip address add "$2/24" dev eth0
@@ -28,6 +28,7 @@ user)
     exec unshare --net --mount --uts --ipc --cgroup --pid --fork --kill-child --mount-proc sh "$0" init
     ;;
 init)
+    touch /root/forked
     wait_for '[ -s /root/init.pid ]'
     mount -t tmpfs tmpfs /tmp
     mount -t tmpfs -o mode=755 tmpfs /run
