@@ -267,6 +267,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
             "Check {pattern}the server at {to}, and the routes and firewalls between it and {place} in both directions"
         )
     } else if last.host.id != missed.host.id {
+        let hosts = if gap.len() > 2 { "both hosts and " } else { "" };
         let is_tunnel = gap.iter().any(|it| it.tap == Tap::TunnelOut);
         let traffic = if is_tunnel {
             format!("VXLAN on {}/udp", path.vxlan_port)
@@ -274,7 +275,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
             format!("port {}", to.port())
         };
         format!(
-            "Check {pattern}how the routers, firewalls and virtual switches from {} to {} treat {traffic}",
+            "Check {pattern}how {hosts}the routers, firewalls and virtual switches from {} to {} treat {traffic}",
             last.host.name, missed.host.name
         )
     } else if *journey.reply == Reply::Refused

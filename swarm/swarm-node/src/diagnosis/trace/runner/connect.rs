@@ -14,14 +14,17 @@ use std::{
 };
 
 use nix::libc;
+use overlay_core::wire::protocol::{TCP, UDP};
 use overlay_linux::{
     capture::{self, Capture},
+    conntrack::Conntrack,
     link::IpVersion,
 };
 use socket2::{Domain, Socket, Type};
 use swarm_state::spec::Protocol;
 
 use super::{
+    examine,
     packet::{self, Packet, RST, SMALL_ECHO_LEN},
     resolve, transport,
 };
@@ -45,6 +48,8 @@ struct Flow<'a> {
 }
 
 pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attempt>> {
+    forget_closed_flows(flows);
+
     let version = IpVersion::of(flows.to.ip());
     let mut capture = Capture::at_sockets(&flows.client_ports, version, transport(flows.protocol))?;
     let mut waiting = flows.client_ports.clone().zip(targets).take(MAX_FLOWS);
@@ -101,18 +106,55 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
     }
 }
 
+/// Deletes the conntrack entries that earlier traces left on these ports. They would pin a new flow to
+/// an old backend, or make NAT change the port by which it is recognised.
+fn forget_closed_flows(flows: &Flows) {
+    let protocol = if flows.protocol == Protocol::Udp {
+        UDP
+    } else {
+        TCP
+    };
+    let own = examine::own_addresses();
+    let Ok(conntrack) = Conntrack::open() else {
+        return;
+    };
+
+    // Binding fails while a socket uses the port. It does not prove that the address is local, because
+    // `ip_nonlocal_bind` may be set, and forwarded connections must keep their entries.
+    let _ = conntrack.delete_matching_at_port(
+        IpVersion::of(flows.to.ip()),
+        protocol,
+        flows.to.port(),
+        |entry| {
+            let client = SocketAddr::new(entry.original.source, entry.original.source_port);
+            flows.client_ports.contains(&client.port())
+                && own.contains(&client.ip())
+                && bind(flows.protocol, client).is_ok()
+        },
+    );
+}
+
+fn bind(protocol: Protocol, addr: SocketAddr) -> io::Result<Socket> {
+    let kind = if protocol == Protocol::Udp {
+        Type::DGRAM
+    } else {
+        Type::STREAM
+    };
+    let socket = Socket::new(Domain::for_address(addr), kind.nonblocking(), None)?;
+    socket.bind(&addr.into())?;
+    Ok(socket)
+}
+
 impl<'a> Flow<'a> {
     fn open(flows: &'a Flows, client_port: u16, to: SocketAddr, is_real: bool) -> io::Result<Self> {
         let is_udp = flows.protocol == Protocol::Udp;
-        let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
         let any: IpAddr = if to.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()
         } else {
             Ipv6Addr::UNSPECIFIED.into()
         };
 
-        let socket = Socket::new(Domain::for_address(to), kind.nonblocking(), None)?;
-        socket.bind(&SocketAddr::new(any, client_port).into())?;
+        let socket = bind(flows.protocol, SocketAddr::new(any, client_port))?;
         if !is_real {
             capture::discard_input(socket.as_fd())?;
         }

@@ -109,9 +109,11 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
     Some(Examination { cause, clue })
 }
 
-pub(super) fn has_address(addr: IpAddr) -> bool {
+/// The addresses of the calling thread's namespace.
+pub(super) fn own_addresses() -> Vec<IpAddr> {
     let interfaces = Netlink::open().ok().and_then(|it| it.interfaces().ok());
-    interfaces.is_some_and(|it| owner(&it, addr).is_some())
+    let addresses = interfaces.into_iter().flatten().flat_map(|it| it.addresses);
+    addresses.map(|it| it.addr()).collect()
 }
 
 fn owner(interfaces: &[Interface], addr: IpAddr) -> Option<&Interface> {

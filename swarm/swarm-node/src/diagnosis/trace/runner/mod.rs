@@ -47,7 +47,7 @@ pub(crate) async fn run(
         Probe::Resolve(request) => resolve::run(node, name_files, request).await,
         Probe::HasAddress(addr) => {
             run_in(node, None, move || {
-                ProbeResult::HasAddress(examine::has_address(addr))
+                ProbeResult::HasAddress(examine::own_addresses().contains(&addr))
             })
             .await
         }

@@ -174,6 +174,13 @@ impl<'a> Packet<'a> {
             Some(protocol),
         )?;
 
+        // GRO would merge this datagram with the server's own reply if their headers were the same.
+        if self.to.is_ipv4() {
+            socket.set_ttl_v4(UNUSUAL_TTL)?;
+        } else {
+            socket.set_unicast_hops_v6(UNUSUAL_TTL)?;
+        }
+
         socket.bind(&SocketAddr::new(self.to.ip(), 0).into())?;
         socket.send_to(&bytes, &SocketAddr::new(self.from.ip(), 0).into())?;
         Ok(())
@@ -252,6 +259,7 @@ pub(crate) fn fuzz(input: &[u8]) {
     }
 }
 
+const UNUSUAL_TTL: u32 = 70;
 const MORE_FRAGMENTS: u16 = 0x2000;
 const FRAGMENT_OFFSET: u16 = 0x1fff;
 const VXLAN_AND_ETHERNET_LEN: usize = 8 + 14;
