@@ -64,7 +64,7 @@ impl Timestamp {
 
 /// The input is not an RFC 3339 timestamp between the years 1677 and 2262.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{text:?} is not a time of RFC 3339")]
+#[error("{text:?} is not an RFC 3339 timestamp")]
 pub struct TimestampError {
     /// The given text, truncated to 64 characters.
     pub text: String,

@@ -67,7 +67,7 @@ impl State {
             let node = self.node(self.task_holding(addr)?.node_id?)?;
             let name = node.display_name();
             (node.status.state == NodeState::Down).then(|| format!(
-                "{addr} may still be in use on {name}, which is down; bring the node back, or make sure that it is switched off and run \"docker node rm {name}\""
+                "{addr} may still be in use on {name}, which is down. Bring the node back. If it is gone for good, run \"docker node rm {name}\""
             ))
         })
     }

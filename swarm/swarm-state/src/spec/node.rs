@@ -64,7 +64,7 @@ pub struct NodeDescription {
     /// `drain`, it ends when the node registers again after its next boot. Docker has no such field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_shutting_down: bool,
-    /// Its trust in certificates, and the issuer of its own certificate.
+    /// The certificate authority that the node trusts, and the issuer of its own certificate.
     #[serde(
         rename = "TLSInfo",
         deserialize_with = "nullable",

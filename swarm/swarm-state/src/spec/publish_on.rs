@@ -32,7 +32,7 @@ pub struct PublishOn {
 /// An entry of the label is neither an interface nor an address nor a network.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "label {}: {entry:?} is no interface, address or network; an example: eth1,10.0.0.0/8",
+    "label {}: {entry:?} is not an interface, address or network; for example: eth1,10.0.0.0/8",
     PublishOn::LABEL
 )]
 pub struct PublishOnError {
