@@ -17,7 +17,7 @@ fn reboots_are_not_reported_as_a_crash_loop() {
     ] {
         let create =
             format!("service create --constraint node.role==worker --name {options} hello");
-        cluster.swarm_bin(0, &create).expect_success();
+        cluster.docker(0, &create).expect_success();
     }
 
     let mut daemon_pid = cluster.nodes[1].daemon_pid;
