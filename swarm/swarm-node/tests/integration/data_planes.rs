@@ -234,7 +234,9 @@ fn sessions(frames: &[Vec<u8>]) -> BTreeMap<[u8; 4], u64> {
 
 /// Whether a frame between nodes is an encrypted datagram.
 fn is_sealed(frame: &&Vec<u8>) -> bool {
-    frame.get(42..44) == Some(&[0x48, 1])
+    // The data plane's test packets imitate the header, but have no session.
+    let is_sample = frame.get(56..62) == Some(&[0x02, 0xec, 0xff, 0x70, 0x72, 0x62]);
+    frame.get(42..44) == Some(&[0x48, 1]) && !is_sample
 }
 
 /// Records the frames between the nodes.
