@@ -157,7 +157,7 @@ fn with_loss(
         "no reply was seen"
     };
     let result = match journey.reply {
-        reply if reply.is_prompt() => {
+        Reply::Answered { .. } if journey.reply.is_prompt() => {
             "an answer that was not seen to come from the backend".to_owned()
         }
         Reply::Answered { .. } => "an answer after a retransmission".to_owned(),
