@@ -26,8 +26,6 @@ use crate::process::{ETHTOOL, IPERF3};
 use crate::restart::RestartArgs;
 use crate::supervisor::DataplaneRun;
 use crate::testbed::Underlay;
-use crate::tuning::Tuning;
-use crate::user_plane::UserPlaneArgs;
 
 /// Measures data planes, the routing mesh, the managers, their faults, large swarms, the CNI plugin, and containers
 #[derive(Debug, Parser)]
@@ -58,8 +56,6 @@ enum Command {
     Attach(AttachArgs),
     Containers(ContainersArgs),
     Compare(CompareArgs),
-    #[command(hide = true)]
-    BenchHost(UserPlaneArgs),
     #[command(hide = true)]
     BenchLoad(LoadArgs),
 }
@@ -106,7 +102,7 @@ pub(crate) struct Plan {
     /// Measures only these layouts
     #[arg(long, value_delimiter = ',', value_name = "LAYOUT,…")]
     pub(crate) only: Vec<String>,
-    /// Runs only these tests: tcp_bulk, tcp_bulk4, pps64, tcp_rr
+    /// Runs only these tests: tcp_bulk, tcp_bulk4, pps64, tcp_rr, tcp_connect
     #[arg(
         long,
         value_delimiter = ',',
@@ -124,12 +120,6 @@ pub(crate) struct Plan {
     /// How the link between the nodes treats long packets
     #[arg(long, value_enum, default_value_t)]
     pub(crate) underlay: Underlay,
-
-    /// Prints the counters of the user-space data planes at the end
-    #[arg(long)]
-    pub(crate) stats: bool,
-    #[command(flatten)]
-    pub(crate) tuning: Tuning,
 }
 
 /// Program that generates the TCP streams.
@@ -151,7 +141,6 @@ impl Cli {
         let json = self.json;
         let swarm_bin = self.swarm_bin.as_deref();
         match (self.command, self.dir.as_deref()) {
-            (Command::BenchHost(args), _) => args.run()?,
             (Command::BenchLoad(args), _) => args.run()?,
             (Command::Compare(args), _) => args.run(json)?,
             (Command::Dataplane(args), None) => return args.launch(swarm_bin),
@@ -338,19 +327,9 @@ mod tests {
 
     #[test]
     fn values_out_of_range_are_refused() {
-        for line in [
-            "--nice 20",
-            "--nice -21",
-            "--real-time 0",
-            "--real-time 100",
-            "--rounds 0",
-            "--seconds 0",
-        ] {
+        for line in ["--rounds 0", "--seconds 0"] {
             let words = std::iter::once("x").chain(line.split_ascii_whitespace());
             assert!(CommandLine::try_parse_from(words).is_err(), "{line}");
-        }
-        for line in ["--nice -20", "--nice 19", "--real-time 1", "--real-time 99"] {
-            plan(line);
         }
     }
 

@@ -34,11 +34,6 @@ pub(crate) enum BenchError {
     Program { program: String, message: String },
     #[error("{action} took more than {seconds} s")]
     Timeout { action: String, seconds: u64 },
-    #[error("the user-space data plane cannot {action}: {source}")]
-    UserPlane {
-        action: &'static str,
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
 }
 
 impl BenchError {

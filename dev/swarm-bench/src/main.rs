@@ -46,8 +46,6 @@ mod rows;
 mod supervisor;
 mod swarms;
 mod testbed;
-mod tuning;
-mod user_plane;
 
 use std::process::ExitCode;
 

@@ -11,7 +11,6 @@ use swarm_demo::sandbox;
 use crate::args::Plan;
 use crate::error::BenchError;
 use crate::layout::Layout;
-use crate::load::CONNECT_TIMEOUT;
 use crate::measure::{Sample, TestRunner};
 use crate::process::exit_when_stdin_is_closed;
 use crate::report::{OmissionKind, Report};
@@ -72,7 +71,7 @@ impl DataplaneRun<'_> {
         let mut ready = Vec::new();
         for layout in self.plan.layouts()? {
             let testbed = layout
-                .build(self.dir, self.plan.underlay, self.plan.tuning)
+                .build(self.dir, self.plan.underlay)
                 .and_then(|mut testbed| {
                     runner.wait_until_connected(&testbed)?;
                     testbed.check_processes().map(|()| testbed)
@@ -106,24 +105,6 @@ impl DataplaneRun<'_> {
                     false
                 }
             });
-        }
-        if self.plan.stats {
-            for ready in &mut layouts {
-                for (user_plane, side) in ready
-                    .testbed
-                    .user_planes
-                    .iter_mut()
-                    .zip(["client", "server"])
-                {
-                    let stats = user_plane
-                        .finish(CONNECT_TIMEOUT)
-                        .unwrap_or_else(|error| error.to_string());
-                    out::stderr_line(format_args!(
-                        "\n{}, the {side}'s node\n{stats}",
-                        ready.layout.name
-                    ));
-                }
-            }
         }
     }
 

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use overlay_core::{MacAddr, Vni};
+use overlay_dataplane::DataPlane;
 use overlay_lab::Host;
-use overlay_linux::link::{Desired, Interface, Link, LinkName, Netlink, NetnsLink, Ownership};
+use overlay_linux::link::{Desired, Interface, Link, LinkName, Netlink, Ownership};
 use overlay_linux::netns::NetNs;
 use swarm_client::clock;
 use swarm_client::system_error::Context as _;
 use swarm_demo::DemoError;
 
 use crate::error::BenchError;
-use crate::process::{BackgroundProcess, ETHTOOL, PipedProcess};
-use crate::tuning::Tuning;
+use crate::process::{BackgroundProcess, ETHTOOL};
 
 /// A client and a server that reach each other over the data plane under test.
 #[derive(Debug)]
@@ -33,8 +33,8 @@ pub(crate) struct Testbed {
     pub(crate) namespaces: Vec<Arc<NetNs>>,
     /// Programs that forward the traffic.
     pub(crate) processes: Vec<BackgroundProcess>,
-    /// User-space data planes of this program: the client's node, the server's node.
-    pub(crate) user_planes: Vec<PipedProcess>,
+    /// Our data planes, if they have to keep running because they forward in user space.
+    pub(crate) data_planes: Vec<DataPlane>,
 }
 
 /// Settings for the construction of a testbed.
@@ -43,7 +43,6 @@ pub(crate) struct TestbedConfig {
     /// Directory for this testbed's files.
     pub(crate) dir: PathBuf,
     pub(crate) underlay: Underlay,
-    pub(crate) tuning: Tuning,
 }
 
 /// What the link between two nodes does with a packet that is longer than its MTU.
@@ -54,15 +53,6 @@ pub(crate) enum Underlay {
     Segmenting,
     /// Passes it on in one piece, as a veth pair does by default. That flatters all data planes
     Veth,
-}
-
-/// Entries of a data plane that the tests do not use. They show whether large tables cost time.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct UnusedEntries {
-    /// Number of additional forwarding entries for the other node.
-    pub(crate) forwarding_entries: u16,
-    /// Number of additional networks.
-    pub(crate) networks: u16,
 }
 
 /// A node: a namespace with `eth0` on the underlay.
@@ -96,7 +86,7 @@ impl Testbed {
             server_addr,
             namespaces: Vec::new(),
             processes: Vec::new(),
-            user_planes: Vec::new(),
+            data_planes: Vec::new(),
         }
     }
 
@@ -221,19 +211,6 @@ impl Container {
             mac: MacAddr::from_ipv4(addr),
         })
     }
-
-    /// Its interface `eth0`, as the peer of another link.
-    ///
-    /// # Errors
-    ///
-    /// None.
-    pub(crate) fn eth0(&self, mtu: u16) -> Result<NetnsLink, BenchError> {
-        let peer = NetnsLink::new(Arc::clone(&self.netns), link_name("eth0")?);
-        Ok(peer
-            .with_mac(self.mac)
-            .with_mtu(mtu)
-            .with_address(with_prefix(self.addr)))
-    }
 }
 
 /// Waits until another program has created the interface `dev`, and applies the settings that
@@ -331,12 +308,6 @@ pub(crate) fn netns_path(netns: &NetNs) -> String {
         std::process::id(),
         netns.as_fd().as_raw_fd()
     )
-}
-
-/// Returns a MAC address that no interface has.
-pub(crate) fn unused_mac(index: u16) -> MacAddr {
-    let [a, b] = index.to_be_bytes();
-    MacAddr::new([2, 0x99, 0, 0, a, b])
 }
 
 /// Returns the VNI of a network; the tests use network 0.

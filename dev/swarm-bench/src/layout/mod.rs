@@ -1,17 +1,17 @@
 //! The layouts: the data planes under test, and those that they are compared with.
 
 mod docker;
-mod kernel;
+mod ours;
 mod raw;
 mod third_party;
-mod user;
 
+use overlay_dataplane::Algorithm;
 use swarm_client::system_error::Context as _;
 
+use self::ours::Setup;
 use crate::error::BenchError;
 use crate::process::{BRIDGE, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO};
 use crate::testbed::{Testbed, TestbedConfig, Underlay};
-use crate::tuning::Tuning;
 
 /// A data plane that connects two containers, and how it is compared with others.
 #[derive(Clone, Copy, Debug)]
@@ -54,87 +54,85 @@ impl Layout {
         Self::new(
             "kernel_plane",
             "kernel data plane: VXLAN, veth, source guard",
-            kernel::plain,
+            |config| Setup::KERNEL.build(config),
             VS_UNCOUNTED,
         ),
         Self::new(
             "kernel_plane_uncounted",
             "without the rules for policies and the map",
-            kernel::without_access_table,
+            ours::without_access_table,
             VS_DOCKER,
         )
         .optional(),
         Self::new(
             "kernel_plane_fdb_10000",
             "10 000 more entries",
-            kernel::many_forwarding_entries,
+            |config| Setup::KERNEL.with_unused_endpoints(10_000).build(config),
             VS_KERNEL,
         )
         .optional(),
         Self::new(
             "kernel_plane_networks_256",
             "255 more networks",
-            kernel::many_networks,
+            |config| Setup::KERNEL.with_unused_networks(255).build(config),
             VS_KERNEL,
         )
         .optional(),
         Self::new(
             "kernel_plane_policy",
             "the server allows one service on one port",
-            kernel::one_allowed_client,
+            |config| Setup::KERNEL.with_allowed_clients(1).build(config),
             VS_KERNEL,
         )
         .optional(),
         Self::new(
             "kernel_plane_policy_1000",
             "it allows 1 000 services",
-            kernel::many_allowed_clients,
+            |config| Setup::KERNEL.with_allowed_clients(1000).build(config),
             VS_ONE_CLIENT,
         )
         .optional(),
         Self::new(
             "user_plane",
             "user-space data plane on a veth pair",
-            user::packet,
+            |config| Setup::USER_SPACE.build(config),
             VS_ALL,
         ),
         Self::new(
             "user_plane_fdb_10000",
             "10 000 more entries",
-            user::many_forwarding_entries,
+            |config| {
+                Setup::USER_SPACE
+                    .with_unused_endpoints(10_000)
+                    .build(config)
+            },
             VS_USER,
         )
         .optional(),
         Self::new(
             "user_plane_networks_256",
             "255 more networks",
-            user::many_networks,
+            |config| Setup::USER_SPACE.with_unused_networks(255).build(config),
             VS_USER,
         )
         .optional(),
         Self::new(
-            "user_plane_tap",
-            "the same on a TAP device",
-            user::tap,
-            VS_DOCKER,
-        ),
-        Self::new(
             "user_plane_sealed",
             "the same, AES-128-GCM",
-            user::aes_128_gcm,
+            |config| Setup::encrypted(Algorithm::Aes128Gcm).build(config),
             VS_ENCRYPTED,
         ),
         Self::new(
             "user_plane_sealed_256",
             "the same, AES-256-GCM",
-            user::aes_256_gcm,
+            |config| Setup::encrypted(Algorithm::Aes256Gcm).build(config),
             VS_ENCRYPTED,
         )
         .optional(),
         Self::new(
             "user_plane_sealed_chacha",
             "ChaCha20-Poly1305",
-            user::chacha20_poly1305,
+            |config| Setup::encrypted(Algorithm::ChaCha20Poly1305).build(config),
             VS_ENCRYPTED,
         )
         .optional(),
@@ -212,7 +210,6 @@ impl Layout {
         &self,
         dir: &std::path::Path,
         underlay: Underlay,
-        tuning: Tuning,
     ) -> Result<Testbed, BenchError> {
         if let Some(remedy) = self.install_command() {
             return Err(BenchError::Absent {
@@ -223,7 +220,6 @@ impl Layout {
         let config = TestbedConfig {
             dir: dir.join(self.name),
             underlay,
-            tuning,
         };
         std::fs::create_dir_all(&config.dir).context("create a directory")?;
         (self.build)(&config)
