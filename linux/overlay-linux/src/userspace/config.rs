@@ -57,7 +57,10 @@ pub struct UserPlaneConfig {
     /// Defaults to 8.
     pub large_frame_batch: usize,
     /// How many messages to read from the underlay at a time, from 1 to 1024. Each needs a 64 KiB
-    /// buffer. Defaults to 16.
+    /// buffer. Defaults to 64.
+    ///
+    /// TCP segments are coalesced only within a batch. Without GRO, every message holds a single
+    /// segment, so a batch needs at least 44 messages to restore a full super-frame.
     pub message_batch: usize,
     /// The send and receive buffer size of the underlay sockets in bytes. Defaults to 8 MiB,
     /// subject to the kernel's limits for unprivileged processes.
@@ -95,7 +98,7 @@ impl Default for UserPlaneConfig {
             processor: None,
             frame_batch: 32,
             large_frame_batch: 8,
-            message_batch: 16,
+            message_batch: 64,
             socket_buffer: 8 << 20,
         }
     }
