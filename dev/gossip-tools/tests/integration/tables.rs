@@ -1,8 +1,9 @@
 //! Replicated tables.
 
+use gossip_tools::sim::Traffic;
 use overlay_gossip::*;
 
-use crate::world::{Row, joined, ms, name, network_id};
+use crate::world::{Row, World, joined, ms, name, network_id};
 
 #[test]
 fn members_notice_that_a_node_left_a_network_even_if_its_messages_are_lost() {
@@ -18,6 +19,30 @@ fn members_notice_that_a_node_left_a_network_even_if_its_messages_are_lost() {
     world.network.link.loss = 0.0;
     world.run_for(ms(4000));
     assert_eq!(world.rows(0, "net").len(), 1);
+}
+
+#[test]
+fn an_idle_member_sends_as_much_among_200_members_as_among_20() {
+    let [small, large] = [20, 200].map(idle_bytes_per_member);
+
+    // Names are one digit longer in the large cluster.
+    assert!(small > 0);
+    assert!(large <= small + small / 10, "{small} and {large} bytes");
+}
+
+/// The bytes that a member sends in a quiet minute, in a cluster where everyone has a record.
+fn idle_bytes_per_member(count: usize) -> u64 {
+    let mut world = World::connected(1, count, Profile::Fast);
+    for node in 0..count {
+        world.publish(node, "net", "k", Phase::Ready, "v");
+    }
+    world.run_for(ms(15_000));
+    assert_eq!(world.rows(0, "net").len(), count);
+
+    world.traffic = Traffic::default();
+    world.run_for(ms(60_000));
+    let bytes = world.traffic.datagram_bytes + world.traffic.stream_bytes;
+    bytes / u64::try_from(count).unwrap()
 }
 
 #[test]
