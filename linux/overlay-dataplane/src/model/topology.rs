@@ -261,6 +261,18 @@ impl Topology {
         addresses
     }
 
+    /// The addresses on the gateway bridge of the namespaces that contain a matching workload.
+    pub(crate) fn bridge_addresses_of(
+        &self,
+        matches: impl Fn(&LocalWorkload) -> bool,
+    ) -> BTreeSet<Ipv4Addr> {
+        let namespaces = self.namespaces.values();
+        namespaces
+            .filter(|it| it.workloads.iter().any(|workload| matches(workload)))
+            .flat_map(|it| it.bridge_addresses())
+            .collect()
+    }
+
     /// Whether published ports are open at this address, on any host.
     pub(crate) fn is_host_address(&self, addr: IpAddr) -> bool {
         let mut versions = self.gateway.ip_versions().iter();

@@ -5,8 +5,10 @@ mod smuggling;
 mod swarm;
 
 use std::{
-    net::{IpAddr, Ipv4Addr, UdpSocket},
+    io::{ErrorKind, Read, Write},
+    net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket},
     sync::Arc,
+    thread,
     time::Duration,
 };
 
@@ -17,7 +19,9 @@ use overlay_dataplane::{
 use self::swarm::{Swarm, is_answered, lan_addr, published, serve_all, vip};
 use crate::{
     cluster::{Kind, block_on},
-    programs::{answer_timeout, ask, ask_again, connect, expect, ip, shell, udp_socket},
+    programs::{
+        answer_timeout, ask, ask_again, ask_udp, connect, expect, ip, serve_port, shell, udp_socket,
+    },
 };
 
 #[test(namespaces, programs("ip", "nft"))]
@@ -100,6 +104,43 @@ fn a_neighbour_that_routes_is_no_way_around_allow_to() {
     }
 }
 
+#[test(namespaces, programs("ip"))]
+fn a_neighbour_cannot_pose_as_an_outside_server() {
+    for kind in [Kind::Kernel, Kind::UserSpace] {
+        let swarm = Swarm::new(kind);
+        serve_port(&swarm.cluster.client, (ip("::"), 53).into(), "server");
+        let (victim, attacker) = (&swarm.members[0], &swarm.members[5].netns);
+        shell(
+            &victim.netns,
+            "for it in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 0 > $it; done",
+        );
+
+        for is_ipv6 in [false, true] {
+            let outside = lan_addr(99, is_ipv6);
+            let on_bridge = swarm.cluster.sync(0).gateway_addresses["w0"][usize::from(is_ipv6)];
+            let route = format!("ip route add {on_bridge} via {}", victim.addr(is_ipv6));
+            shell(attacker, &format!("{route}; ip addr add {outside} dev lo"));
+            let forger = attacker.run(|| UdpSocket::bind((outside, 53)));
+            let forger = forger.unwrap().unwrap();
+
+            // Audit mode proves that the attack would work.
+            for policy in [allow_from("b").audit(), allow_from("b")] {
+                swarm.set_policy(0, &policy);
+                let flow = udp_socket(&victim.netns, outside, 53);
+                flow.set_read_timeout(Some(answer_timeout())).unwrap();
+                assert!(ask_udp(&flow).is_some());
+
+                let port = flow.local_addr().unwrap().port();
+                forger.send_to(b"forged", (on_bridge, port)).unwrap();
+                flow.set_read_timeout(Some(Duration::from_millis(1500)))
+                    .unwrap();
+                let has_arrived = flow.recv(&mut [0; 8]).is_ok();
+                assert_eq!(has_arrived, policy.is_audit, "{kind:?} {outside}");
+            }
+        }
+    }
+}
+
 #[test(namespaces)]
 fn removing_a_permission_ends_its_connections_in_both_directions() {
     let swarm = Swarm::new(Kind::Kernel);
@@ -139,6 +180,72 @@ fn removing_a_permission_ends_its_connections_in_both_directions() {
     );
     assert!(ask_again(&streams[1]).is_none() && !feeds[1]());
     assert!(ask_again(&kept).is_some());
+}
+
+/// The short timeout stands in for a refusal, which also ends a conntrack entry, and for a client that
+/// ignores the reset.
+#[test(namespaces)]
+fn a_server_does_not_revive_a_connection_that_conntrack_has_forgotten() {
+    let swarm = Swarm::new(Kind::Kernel);
+    let host: &NetNs = swarm.cluster.hosts[0].netns();
+    let [server, client] = [0, 2].map(|index| &*swarm.members[index].netns);
+    for netns in [host, server] {
+        let timeout = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established";
+        shell(netns, &format!("echo 2 > {timeout}"));
+    }
+
+    let published = Arc::new(NetNs::create().unwrap());
+    let set_published = |policy: AccessPolicy| {
+        let interface = Interface::new("1", ip("10.0.1.60"));
+        let mut workload = Workload::new(Arc::clone(&published), [interface]);
+        workload.host_ports = vec![PublishedPort::new(Protocol::Tcp, 9001, 9001)];
+        workload.access = Some(policy);
+        let plane = &swarm.cluster.planes[0];
+        plane
+            .update(|it| it.set_workload("lone", workload))
+            .unwrap();
+        swarm.cluster.update_all(|_| {});
+    };
+
+    let paths: [(&NetNs, &NetNs, IpAddr, u16); 3] = [
+        (client, server, ip("10.0.1.11"), 9000),
+        (client, host, lan_addr(10, false), 9000),
+        (&swarm.cluster.client, &published, lan_addr(10, false), 9001),
+    ];
+
+    // Audit mode proves that the connections would otherwise come back.
+    for policy in [AccessPolicy::closed().audit(), AccessPolicy::closed()] {
+        set_published(AccessPolicy::default());
+        (0..2).for_each(|service| swarm.set_policy(service, &AccessPolicy::default()));
+        let connections = paths.map(|(client, server, addr, port)| {
+            let listener = server.run(|| TcpListener::bind((ip("::"), port)));
+            let listener = listener.unwrap().unwrap();
+            let stream = connect(client, addr, port).unwrap();
+            (stream, listener.accept().unwrap().0)
+        });
+
+        set_published(policy.clone());
+        (0..2).for_each(|service| swarm.set_policy(service, &policy));
+        thread::sleep(Duration::from_secs(3));
+
+        let revived = connections.map(|(mut of_client, mut of_server)| {
+            of_server.set_read_timeout(Some(answer_timeout())).unwrap();
+            of_server.write_all(b"?").unwrap();
+            of_client
+                .set_read_timeout(Some(Duration::from_secs(2)))
+                .unwrap();
+            if of_client.read_exact(&mut [0]).is_ok() {
+                of_client.write_all(b"!").unwrap();
+            }
+            of_server.read_exact(&mut [0]).map_err(|it| it.kind())
+        });
+        let expected = if policy.is_audit {
+            Ok(())
+        } else {
+            Err(ErrorKind::ConnectionReset)
+        };
+        assert_eq!(revived, [expected; 3]);
+    }
 }
 
 #[test(namespaces)]

@@ -38,7 +38,8 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &Loc
         return;
     }
 
-    let mut requests = request_filter();
+    let mut requests = request_filter(Verdict::Goto(ARRIVING_REPLIES.to_owned()));
+    table.chain(ARRIVING_REPLIES, arriving_replies(topology, namespace));
     for rule in classify::destination(Destination::NeighbourDiscovery, topology) {
         requests.rules.push(rule.verdict(Verdict::Accept));
     }
@@ -54,6 +55,11 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &Loc
 
         let arriving = Rule::new().when(Field::IifName, name);
         requests.rules.push(arriving.goto(format!("from-{name}")));
+
+        if !protected.is_audit {
+            let of_server = Rule::new().when(Field::OifName, name);
+            reply_rules.push(refusal::reset_forgotten(&of_server));
+        }
 
         let leaving = replies()
             .when(Field::OifName, name)
@@ -72,6 +78,29 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology, namespace: &Loc
         };
         table.chain(name, chain);
     }
+}
+
+/// Accepts the replies to the workload's own connections, unless a neighbour has forged them.
+///
+/// Conntrack ignores the interface, so a neighbour could send from an outside address and pose as a
+/// server that the workload has contacted. Such a packet gives itself away by its destination, which is
+/// the workload's address on the gateway bridge.
+fn arriving_replies(topology: &Topology, namespace: &LocalNamespace) -> Chain {
+    let mut chain = Chain::regular();
+
+    for protected in namespace.protected_interfaces() {
+        let name = protected.interface.name.as_str();
+        for ip in topology.gateway.ip_versions() {
+            let on_bridge = topology
+                .gateway
+                .interface(namespace.bridge_addr, ip.version);
+            let forged = Rule::new()
+                .when(ip.destination, on_bridge.addr())
+                .when(Field::IifName, name);
+            chain.rules.push(forged.goto(format!("from-{name}")));
+        }
+    }
+    chain.rule(Rule::new().verdict(Verdict::Accept))
 }
 
 fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
@@ -213,3 +242,5 @@ fn look_up(key: Expression, map: String) -> Rule {
         map: VerdictMapRef::Named(map),
     })
 }
+
+const ARRIVING_REPLIES: &str = "arriving-replies";

@@ -5,13 +5,17 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use overlay_linux::nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict};
 
 use super::{
-    matches::{accept_subnets, all_replies, before_dnat, both, dispatch},
+    matches::{accept_subnets, all_replies, at_bridge_addresses, before_dnat, both, dispatch},
     refusal,
     tally::Path,
 };
 use crate::{
     kernel::boundary::{classify, policy::Destination},
-    model::{ip_fields::IpFields, link_names::GATEWAY_BRIDGE, topology::Topology},
+    model::{
+        ip_fields::IpFields,
+        link_names::GATEWAY_BRIDGE,
+        topology::{LocalWorkload, Topology},
+    },
 };
 
 pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
@@ -30,6 +34,12 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     let mut of_host = Chain::base(BaseChain::filter(Hook::Output, 0));
     for rule in &discovery {
         requests.rules.push(rule.clone().verdict(Verdict::Accept));
+    }
+
+    // The host's own processes are the only outside servers that can reach a workload without conntrack.
+    let confined = topology.bridge_addresses_of(LocalWorkload::is_confined);
+    for to_workload in at_bridge_addresses(topology, &confined, |ip| ip.destination) {
+        of_host.rules.push(refusal::reset_forgotten(&to_workload));
     }
 
     for ip in topology.gateway.ip_versions() {
@@ -81,12 +91,7 @@ fn icmp_errors(topology: &Topology) -> Chain {
     let as_client = Rule::new().when(Field::CtDirection, Field::ORIGINAL);
     let mut chain = Chain::regular().rule(as_client.verdict(Verdict::Return));
 
-    let namespaces = topology.namespaces.values();
-    let confined: Vec<Ipv4Addr> = namespaces
-        .filter(|it| it.workloads.iter().any(|workload| workload.is_confined()))
-        .flat_map(|it| it.bridge_addresses())
-        .collect();
-
+    let confined = topology.bridge_addresses_of(LocalWorkload::is_confined);
     if !confined.is_empty() {
         for ip in topology.gateway.ip_versions() {
             let addresses = confined

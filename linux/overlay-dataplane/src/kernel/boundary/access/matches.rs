@@ -1,21 +1,28 @@
 //! The conditions and rules that the three lists have in common.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
 
 use ipnet::IpNet;
 use overlay_linux::nft::{
     BaseChain, Chain, Expression, Field, Hook, Rule, Statement, Value, Verdict, VerdictMapRef,
 };
 
-use crate::{AllowList, PortRange, Protocol, model::ip_fields::IpFields};
+use crate::{
+    AllowList, PortRange, Protocol,
+    model::{ip_fields::IpFields, topology::Topology},
+};
 
-/// Starts a chain for checking clients' packets, which lets replies and ICMP errors through.
-pub(super) fn request_filter() -> Chain {
+/// Starts a chain for checking clients' packets, which lets ICMP errors through and has its own verdict
+/// for replies.
+pub(super) fn request_filter(for_replies: Verdict) -> Chain {
     let reply = Rule::new().when(Field::CtDirection, Field::REPLY);
     let error = Rule::new().when_any_bit(Field::CtState, Field::RELATED);
 
     before_dnat()
-        .rule(reply.verdict(Verdict::Accept))
+        .rule(reply.verdict(for_replies))
         .rule(error.verdict(Verdict::Accept))
 }
 
@@ -40,6 +47,26 @@ pub(super) fn replies() -> Rule {
         &Rule::new().unless(Field::L4Protocol, Protocol::Tcp.number()),
         &all_replies(),
     )
+}
+
+/// Matches the packets whose `address` is one of these on the gateway bridge, with a rule for each IP
+/// version. There are no rules if the set is empty.
+pub(super) fn at_bridge_addresses(
+    topology: &Topology,
+    addresses: &BTreeSet<Ipv4Addr>,
+    address: fn(IpFields) -> Field,
+) -> Vec<Rule> {
+    if addresses.is_empty() {
+        return Vec::new();
+    }
+
+    let gateway = &topology.gateway;
+    let rules = gateway.ip_versions().iter().map(|ip| {
+        let addresses = addresses.iter();
+        let addresses = addresses.map(|it| gateway.interface(*it, ip.version).addr());
+        Rule::new().when_in(address(*ip), addresses)
+    });
+    rules.collect()
 }
 
 /// Concatenates two rules, so that a packet has to match both.

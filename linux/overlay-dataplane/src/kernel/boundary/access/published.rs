@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use overlay_linux::nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Table, Value, Verdict};
 
 use super::{
-    matches::{accept_subnets, both, dispatch, replies, request_filter},
+    matches::{accept_subnets, at_bridge_addresses, both, dispatch, replies, request_filter},
     refusal,
     tally::Path,
 };
@@ -45,7 +45,18 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
 
     let from_workload = [Rule::new().when(Field::IifName, GATEWAY_BRIDGE)];
     let to_this_host = Rule::new().when(Field::RouteOfDestination, Field::LOCAL);
-    let requests = request_filter().rule(is_restricted.clone().goto("port-requests"));
+
+    let mut requests = request_filter(Verdict::Accept);
+    let servers = topology.bridge_addresses_of(|it| {
+        it.has_published_ports() && it.access.restricts_published_ports() && !it.access.is_audit
+    });
+    for of_server in at_bridge_addresses(topology, &servers, |ip| ip.source) {
+        requests.rules.push(refusal::reset_forgotten(&of_server));
+    }
+    requests
+        .rules
+        .push(is_restricted.clone().goto("port-requests"));
+
     table.chain("published-ports", requests).chain(
         "port-requests",
         chains.select(&from_workload, &to_this_host),
@@ -127,16 +138,8 @@ impl PortChains {
 
 fn workloads_chain(table: &mut Table, topology: &Topology, access: &PortAccess) -> Chain {
     let mut chain = Chain::regular();
-    if !access.workloads.is_empty() {
-        for ip in topology.gateway.ip_versions() {
-            let addresses = access.workloads.iter();
-            let addresses = addresses.map(|it| topology.gateway.interface(*it, ip.version).addr());
-            chain.rules.push(
-                Rule::new()
-                    .when_in(ip.client, addresses)
-                    .verdict(Verdict::Accept),
-            );
-        }
+    for allowed in at_bridge_addresses(topology, &access.workloads, |ip| ip.client) {
+        chain.rules.push(allowed.verdict(Verdict::Accept));
     }
     chain.rule(refusal::rule(table, Path::WorkloadToPort, access.is_audit))
 }

@@ -2,7 +2,10 @@
 
 use overlay_linux::nft::{Chain, Expression, Field, Reject, Rule, Statement, Table, Verdict};
 
-use super::tally::{self, Outcome, Path};
+use super::{
+    matches::both,
+    tally::{self, Outcome, Path},
+};
 
 /// The verdict for such a packet.
 pub(super) fn verdict(path: Path, is_audit: bool) -> Verdict {
@@ -18,6 +21,18 @@ pub(super) fn rule(table: &mut Table, path: Path, is_audit: bool) -> Rule {
     };
     table.chain(chain_name(path, is_audit), Chain { base: None, rules });
     Rule::new().verdict(verdict(path, is_audit))
+}
+
+/// Resets the matching TCP connections if conntrack would pick them up in mid-stream.
+///
+/// A refusal makes conntrack forget a connection, but the server's socket stays open if the client
+/// ignores the reset. The server's next segment would then count as a new connection of its own, and
+/// everything that the client sends as a reply.
+pub(super) fn reset_forgotten(of_server: &Rule) -> Rule {
+    let forgotten = Rule::new()
+        .when_any_bit(Field::CtState, Field::NEW)
+        .when(Expression::from(Field::TcpFlags).masked(Field::SYN), 0_u32);
+    both(&forgotten, of_server).then(Statement::Reject(Reject::TcpReset))
 }
 
 fn refuse(table: &mut Table, path: Path) -> Vec<Rule> {
