@@ -7,7 +7,7 @@ use serde_json::Value;
 use swarm_node::{Network, unstable::LocalState};
 
 use super::lifecycle::{make_way_for_engine, reconcile};
-use super::{engine_networks, pause};
+use super::{engine_networks, pause, policy};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, EngineEndpoint, Locked, Record};
 use crate::api::error::{ApiError, truncated};
@@ -70,6 +70,10 @@ pub(crate) async fn change_engine_network(
     let Some(mut locked) = app.containers.lock(&record.key).await else {
         return engine.forward(request).await;
     };
+
+    if action == "connect" {
+        policy::check(details.at("/Config"), [&truncated(term)])?;
+    }
 
     if !locked.record.has_pause() {
         // Detach the overlay networks only if this is a new connection. Scripts often repeat `connect` and
@@ -168,6 +172,9 @@ async fn connect(
         Some(record) => record,
         None => record_without_pause(details)?,
     };
+    let joined = engine_networks::joined(&record, details);
+    policy::check(details.at("/Config"), joined.map(|(name, _)| name))?;
+
     app.containers.check_loaded(&record.key)?;
     let mut locked = app.containers.lock_or_add(record).await;
     let before = locked.record.endpoints.clone();

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use swarm_node::runtime::{EtcDir, HeldNamespace, NameDefaults};
 
 use super::connect::overlay_network;
-use super::{engine_networks, files, lifecycle, pause, ports};
+use super::{engine_networks, files, lifecycle, pause, policy, ports};
 use crate::api::app::AppState;
 use crate::api::app::records::{
     Endpoint, EngineEndpoint, Locked, Record, chosen_mac, parse_optional, unsupported,
@@ -73,9 +73,6 @@ async fn requested_networks(
         return Ok(None);
     }
 
-    // Validate the policy labels now, so that a mistake fails the create rather than the start.
-    lifecycle::access_policy(body)?;
-
     let mut record = Record {
         has_engine_namespace: HeldNamespace::can_use_engine_network(engine.socket()).await,
         ..Record::default()
@@ -87,6 +84,9 @@ async fn requested_networks(
             .engine_endpoints
             .insert(name, EngineEndpoint::parse(settings));
     }
+
+    // Validate the policy labels now, so that a mistake fails the create rather than the start.
+    policy::check(body, record.engine_endpoints.keys())?;
 
     // As in Docker, the mode alone does not connect a network if the request lists others.
     if is_engine_mode {

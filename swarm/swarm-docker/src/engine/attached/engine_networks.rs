@@ -205,7 +205,7 @@ pub(super) async fn remove_dead_ends(
 }
 
 /// The engine's networks that the container's namespace is in, with their `EndpointSettings`.
-fn joined<'a>(
+pub(super) fn joined<'a>(
     record: &'a Record,
     details: &'a Value,
 ) -> impl Iterator<Item = (&'a String, &'a Value)> {

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
 use swarm_node::{AttachOptions, unstable::Attachment};
-use swarm_state::spec::{AccessPolicy, parse_access};
 
-use super::{engine_networks, files, pause, ports};
+use super::{engine_networks, files, pause, policy, ports};
 use crate::api::app::AppState;
 use crate::api::app::records::{Endpoint, Locked, Record};
 use crate::api::error::ApiError;
@@ -162,7 +161,7 @@ async fn connect(
     let mut attached = Vec::new();
     for endpoint in &record.endpoints {
         let mut options = options(record, endpoint, namespace.clone(), details);
-        options.access = access_policy(details.at("/Config"))?;
+        options.access = policy::parse(details.at("/Config"))?;
         options.namespace_dns_servers.clone_from(&engine_dns);
         options.runtime_holds_ports = engine.is_podman() && !record.has_pause();
         if options.dns_servers.is_empty() {
@@ -233,15 +232,6 @@ pub(super) async fn make_way_for_engine(
 ) -> Result<(), ApiError> {
     files::restore_dns_servers(record, details).await;
     detach_all(app, record).await
-}
-
-/// Parses the access policy from a container config's labels.
-pub(super) fn access_policy(config: &Value) -> Result<AccessPolicy, ApiError> {
-    let labels = config.entries("/Labels");
-    let labels = labels.map(|(key, value)| (key.clone(), value.text("").to_owned()));
-
-    parse_access(&labels.collect())
-        .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, error.to_string()))
 }
 
 fn options(

@@ -21,6 +21,7 @@ mod files;
 mod forward;
 mod lifecycle;
 mod pause;
+mod policy;
 mod ports;
 mod resolver_gate;
 mod view;

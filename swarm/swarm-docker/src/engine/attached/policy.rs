@@ -1,0 +1,57 @@
+//! The access policy in the labels of a container.
+
+use serde_json::Value;
+use swarm_state::spec::{AccessPolicy, parse_access};
+
+use crate::api::error::ApiError;
+use crate::api::json::Fields as _;
+
+/// Parses the policy in a container's config.
+pub(super) fn parse(config: &Value) -> Result<AccessPolicy, ApiError> {
+    let labels = config.entries("/Labels");
+    let labels = labels.map(|(key, value)| (key.clone(), value.text("").to_owned()));
+
+    parse_access(&labels.collect()).map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+/// Checks that the policy is valid, and can be enforced while the container is also in these networks of
+/// the engine. Their traffic bypasses our gateway, where `allow-to` and `publish-from` are checked.
+pub(super) fn check<'a>(
+    config: &Value,
+    engine_networks: impl IntoIterator<Item = &'a String>,
+) -> Result<(), ApiError> {
+    let policy = parse(config)?;
+    if policy.allow_to.is_none() && policy.publish_from.is_none() {
+        return Ok(());
+    }
+
+    match engine_networks.into_iter().find(|name| *name != "none") {
+        Some(network) => Err(ApiError::bad_request(format!(
+            "the labels allow-to and publish-from cannot be enforced in the network {network} of the \
+             container engine; use only overlay networks for this container"
+        ))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_policy_that_a_bridge_would_bypass_is_rejected() {
+        for (key, network, is_accepted) in [
+            ("allow-to", "bridge", false),
+            ("publish-from", "shop_default", false),
+            ("allow-to", "none", true),
+            ("allow-from", "bridge", true),
+            ("allow_to", "none", false),
+        ] {
+            let config = json!({"Labels": {key: "none"}});
+            let result = check(&config, [&network.to_owned()]);
+            assert_eq!(result.is_ok(), is_accepted, "{key} in {network}");
+        }
+    }
+}
