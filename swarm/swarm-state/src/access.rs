@@ -43,16 +43,19 @@ impl State {
         candidates.find(|name| self.client_name(server, name) == client)
     }
 
-    /// Makes the MAC address of a new interface depend on its `holder`, if a service in its network
-    /// has `allow-from`.
+    /// Makes the MAC address of a new interface depend on its `holder`, if a service or an
+    /// attachment in its network has `allow-from`.
     ///
     /// Servers recognise a client by its IP and MAC address. A node whose daemon is stopped or
     /// partitioned can keep that pair for longer than the quarantine lasts. If the MAC address were
     /// derived from the IP address alone, as it normally is, the next workload to receive the IP
     /// address would inherit the client's permissions on that node.
     pub(crate) fn bind_mac(&self, interface: &mut NetworkAttachment, holder: &str) {
+        // Dormant attachments count too, because their nodes can start them without a leader.
         let protected = Key::ProtectedIn(interface.network_id);
-        if self.services.find(&protected).next().is_none() {
+        if self.services.find(&protected).next().is_none()
+            && self.grants(&protected).next().is_none()
+        {
             return;
         }
 

@@ -27,7 +27,7 @@ pub(crate) enum Key {
     FixedTaskAddresses,
     /// Services in a stack whose `allow-from` would mean a service with this name.
     Client(String),
-    /// Services in this network that have the label `allow-from`.
+    /// Services and attachments in this network that have an `allow-from` list.
     ProtectedIn(NetworkId),
     /// The network of a service, task, attachment or node.
     Network(NetworkId),
@@ -455,6 +455,9 @@ impl Indexed for Attachment {
         let mut keys = vec![Key::Node(self.node_id)];
         keys.extend(self.networks().map(|it| Key::Network(it.network_id)));
         keys.extend(self.service_name.clone().map(Key::Name));
+        if self.has_own_allow_from() {
+            keys.push(Key::ProtectedIn(self.interface.network_id));
+        }
         keys
     }
 }

@@ -237,14 +237,38 @@ fn subnets(needs: &Needs<'_>) -> AllowList<IpNet> {
 
     // In this order, "many addresses" comes before the single ones of its IP version.
     for (peer, ports) in needs {
-        if let MapPeer::Address(peer) = *peer
-            && !list.allows_address(peer.addr(), ports.protocol, ports.first)
-        {
+        let MapPeer::Address(peer) = **peer else {
+            continue;
+        };
+
+        let is_allowed = |port| list.allows_address(peer.addr(), ports.protocol, port);
+        if !is_allowed(ports.first) || !is_allowed(ports.last) {
             list.push(Permission {
-                peer: *peer,
+                peer,
                 ports: Some(*ports),
             });
         }
     }
     list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_single_port_does_not_hide_the_range_that_starts_with_it() {
+        let peer = MapPeer::Address("192.0.2.1/32".parse().unwrap());
+        let single = |port| PortRange::single(Protocol::Tcp, port);
+        let all = PortRange {
+            last: u16::MAX,
+            ..single(1)
+        };
+
+        let needs = [single(1), single(443), all].map(|ports| (&peer, ports));
+        assert_eq!(
+            subnets(&needs.into()).to_string(),
+            "192.0.2.1:1/tcp, 192.0.2.1:1-65535/tcp"
+        );
+    }
 }

@@ -82,7 +82,7 @@ pub(super) async fn save(data_dir: &Path, cluster: &ClusterView) -> bool {
     let content = Arc::clone(&assignment);
     let written = files::with(&file, move |file| {
         write_assignment(file, &content.without_secrets())
-            .inspect_err(|_| invalidate_if_incomplete(file, &content))
+            .inspect_err(|_| invalidate_if_outdated(file, &content))
     })
     .await;
     if let Err(error) = &written {
@@ -92,15 +92,11 @@ pub(super) async fn save(data_dir: &Path, cluster: &ClusterView) -> bool {
     written.is_ok()
 }
 
-/// After a failed write, truncates the old file if it lacks any of the `current` workloads. The next daemon
-/// would disconnect the missing ones, whereas an unparsable file makes it leave the kernel alone.
-fn invalidate_if_incomplete(file: &Path, current: &Assignment) {
+/// After a failed write, truncates the old file if the next daemon would do harm with it. An unparsable file
+/// makes that daemon leave the kernel alone.
+fn invalidate_if_outdated(file: &Path, current: &Assignment) {
     let saved = files::sync::load::<Assignment>(file).ok().flatten();
-    let has_task = |id| saved.as_ref().is_some_and(|it| it.task(id).is_some());
-    let has_attachment = |id| saved.as_ref().is_some_and(|it| it.attachment(id).is_some());
-    if current.tasks.iter().all(|it| has_task(it.task.id))
-        && current.own_attachments().all(|it| has_attachment(it.id))
-    {
+    if saved.is_some_and(|saved| can_stand_in(&saved, current)) {
         return;
     }
 
@@ -111,6 +107,25 @@ fn invalidate_if_incomplete(file: &Path, current: &Assignment) {
             tracing::warn!(file = %file.display(), %error, "cannot empty the outdated assignment");
         }
     }
+}
+
+/// Whether a daemon that starts with `saved` would keep all `current` workloads connected, and enforce the
+/// same policies.
+fn can_stand_in(saved: &Assignment, current: &Assignment) -> bool {
+    let has_tasks = current.tasks.iter().all(|task| {
+        let saved = saved.task(task.task.id);
+        saved.is_some_and(|it| it.access == task.access)
+    });
+    let has_attachments = current
+        .own_attachments()
+        .all(|it| saved.attachment(it.id).is_some());
+
+    // These apply to members and to published ports. A missing service has neither.
+    let has_policies = current.services.iter().all(|service| {
+        let saved = saved.service(service.id);
+        saved.is_none_or(|it| it.access == service.access)
+    });
+    has_tasks && has_attachments && has_policies
 }
 
 fn write_assignment(file: &Path, assignment: &Assignment) -> io::Result<()> {
@@ -165,6 +180,8 @@ fn assignment_file(data_dir: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use swarm_state::spec::AccessPolicy;
+
     use super::*;
 
     #[test]
@@ -183,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_lacks_a_workload_is_made_unusable() {
+    fn a_file_that_lacks_a_workload_or_a_policy_is_made_unusable() {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2");
         let load = files::sync::load::<Assignment>;
         let current = load(&assignment_file(&fixtures)).unwrap().unwrap();
@@ -191,14 +208,23 @@ mod tests {
         let file = assignment_file(dir.path());
 
         write_assignment(&file, &current).unwrap();
-        invalidate_if_incomplete(&file, &current);
+        invalidate_if_outdated(&file, &current);
         assert!(load(&file).is_ok());
 
         let mut older = current.clone();
         older.tasks.clear();
         write_assignment(&file, &older).unwrap();
-        invalidate_if_incomplete(&file, &current);
+        invalidate_if_outdated(&file, &current);
         assert!(load(&file).is_err());
+
+        let [mut for_task, mut for_service] = [current.clone(), current.clone()];
+        for_task.tasks[0].access = AccessPolicy::closed();
+        Arc::make_mut(&mut for_service.services[0]).access = AccessPolicy::closed();
+        for stricter in [for_task, for_service] {
+            write_assignment(&file, &current).unwrap();
+            invalidate_if_outdated(&file, &stricter);
+            assert!(load(&file).is_err());
+        }
     }
 
     #[test]

@@ -70,10 +70,9 @@ impl State {
         for (id, report) in reports {
             // Don't bump the version: the node relies on it to tell whether a grant has been
             // repurposed.
-            if self.attachment_of(node, *id).is_some()
-                && let Some(attachment) = self.attachments.get_mut(id)
-            {
-                attachment.report.clone_from(report);
+            if self.attachment_of(node, *id).is_some() {
+                self.attachments
+                    .update(id, |attachment| attachment.report.clone_from(report));
             }
         }
         ReplyValue::Done

@@ -327,6 +327,7 @@ impl State {
     fn allocate_addresses(&mut self, service: &Service, task: &mut Task) {
         let networks = task_networks(self, service);
         let requests = task_requests(self, service, task);
+        let has_fixed_address = requests.iter().any(|it| !it.addrs.is_empty());
 
         // Leave an address for the first node of each network, or the task could never run.
         let with_node = task_and_node_requests(self, service, task);
@@ -339,6 +340,7 @@ impl State {
         match available.and_then(|()| self.acquire(requests)) {
             Ok(leases) => {
                 task.networks = attachments(networks, &leases);
+                task.has_fixed_address = has_fixed_address;
                 for interface in &mut task.networks {
                     self.bind_mac(interface, service.id.as_str());
                 }
@@ -428,6 +430,7 @@ impl State {
             running_since: None,
             ended_at: None,
             networks: Vec::new(),
+            has_fixed_address: false,
             former_networks: Vec::new(),
         }
     }

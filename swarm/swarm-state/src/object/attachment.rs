@@ -70,6 +70,12 @@ impl Attachment {
         self.reservation.is_none()
     }
 
+    /// Whether the attachment limits its clients with a policy that no current service holds.
+    pub fn has_own_allow_from(&self) -> bool {
+        let former = self.former_access.as_deref();
+        self.report.has_allow_from || former.is_some_and(|it| it.allow_from.is_some())
+    }
+
     /// The attachment's own network, followed by the ingress network if it serves published ports.
     pub fn networks(&self) -> impl Iterator<Item = &NetworkAttachment> + Clone {
         std::iter::once(&self.interface).chain(&self.ingress)

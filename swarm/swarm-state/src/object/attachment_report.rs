@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::{Protocol, is_default};
 
-/// A node's report on one of its attachments. The managers use it to prevent host port conflicts and to
-/// show the status of members. It has no influence on load balancing.
+/// A node's report on one of its attachments. The managers use it to prevent host port conflicts, to
+/// protect the attachment's policy and to show the status of members. It has no influence on load balancing.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AttachmentReport {
     /// The node's ports that are forwarded to the attachment, in at most [`Self::MAX_PORT_RANGES`]
@@ -17,6 +17,9 @@ pub struct AttachmentReport {
     /// Whether it receives the connections of its service.
     #[serde(default, skip_serializing_if = "is_default")]
     pub readiness: Readiness,
+    /// Whether it was attached with an `allow-from` list of its own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_allow_from: bool,
 }
 
 /// Whether a member receives connections, as far as its node is concerned.
@@ -66,6 +69,7 @@ impl AttachmentReport {
         Self {
             host_ports: ranges,
             readiness,
+            has_allow_from: false,
         }
     }
 

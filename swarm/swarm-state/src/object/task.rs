@@ -62,6 +62,9 @@ pub struct Task {
     pub ended_at: Option<Timestamp>,
     /// The task's addresses, until it ends.
     pub networks: Vec<NetworkAttachment>,
+    /// Set if one of those addresses came from `task-addresses`, even if the label is gone by now.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_fixed_address: bool,
     /// The addresses that a finished task had, as a help in reading logs. They may have been
     /// reassigned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -109,10 +109,13 @@ pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
         }
 
         for task in state.tasks_on(node.id) {
-            if task.has_ended()
-                || task.should_run()
-                || task.has_address_in(&state.fixed_task_ranges())
-            {
+            if task.has_ended() || task.should_run() {
+                continue;
+            }
+
+            // A removed label may come back with the next `stack deploy`, and a new one may cover an
+            // address that was allocated dynamically.
+            if task.has_fixed_address || task.has_address_in(&state.fixed_task_ranges()) {
                 continue;
             }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
-use swarm_state::object::NetworkAttachment;
+use swarm_state::object::{AttachmentReport, NetworkAttachment};
 use swarm_state::{Operation, ServiceId, assignment};
 
 use crate::support::{World, web};
@@ -198,6 +198,57 @@ fn a_reused_address_has_a_new_mac_address_where_policies_rely_on_it() {
                 .all(|mac| NetworkAttachment::is_generated_mac(*mac, [10, 5, 0, 99].into()))
         );
     }
+}
+
+#[test]
+fn mac_addresses_also_protect_the_policy_of_an_attachment() {
+    let mut world = World::new(1);
+    let node = world.nodes[0];
+    world.create_network(json!({"Name": "net", "Attachable": true}));
+
+    let has_bound_mac = |world: &mut World, name: &str| {
+        let id = world.create_service(web(name, 1, 0, &["net"]));
+        world.settle();
+        !world.running(id)[0].networks[0]
+            .mac
+            .to_string()
+            .starts_with("02:42")
+    };
+
+    // A member keeps the policy of its removed service.
+    let labels = json!({"attachable": "true", "allow-from": "api"});
+    let db = world.create_service(service("db", &labels, &["net"]));
+    let mut request = world.attach_request("member", "net");
+    request.service = Some("db".to_owned());
+    let member = world.attach(node, request).unwrap().id;
+    world.ok(Operation::RemoveService { id: db });
+    assert!(has_bound_mac(&mut world, "first"));
+
+    world.ok(Operation::UpdateAttachments {
+        node,
+        detach: vec![member],
+        attach: Vec::new(),
+    });
+    let request = world.attach_request("standalone", "net");
+    let id = world.attach(node, request).unwrap().id;
+    assert!(!has_bound_mac(&mut world, "second"));
+
+    let report = AttachmentReport {
+        has_allow_from: true,
+        ..AttachmentReport::default()
+    };
+    world.ok(Operation::ReportAttachments {
+        node,
+        reports: vec![(id, report)],
+    });
+    assert!(has_bound_mac(&mut world, "third"));
+
+    world.ok(Operation::Reserve {
+        node,
+        dormant: vec![id],
+        spares: Vec::new(),
+    });
+    assert!(has_bound_mac(&mut world, "fourth"));
 }
 
 fn service(name: &str, labels: &Value, networks: &[&str]) -> Value {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use swarm_state::spec::NodeState;
+use swarm_state::spec::{Availability, NodeState};
 use swarm_state::{Operation, ServiceId, TaskId};
 
 use crate::support::{World, image, web};
@@ -74,6 +74,32 @@ fn a_new_range_replaces_the_tasks() {
 }
 
 #[test]
+fn a_node_that_is_drained_or_shuts_down_hands_its_address_over() {
+    let mut world = world();
+    let db = world.create_service(service("db", 1, &json!({"task-addresses": "10.5.0.11"})));
+    converge(&mut world);
+    let host = |world: &World| world.running(db)[0].node_id.unwrap();
+
+    let drained = host(&world);
+    world.set_availability(drained, Availability::Drain);
+    converge(&mut world);
+
+    let stopping = world.state.node(host(&world)).unwrap().clone();
+    let mut description = Box::new(stopping.description);
+    description.is_shutting_down = true;
+    world.ok(Operation::RegisterNode {
+        id: stopping.id,
+        description,
+        addr: stopping.status.addr.unwrap(),
+        data_path_addr: None,
+    });
+    converge(&mut world);
+
+    assert!(![drained, stopping.id].contains(&host(&world)));
+    assert!(addresses(&world, db)[0].starts_with("10.5.0.11 "));
+}
+
+#[test]
 fn an_address_leaves_a_silent_node_only_when_that_node_is_removed() {
     let mut world = world();
     let db = world.create_service(service(
@@ -112,6 +138,23 @@ fn an_address_leaves_a_silent_node_only_when_that_node_is_removed() {
         first.collect::<Vec<_>>(),
         ["10.5.0.11", "10.5.0.12", "10.5.0.13"]
     );
+}
+
+#[test]
+fn a_silent_node_keeps_its_address_when_the_service_is_removed_and_deployed_again() {
+    let mut world = world();
+    let spec = service("db", 1, &json!({"task-addresses": "10.5.0.11"}));
+    let id = world.create_service(&spec);
+    converge(&mut world);
+
+    let silent = world.running(id)[0].node_id.unwrap();
+    world.set_node(silent, NodeState::Down);
+    world.ok(Operation::RemoveService { id });
+    world.run_for(Duration::from_secs(3 * 24 * 3600));
+
+    let id = world.create_service(&spec);
+    converge(&mut world);
+    assert!(world.running(id).is_empty());
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::{
     detach::{disconnect, sweep, sync},
     device::OpenDevice,
     readiness::wait_for_tables,
+    reports,
     reserve::{Source, no_address, reserve},
     status::{new_status, refresh},
     supervisor,
@@ -175,7 +176,7 @@ async fn complete(
         wait_for_tables(attachments, entry.id, status.is_ready).await;
         wait_for_peers(attachments, &assignment, status.network_id).await;
         wait_until_saved(attachments, entry.id).await;
-        wait_for_host_ports(attachments, entry).await;
+        reports::wait_until_reported(attachments, entry).await;
     })
     .await;
     introduce(&attachments.cluster, &attachments.network, entry.id).await;
@@ -262,22 +263,6 @@ fn warn_about_missing_aliases(entry: &Entry, assignment: &Assignment) {
             );
         }
     }
-}
-
-/// Waits until the managers know about the host ports, which they could otherwise assign to a new service.
-async fn wait_for_host_ports(attachments: &Attachments, entry: &Entry) {
-    if entry.options.host_ports.is_empty() || !attachments.leader.has_session() {
-        return;
-    }
-
-    let is_reported = |assignment: &Assignment| {
-        let grant = assignment.attachment(entry.id);
-        !assignment.allows_reservations || grant.is_none_or(|it| !it.report.host_ports.is_empty())
-    };
-    let mut assignments = attachments.cluster.assignment.subscribe();
-    let _ = assignments
-        .wait_for(|it| it.as_deref().is_none_or(is_reported))
-        .await;
 }
 
 /// Waits for the network's gossip records, which a node fetches from a peer when its first workload joins.

@@ -1,5 +1,5 @@
-//! Reports attachments' host ports and readiness to the managers. Most attachments have nothing to report and
-//! so cost no extra Raft entry.
+//! Tells the managers about attachments' host ports, policies and readiness. Most attachments have nothing to
+//! report and so cost no extra Raft entry.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,20 +33,38 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             continue;
         }
 
-        // Host ports skip the rate limit below, because `attach` waits for them and they are only reported once.
-        let has_new_ports = reports.iter().any(|(id, report)| {
+        // Options skip the rate limit below, because `attach` waits for them and they are only reported once.
+        let has_new_options = reports.iter().any(|(id, report)| {
             let grant = assignment.as_ref().and_then(|it| it.attachment(*id));
-            grant.is_some_and(|it| it.report.host_ports != report.host_ports)
+            grant.is_some_and(|it| !has_same_options(&it.report, report))
         });
 
         // The next round finds out from the assignment whether the reports have arrived.
         let _ = session.ask(Request::ReportAttachments(reports)).await;
-        if has_new_ports {
+        if has_new_options {
             let _ = timeout(REPORT_INTERVAL, assignments.changed()).await;
         } else {
             sleep(REPORT_INTERVAL).await;
         }
     }
+}
+
+/// Waits until the managers know about the attachment's host ports, which they could otherwise assign to a new
+/// service, and about its `allow-from`, which new clients have to wait for.
+pub(super) async fn wait_until_reported(attachments: &Attachments, entry: &Entry) {
+    if !attachments.leader.has_session() {
+        return;
+    }
+
+    let is_reported = |assignment: &Assignment| {
+        let grant = assignment.attachment(entry.id);
+        !assignment.allows_reservations
+            || grant.is_none_or(|it| has_same_options(&it.report, &report(entry, it)))
+    };
+    let mut assignments = attachments.cluster.assignment.subscribe();
+    let _ = assignments
+        .wait_for(|it| it.as_deref().is_none_or(is_reported))
+        .await;
 }
 
 /// Returns the reports that differ from the managers' copy.
@@ -83,7 +101,15 @@ fn report(entry: &Entry, grant: &Attachment) -> AttachmentReport {
 
     let ports = entry.options.host_ports.iter();
     let ports = ports.map(|port| (port.protocol.to_spec(), port.host_port));
-    AttachmentReport::new(ports.collect(), readiness)
+    AttachmentReport {
+        has_allow_from: entry.options.access.allow_from.is_some(),
+        ..AttachmentReport::new(ports.collect(), readiness)
+    }
+}
+
+/// Compares the parts of two reports that stay the same for as long as an attachment exists.
+fn has_same_options(one: &AttachmentReport, other: &AttachmentReport) -> bool {
+    one.host_ports == other.host_ports && one.has_allow_from == other.has_allow_from
 }
 
 /// Limits the log entries that a flapping member can cause.

@@ -77,12 +77,38 @@ fn nodes_with_protected_servers(
 
     for member in &assignment.attachments {
         let service = member.service_id.and_then(|id| assignment.service(id));
-        if service.is_some_and(|it| it.access.allow_from.is_some())
-            && member.is_active()
-            && networks.contains(&member.interface.network_id)
-        {
+        let is_protected =
+            member.has_own_allow_from() || service.is_some_and(|it| it.access.allow_from.is_some());
+        if is_protected && member.is_active() && networks.contains(&member.interface.network_id) {
             nodes.insert(member.node_id);
         }
     }
     nodes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{path::Path, sync::Arc};
+
+    use swarm_io::files;
+
+    use super::*;
+
+    #[test]
+    fn a_client_waits_for_the_node_of_an_attachment_with_its_own_policy() {
+        let saved =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2/assignment.json");
+        let mut assignment: Assignment = files::sync::load(&saved).unwrap().unwrap();
+        let networks: Vec<NetworkId> = assignment.networks.iter().map(|it| it.id).collect();
+        assert!(nodes_with_protected_servers(&assignment, &networks).is_empty());
+
+        let server = Arc::make_mut(&mut assignment.attachments[0]);
+        server.report.has_allow_from = true;
+        let expected = BTreeSet::from([server.node_id]);
+        assert_eq!(
+            nodes_with_protected_servers(&assignment, &networks),
+            expected
+        );
+        assert!(nodes_with_protected_servers(&assignment, &[]).is_empty());
+    }
 }

@@ -88,7 +88,14 @@ fn the_options_of_a_service_fix_its_vip_prefer_local_members_and_limit_its_clien
     let servers = [Container::serving("remote"), Container::serving("local")];
     let (friend, stranger) = (Container::new("friend"), Container::new("stranger"));
     cluster.attach(1, friend.options("app").member_of(&friends));
-    cluster.attach(1, stranger.options("app"));
+
+    // The managers learn about a standalone attachment's policy before it starts.
+    cluster.attach(1, stranger.options("app").access(policy));
+    assert!(cluster.read(0, |state| {
+        let mut attachments = state.attachments().values();
+        attachments.any(|it| it.name == "stranger" && it.has_own_allow_from())
+    }));
+
     for (node, name) in ["remote", "local"].into_iter().enumerate() {
         let member = cluster.attach(node, servers[node].options("app").member_of(&web));
         cluster.set_ready(node, &member, true);

@@ -413,6 +413,7 @@ fn assigned_task() -> AssignedTask {
         filled_hostname: None,
         running_since: None,
         ended_at: None,
+        has_fixed_address: false,
         former_networks: Vec::new(),
         networks: networks.into(),
     };
