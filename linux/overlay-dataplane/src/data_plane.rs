@@ -15,18 +15,17 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId, NetworkId,
+    Config, Connections, DataPlaneFailure, DataPlaneStats, Description, Finding, HostId,
     ReplaceError, Report, State, Tunnel, WorkloadId, WorkloadSettings,
     driver::{
-        self, ProbeRequest, Request, Shared,
+        self, Request, Shared,
         lock::{LockError, NamespaceLock},
     },
     health::{
         cluster_view::{ClusterView, DefaultView},
         echo::EchoRequest,
-        samples::TunnelProbe,
     },
-    kernel::{host, netlink, tap::Pins, tunnel_traffic::TunnelTraffic, underlay},
+    kernel::{host, netlink, tap::Pins, underlay},
     model::gateway::GatewayAddresses,
     user_plane::seal_session::{SAVE_TIMEOUT, SealSession},
 };
@@ -62,7 +61,6 @@ pub struct DataPlane {
     /// Closes when the driver thread exits.
     reports: watch::Receiver<Arc<Report>>,
     gateway: Ipv4Net,
-    tunnel_traffic: TunnelTraffic,
 }
 
 /// Why a [`DataPlane`] did not start. Nothing in the kernel was changed.
@@ -131,7 +129,6 @@ impl DataPlane {
             requests,
             reports,
             gateway,
-            tunnel_traffic: TunnelTraffic::open(),
         })
     }
 
@@ -235,30 +232,7 @@ impl DataPlane {
             reply,
         };
 
-        let requests = self.shared.probe_requests.borrow().clone()?;
-        requests.send(ProbeRequest::Echo(request)).ok()?;
-        answer.await.ok()
-    }
-
-    /// Sends 128 packets that look like a network's traffic to another host, and returns which of them
-    /// were lost. They cover TCP and UDP, small and full size, and 32 outer source ports, and never
-    /// reach a workload. Only the direction from this host is tested, which takes about half a second.
-    ///
-    /// Returns `None` if either host lacks the network, or if the other one does not report within a few
-    /// seconds because it is unreachable, overloaded or runs an older version.
-    pub async fn probe_tunnel(
-        &self,
-        host: impl Into<HostId>,
-        network: impl Into<NetworkId>,
-    ) -> Option<TunnelProbe> {
-        let (reply, answer) = oneshot::channel();
-        let request = ProbeRequest::Survey {
-            host: host.into(),
-            network: network.into(),
-            reply,
-        };
-
-        let requests = self.shared.probe_requests.borrow().clone()?;
+        let requests = self.shared.echo_requests.borrow().clone()?;
         requests.send(request).ok()?;
         answer.await.ok()
     }
@@ -295,7 +269,7 @@ impl DataPlane {
 
     /// What the probes show about the tunnels to the other hosts that are not down.
     ///
-    /// Each tunnel is checked every 5 s. With more than 50 hosts, ten are checked per second.
+    /// Each tunnel is checked every 5 s. With more than six hosts, one is checked per second.
     #[must_use]
     pub fn tunnels(&self) -> BTreeMap<HostId, Tunnel> {
         self.shared.tunnels_by_host()
@@ -311,7 +285,7 @@ impl DataPlane {
         let Some(topology) = self.shared.topology.borrow().clone() else {
             return BTreeMap::new();
         };
-        self.tunnel_traffic.sent_bytes(&topology)
+        self.shared.tunnel_traffic.sent_bytes(&topology)
     }
 
     /// The connections that this host has seen since the data plane started: those to its workloads,

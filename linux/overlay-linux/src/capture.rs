@@ -59,14 +59,28 @@ impl Capture {
         let mut filter = FIND_TRANSPORT_HEADER.to_vec();
         filter.extend(accept_ports(0, ports));
 
-        for (offset, value) in [(2, vxlan_port), (8, VXLAN_FLAGS)] {
-            filter.push(statement(LOAD_U16_AT_X, offset));
-            filter.extend([jump(IF_EQUAL, value.into(), 1, 0), REJECT]);
-        }
+        filter.extend(require_tunnel(vxlan_port, VXLAN_FLAGS));
 
         // UDP, VXLAN and Ethernet take 30 bytes, and an IPv4 or IPv6 header follows.
         filter.extend(accept_ports(30 + 20, ports));
         filter.extend(accept_ports(30 + 40, ports));
+        Self::open(
+            AddressFamily::Packet,
+            SockType::Datagram,
+            SockProtocol::EthAll,
+            filter,
+        )
+    }
+
+    /// Captures all [encrypted](overlay_core::seal) tunnel packets on all interfaces, because a filter
+    /// cannot see the ports inside them.
+    ///
+    /// # Errors
+    /// The process lacks `CAP_NET_RAW`.
+    pub fn of_encrypted_tunnels(vxlan_port: u16) -> io::Result<Self> {
+        let mut filter = FIND_TRANSPORT_HEADER.to_vec();
+        filter.extend(require_tunnel(vxlan_port, SEALED_FLAGS_AND_VERSION));
+        filter.push(ACCEPT);
         Self::open(
             AddressFamily::Packet,
             SockType::Datagram,
@@ -214,7 +228,19 @@ fn accept_ports(offset: u32, ports: &RangeInclusive<u16>) -> Vec<FilterInstructi
             statement(LOAD_U16_AT_X, offset),
             jump(IF_AT_LEAST, (*ports.start()).into(), 0, 2),
             jump(IF_GREATER, (*ports.end()).into(), 1, 0),
-            statement(RETURN, u16::MAX.into()),
+            ACCEPT,
+        ]
+    });
+    checks.concat()
+}
+
+/// Rejects the packet unless it goes to this port and its payload begins with these two bytes.
+fn require_tunnel(port: u16, flags: u16) -> Vec<FilterInstruction> {
+    let checks = [(2, port), (8, flags)].map(|(offset, value)| {
+        [
+            statement(LOAD_U16_AT_X, offset),
+            jump(IF_EQUAL, value.into(), 1, 0),
+            REJECT,
         ]
     });
     checks.concat()
@@ -240,6 +266,7 @@ const FIND_TRANSPORT_HEADER: [FilterInstruction; 4] = [
     jump(IF_AT_LEAST, 0x60, 1, 0),
     statement(SET_X_TO_IPV4_HEADER_LEN, 0),
 ];
+const ACCEPT: FilterInstruction = statement(RETURN, 0xffff);
 const REJECT: FilterInstruction = statement(RETURN, 0);
 
 // Opcodes of classic BPF, from `linux/bpf_common.h`.
@@ -253,5 +280,6 @@ const LOAD_U16_AT_X: u16 = 0x48;
 const SET_X_TO_IPV4_HEADER_LEN: u16 = 0xb1;
 
 const VXLAN_FLAGS: u16 = 0x0800;
+const SEALED_FLAGS_AND_VERSION: u16 = 0x4801;
 /// In bytes. The kernel only allocates what is queued.
 const QUEUE_LEN: usize = 4 << 20;

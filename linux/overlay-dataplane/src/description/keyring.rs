@@ -1,6 +1,9 @@
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, net::IpAddr};
 
-use overlay_core::seal::{Algorithm, KeyError, KeyId, SealKey};
+use overlay_core::{
+    Vni,
+    seal::{Algorithm, KeyError, KeyId, Seal, SealKey, Session},
+};
 
 /// The keys of an encrypted network. `Debug` does not show them, but `serde` writes them in plain
 /// text.
@@ -51,6 +54,25 @@ impl Keyring {
         SealKey::new(self.algorithm, key)?;
         self.keys.insert(id, key.to_vec());
         Ok(self)
+    }
+
+    /// Decrypts the UDP payload of a captured tunnel packet in place, and returns its Ethernet frame.
+    /// `sender` is the [VTEP](super::Host::vtep) of the host that sent it. Returns `None` if the packet
+    /// is corrupt or belongs to another network.
+    ///
+    /// This is meant for diagnosis only: it is slow, and does not detect replays.
+    #[must_use]
+    pub fn decrypt_capture<'p>(
+        &self,
+        vni: Vni,
+        sender: IpAddr,
+        payload: &'p mut [u8],
+    ) -> Option<&'p [u8]> {
+        // This `Seal` never encrypts, so its own address and session do not matter.
+        let mut seal = Seal::new(sender, Session::new(1));
+        seal.set_keys(vni, self.active(), &self.seal_keys().ok()?)
+            .ok()?;
+        Some(seal.open(sender, payload).ok()?.into_frame())
     }
 
     /// The id of the key that encrypts.

@@ -3,7 +3,10 @@
 
 use std::{panic::resume_unwind, sync::Arc, time::Duration};
 
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::{JoinError, spawn_blocking},
+    time::sleep,
+};
 
 use super::Shared;
 use crate::{
@@ -27,13 +30,11 @@ async fn check_host(shared: &Shared) {
         sleep(HOST_INTERVAL).await;
 
         let topology = shared.topology.borrow().clone();
-        let round = spawn_blocking(move || (checks.round(topology.as_deref()), checks));
-        let problems;
-        (problems, checks) = match round.await.map_err(|error| error.try_into_panic()) {
-            Ok(result) => result,
-            Err(Ok(panic)) => resume_unwind(panic),
-            Err(Err(_cancelled)) => return,
+        let round = run_blocking(move || (checks.round(topology.as_deref()), checks));
+        let Some((problems, used)) = round.await else {
+            return;
         };
+        checks = used;
         shared.host_problems.send_replace(Arc::new(problems));
     }
 }
@@ -46,16 +47,17 @@ async fn check_tunnels(shared: &Shared) {
         checks.round(&shared.tunnels_by_host());
 
         let topology = shared.topology.borrow().clone();
-        if let Some(topology) = topology.filter(|_| checks.needs_evidence()) {
-            let collecting = spawn_blocking(move || {
+        if checks.needs_evidence()
+            && let Some(topology) = topology
+        {
+            let collecting = run_blocking(move || {
                 checks.collect_evidence(&topology);
                 checks
             });
-            checks = match collecting.await.map_err(|error| error.try_into_panic()) {
-                Ok(checks) => checks,
-                Err(Ok(panic)) => resume_unwind(panic),
-                Err(Err(_cancelled)) => return,
+            let Some(examined) = collecting.await else {
+                return;
             };
+            checks = examined;
         }
         shared.tunnel_checks.send_replace(checks);
     }
@@ -66,10 +68,19 @@ async fn count_connections(shared: &Arc<Shared>) {
         sleep(ConnectionMap::READ_INTERVAL).await;
 
         let shared = Arc::clone(shared);
-        let reading = spawn_blocking(move || drop(shared.read_connections())).await;
-        if let Err(Ok(panic)) = reading.map_err(|error| error.try_into_panic()) {
-            resume_unwind(panic);
-        }
+        run_blocking(move || drop(shared.read_connections())).await;
+    }
+}
+
+/// Passes on a panic of `work`. Returns `None` if the runtime is shutting down.
+async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Option<R> {
+    match spawn_blocking(work)
+        .await
+        .map_err(JoinError::try_into_panic)
+    {
+        Ok(result) => Some(result),
+        Err(Ok(panic)) => resume_unwind(panic),
+        Err(Err(_cancelled)) => None,
     }
 }
 

@@ -42,20 +42,17 @@ use self::{
     kernel_changes::KernelChanges, lock::NamespaceLock, reconciler::Reconciler, tasks::Tasks,
 };
 use crate::{
-    Config, Connections, DataPlaneFailure, FailedObject, HostId, NetworkId, Report, State, Tunnel,
+    Config, Connections, DataPlaneFailure, FailedObject, HostId, Report, State, Tunnel,
     connections::{ConnectionMap, Departures},
     dns::DnsServers,
     health::{
-        echo::EchoRequest,
-        host::HostProblems,
-        path_mtu,
-        samples::{PeerStatus, TunnelProbe},
-        stats::Counters,
+        echo::EchoRequest, host::HostProblems, path_mtu, samples::PeerStatus, stats::Counters,
         tunnels::TunnelChecks,
     },
     kernel::{
         stale_flows::StaleFlows,
         tap::{Pins, Routers},
+        tunnel_traffic::TunnelTraffic,
         underlay,
     },
     model::{
@@ -76,11 +73,12 @@ pub(crate) struct Shared {
     /// The topology of the last pass.
     pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
     /// `None` or closed while the probe socket is not open.
-    pub(crate) probe_requests: watch::Sender<Option<mpsc::UnboundedSender<ProbeRequest>>>,
+    pub(crate) echo_requests: watch::Sender<Option<mpsc::UnboundedSender<EchoRequest>>>,
     /// What the probes show, by VTEP.
     tunnels: Mutex<BTreeMap<IpAddr, (Tunnel, PeerStatus)>>,
     pub(crate) host_problems: watch::Sender<Arc<HostProblems>>,
     pub(crate) tunnel_checks: watch::Sender<TunnelChecks>,
+    pub(crate) tunnel_traffic: TunnelTraffic,
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
     pub(crate) counters: Counters,
@@ -99,17 +97,6 @@ pub(crate) enum Request {
     Stop,
 }
 
-/// A probe that a caller has asked for. Its reply channel is dropped if there is no result.
-#[derive(Debug)]
-pub(crate) enum ProbeRequest {
-    Echo(EchoRequest),
-    Survey {
-        host: HostId,
-        network: NetworkId,
-        reply: oneshot::Sender<TunnelProbe>,
-    },
-}
-
 impl Shared {
     pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
         let keeper_failure = KeeperFailure::default();
@@ -120,10 +107,11 @@ impl Shared {
             is_described: AtomicBool::new(false),
             changed: Notify::new(),
             topology: watch::Sender::new(None),
-            probe_requests: watch::Sender::new(None),
+            echo_requests: watch::Sender::new(None),
             tunnels: Mutex::default(),
             host_problems: watch::Sender::default(),
             tunnel_checks: watch::Sender::default(),
+            tunnel_traffic: TunnelTraffic::open(),
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::new(keeper.clone()),
             counters: Counters::default(),

@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{ProbeRequest, Shared, sampling::HostEnvironment};
+use super::{Shared, sampling::HostEnvironment};
 use crate::{
     TunnelState,
     health::{
@@ -94,7 +94,7 @@ impl Driver {
 
         let mut echoes = Echoes::default();
         let (sender, mut requests) = mpsc::unbounded_channel();
-        self.shared.probe_requests.send_replace(Some(sender));
+        self.shared.echo_requests.send_replace(Some(sender));
         let shared = Arc::clone(&self.shared);
 
         loop {
@@ -134,16 +134,9 @@ impl Driver {
                         }
                     }
                 }
-                Some(request) = requests.recv() => match request {
-                    ProbeRequest::Echo(echo) => echoes.start(now(), &topology, echo, rand::random()),
-                    ProbeRequest::Survey { host, network, reply } => {
-                        if let Some(peer) = topology.peers.get(&host)
-                            && let Some(template) = env.template(peer.vtep, &network)
-                        {
-                            sampler.request(now(), peer.vtep, template, reply);
-                        }
-                    }
-                },
+                Some(request) = requests.recv() => {
+                    echoes.start(now(), &topology, request, rand::random());
+                }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                     discovery.handle_timeout(now());
                     sampler.handle_timeout(now(), &env);

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use overlay_linux::{proc_net::DropCounters, userspace::ProbeSocket};
+use overlay_linux::{nft::Counter, proc_net::DropCounters, userspace::ProbeSocket};
 use rand::seq::IteratorRandom;
 
 use super::Shared;
@@ -22,7 +22,7 @@ pub(super) struct HostEnvironment<'a> {
 impl HostEnvironment<'_> {
     /// Imitates a connection from a local workload to one on the peer, since a device on the path may
     /// filter by the inner addresses or port.
-    pub(super) fn template(&self, peer: IpAddr, id: &NetworkId) -> Option<Template> {
+    fn template(&self, peer: IpAddr, id: &NetworkId) -> Option<Template> {
         let (_, network) = self.topology.networks().find(|(it, _)| *it == id)?;
         let server = self
             .shared
@@ -73,7 +73,11 @@ impl Environment for HostEnvironment<'_> {
 
         // Half of the surveys imitate the replies of a local server, if there is one.
         let ports = local_servers.into_iter().filter_map(|(_, port)| port);
-        let reply_port = ports.choose(&mut rand::rng()).filter(|_| rand::random());
+        let reply_port = if rand::random() {
+            ports.choose(&mut rand::rng())
+        } else {
+            None
+        };
         Some(Template {
             reply_port,
             ..self.template(peer, id)?
@@ -92,6 +96,14 @@ impl Environment for HostEnvironment<'_> {
             overflows: counters.count("UdpRcvbufErrors"),
             bad_checksums: counters.count("UdpInCsumErrors"),
         }
+    }
+
+    fn sent_to(&self, peer: IpAddr) -> Option<Counter> {
+        self.shared.tunnel_traffic.sent_to(peer)
+    }
+
+    fn received_from(&self, peer: IpAddr) -> Option<u64> {
+        self.shared.tunnel_traffic.received_from(peer)
     }
 
     fn send(&self, source_port: Option<u16>, peer: IpAddr, payload: &[u8]) -> bool {

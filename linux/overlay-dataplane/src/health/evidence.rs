@@ -44,19 +44,12 @@ impl Evidence {
         drops: DropCounters,
     ) -> Self {
         let local = topology.underlay.addr;
-        let packet = |from, to| {
-            RouteQuery::flow(
-                UDP,
-                SocketAddr::new(from, source_port),
-                SocketAddr::new(to, topology.vxlan_port),
-            )
-        };
         let mut evidence = Self {
             drops,
             ..Self::default()
         };
 
-        match netlink.route_of(&packet(local, peer)) {
+        match netlink.route_of(&tunnel_packet(topology, (local, source_port), peer)) {
             Ok(RouteDecision::Forward(route)) => {
                 let mac = netlink.neighbour_mac(&route.dev, route.via.unwrap_or(peer));
                 evidence.next_hop = mac.ok().flatten();
@@ -70,7 +63,7 @@ impl Evidence {
         let interface = topology.underlay.interface.as_deref();
         let inbound = RouteQuery {
             incoming: interface.and_then(|name| LinkName::new(name).ok()),
-            ..packet(peer, local)
+            ..tunnel_packet(topology, (peer, source_port), local)
         };
         if evidence.drops.count("IPReversePathFilter") > 0
             && matches!(
@@ -123,4 +116,8 @@ impl Evidence {
         }
         text
     }
+}
+
+fn tunnel_packet(topology: &Topology, from: (IpAddr, u16), to: IpAddr) -> RouteQuery {
+    RouteQuery::flow(UDP, from.into(), SocketAddr::new(to, topology.vxlan_port))
 }

@@ -20,4 +20,3 @@ pub(crate) mod tunnels;
 pub use cluster_view::ClusterView;
 pub use host::check_forwarding;
 pub use names::list_names;
-pub use samples::{LossPattern, TunnelProbe};

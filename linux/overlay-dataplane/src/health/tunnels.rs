@@ -15,7 +15,7 @@ use super::{
     names::list_names,
     samples::Loss,
 };
-use crate::{Cause, Finding, HostId, Tunnel, TunnelState, model::topology::Topology};
+use crate::{Cause, Finding, HostId, Tunnel, TunnelState, Vni, model::topology::Topology};
 
 /// The time between two calls of [`TunnelChecks::round`].
 pub(crate) const ROUND: Duration = Duration::from_secs(2);
@@ -45,8 +45,10 @@ enum Symptom {
     Outbound,
     /// The peer's packets do not reach this host.
     Inbound,
-    /// Some of this host's packets do not reach the peer.
-    Lossy,
+    /// Some of this host's samples do not reach the peer.
+    LostSamples,
+    /// The samples reach the peer, but much of the real traffic does not.
+    LostTraffic,
     /// This host's packets do not reach the peer if they are larger than `mtu`.
     SmallMtu { mtu: u16, interface_mtu: u16 },
 }
@@ -106,9 +108,10 @@ impl TunnelChecks {
                 continue;
             };
             let drops = counters.since(record.baseline.get_or_insert_with(|| counters.clone()));
-            let port = record
-                .loss
-                .map_or(Vxlan::SOURCE_PORTS.start, |it| it.source_port);
+            let port = match record.loss {
+                Some(Loss::Samples { lost, .. }) => lost.source_port,
+                Some(Loss::Traffic { .. }) | None => Vxlan::SOURCE_PORTS.start,
+            };
             record.evidence = Evidence::collect(&netlink, topology, peer.vtep, port, drops);
             record.rounds_since_evidence = 0;
         }
@@ -144,7 +147,9 @@ impl TunnelChecks {
             Some(match symptom {
                 Symptom::Outbound => group.explain_outage(&group.own, &group.peers),
                 Symptom::Inbound => group.explain_outage(&group.peers, &group.own),
-                Symptom::Lossy => group.explain_loss(group.record.loss?),
+                Symptom::LostSamples | Symptom::LostTraffic => {
+                    group.explain_loss(group.record.loss?)
+                }
                 Symptom::SmallMtu { mtu, interface_mtu } => explain_mtu(
                     &group.own.names,
                     &group.peers.names,
@@ -170,8 +175,11 @@ impl TunnelChecks {
         }
 
         let mut symptoms = Vec::new();
-        if tunnel.is_lossy && record.loss.is_some() && !is_long_outage {
-            symptoms.push(Symptom::Lossy);
+        if tunnel.is_lossy && !is_long_outage {
+            symptoms.extend(record.loss.map(|loss| match loss {
+                Loss::Samples { .. } => Symptom::LostSamples,
+                Loss::Traffic { .. } => Symptom::LostTraffic,
+            }));
         }
 
         // The measurement lags for a moment after the MTU of an interface has changed.
@@ -190,13 +198,18 @@ impl Record {
     /// The proven cause, provided that it can produce this symptom.
     fn cause_of(&self, symptom: Symptom) -> Option<ProvenCause> {
         let cause = self.evidence.cause;
-        match symptom {
-            Symptom::Lossy if self.loss?.probe.has_bad_checksums() => {
+        match (symptom, self.loss) {
+            (Symptom::LostSamples, Some(Loss::Samples { lost, .. }))
+                if lost.have_bad_checksums() =>
+            {
                 Some(ProvenCause::BadChecksums)
             }
-            Symptom::Lossy | Symptom::Outbound => cause.filter(|it| *it == ProvenCause::NoRoute),
-            Symptom::Inbound => cause,
-            Symptom::SmallMtu { .. } => None,
+            (Symptom::LostSamples | Symptom::Outbound, _) => {
+                cause.filter(|it| *it == ProvenCause::NoRoute)
+            }
+            (Symptom::Inbound, _) => cause,
+            // The route lookup was made for a packet that may differ from the lost ones.
+            (Symptom::LostTraffic | Symptom::SmallMtu { .. }, _) => None,
         }
     }
 }
@@ -243,25 +256,47 @@ impl Group<'_> {
     }
 
     fn explain_loss(&self, loss: Loss) -> Finding {
-        let network = match self.topology.networks().find(|(_, it)| it.vni == loss.vni) {
-            Some((id, _)) => id.to_string(),
-            None => loss.vni.to_string(),
+        let interface = self.interface();
+        let (detail, checks) = match loss {
+            Loss::Samples { vni, lost } => (
+                format!(" in network {}, {lost}", self.network_name(vni)),
+                lost.what_to_check(interface),
+            ),
+            Loss::Traffic { percent } => (
+                format!(
+                    ", {percent} % of the bytes that workloads sent were lost, although test packets arrive"
+                ),
+                format!(
+                    "Check the firewalls and traffic control of both hosts, and any device between them \
+                     that inspects VXLAN. To rule out the sender's network card, try \"ethtool -K \
+                     {interface} tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off \
+                     tx-checksum-ip-generic off\""
+                ),
+            ),
         };
 
         let port = self.topology.vxlan_port;
         let link = format!("{port}/udp from {} to {}", self.own.names, self.peers.names);
         let seen = format!(
             "{link} loses packets, so connections between their tasks can be slow or fail. On the way \
-             to {} in network {network}, {}",
-            self.first.names, loss.probe,
+             to {}{detail}",
+            self.first.names,
         );
-        let checks = loss.probe.what_to_check(self.interface());
         self.finding(Cause::LossyTunnel, seen, &checks).about(link)
+    }
+
+    fn network_name(&self, vni: Vni) -> String {
+        match self.topology.networks().find(|(_, it)| it.vni == vni) {
+            Some((id, _)) => id.to_string(),
+            None => vni.to_string(),
+        }
     }
 
     /// Adds the proven cause and its remedy to what was `seen`, or else admits that there is none.
     fn finding(&self, kind: Cause, seen: String, checks: &str) -> Finding {
-        let (own, peer, interface) = (&self.own.names, &self.first.names, self.interface());
+        let own = &self.own.names;
+        let peer = &self.first.names;
+        let interface = self.interface();
 
         let (cause, remedy) = match self.cause {
             None => {
@@ -292,10 +327,11 @@ impl Group<'_> {
             ),
             Some(ProvenCause::BadChecksums) => (
                 format!("They reach {peer} with a bad UDP checksum (UdpInCsumErrors)"),
-                self.record
-                    .loss
-                    .map(|it| it.probe.advice(interface))
-                    .unwrap_or_default(),
+                format!(
+                    "Faulty checksum offload is the most common reason, so try \"ethtool -K {interface} \
+                     tx-checksum-ip-generic off\" on the sender. If that does not help, check the devices \
+                     between the hosts"
+                ),
             ),
         };
         Finding::new(kind, format!("{seen}. {cause}"), remedy)
@@ -339,7 +375,14 @@ mod tests {
     fn only_an_uninterrupted_outage_that_is_longer_than_a_restart_is_a_fault() {
         let host = HostId::from("peer");
         let mut checks = TunnelChecks::default();
-        let mut faults_after = |rounds: u8, state: TunnelState| {
+
+        for (rounds, state, expected) in [
+            (ROUNDS_OF_A_RESTART, TunnelState::Silent, None),
+            (1, TunnelState::Up, None),
+            (ROUNDS_OF_A_RESTART, TunnelState::Silent, None),
+            (1, TunnelState::Silent, Some(Symptom::Inbound)),
+            (1, TunnelState::ReceiveOnly, Some(Symptom::Outbound)),
+        ] {
             let tunnel = Tunnel {
                 state,
                 ..Tunnel::default()
@@ -347,16 +390,10 @@ mod tests {
             for _ in 0..rounds {
                 checks.round(&BTreeMap::from([(host.clone(), tunnel)]));
             }
-            checks.symptoms(&host, &tunnel, &DefaultView)
-        };
-
-        assert_eq!(faults_after(ROUNDS_OF_A_RESTART, TunnelState::Silent), []);
-        assert_eq!(faults_after(1, TunnelState::Up), []);
-        assert_eq!(faults_after(ROUNDS_OF_A_RESTART, TunnelState::Silent), []);
-        assert_eq!(faults_after(1, TunnelState::Silent), [Symptom::Inbound]);
-        assert_eq!(
-            faults_after(1, TunnelState::ReceiveOnly),
-            [Symptom::Outbound]
-        );
+            assert_eq!(
+                checks.symptoms(&host, &tunnel, &DefaultView),
+                expected.as_slice()
+            );
+        }
     }
 }

@@ -220,7 +220,7 @@ fn tables(topology: &Topology, indexes: &LinkIndexes) -> Ruleset {
     routing_mesh::add_tables(&mut ruleset, topology, indexes);
     probe_rules::add_table(&mut ruleset, topology);
     echo::add_table(&mut ruleset, topology, indexes);
-    tunnel_traffic::add_table(&mut ruleset, topology);
+    tunnel_traffic::add_tables(&mut ruleset, topology);
     user_plane_rules::add_table(&mut ruleset, topology);
     ruleset
 }

@@ -1,21 +1,37 @@
-//! Counts the bytes that this host sends to each VTEP.
+//! Counts the traffic of workloads that this host sends to each VTEP, and receives from it.
 //!
-//! Datagrams from both data planes pass the host's output hook, where a rule looks up their
-//! destination in a set with per-element counters. This costs one lookup per packet, and the
-//! counters survive a restart.
+//! ```text
+//!   output hook ─ sent ═════▶ input hook ─┬─ received: networks of the user-space data plane
+//!                                         └─ tag ─▶ VXLAN device ─ received: kernel networks
+//! ```
+//!
+//! Each count is a lookup in a set with per-element counters, which survive a restart. Packets are
+//! counted as early as possible when sent and as late as possible when received, so that the
+//! difference covers the firewalls and network cards of both hosts. The kernel only verifies the UDP
+//! checksum just before it removes the outer header, so the sender's identity is carried past that
+//! point as a *tag* in the packet's priority.
 
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Nft, Rule, Ruleset, Set, Statement, Type};
+use overlay_linux::nft::{
+    BaseChain, Chain, Counter, Expression, Field, Hook, Nft, Rule, Ruleset, Set, Statement, Type,
+    Verdict, WritableField,
+};
 
 use crate::{
-    HostId,
-    kernel::probe_rules::SAMPLE_MAC,
-    model::{ip_fields::IpFields, topology::Topology},
+    HostId, NetworkId,
+    kernel::{
+        probe_rules::{SAMPLE_MAC, echo, presence::fnv1a},
+        switch,
+    },
+    model::{
+        ip_fields::IpFields,
+        topology::{OverlayNetwork, Topology},
+    },
 };
 
 /// Reads the counters.
@@ -29,10 +45,13 @@ impl TunnelTraffic {
         Self(Nft::open().ok().map(Mutex::new))
     }
 
-    /// Leaves out the hosts for which the kernel has no counter yet.
+    /// Includes all headers. Leaves out the hosts for which the kernel has no counter yet.
     pub(crate) fn sent_bytes(&self, topology: &Topology) -> BTreeMap<HostId, u64> {
-        let ip = IpFields::of(topology.underlay.addr);
-        let by_vtep = self.read(ip).unwrap_or_default();
+        let table = IpFields::of(topology.underlay.addr).table(TABLE);
+        let by_vtep = self
+            .lock()
+            .and_then(|mut nft| nft.bytes_by_address(&table, SENT).ok())
+            .unwrap_or_default();
 
         let peers = topology.peers.iter();
         peers
@@ -40,39 +59,141 @@ impl TunnelTraffic {
             .collect()
     }
 
-    fn read(&self, ip: IpFields) -> Option<BTreeMap<IpAddr, u64>> {
+    /// The datagrams sent to a peer, and the bytes of their UDP payloads.
+    pub(crate) fn sent_to(&self, vtep: IpAddr) -> Option<Counter> {
+        self.payloads(SENT, vtep)
+    }
+
+    /// The bytes of UDP payload that have come out of the tunnel from a peer.
+    pub(crate) fn received_from(&self, vtep: IpAddr) -> Option<u64> {
+        let in_user_space = self.payloads(RECEIVED, vtep)?;
+        let in_kernel = self
+            .lock()?
+            .counter(&switch::table(), RECEIVED, &tag(vtep).into(), Type::Integer)
+            .ok()?;
+
+        Some(in_user_space.bytes + in_kernel.bytes + in_kernel.packets * VXLAN_AND_ETHERNET_LEN)
+    }
+
+    /// Subtracts the outer headers, whose number changes with segmentation and GRO.
+    fn payloads(&self, set: &str, vtep: IpAddr) -> Option<Counter> {
+        let ip = IpFields::of(vtep);
+        let Counter { packets, bytes } = self
+            .lock()?
+            .counter(&ip.table(TABLE), set, &vtep.into(), ip.address_type)
+            .ok()?;
+
+        let ip_and_udp = if vtep.is_ipv4() { 20 + 8 } else { 40 + 8 };
+        Some(Counter {
+            packets,
+            bytes: bytes.saturating_sub(packets * ip_and_udp),
+        })
+    }
+
+    fn lock(&self) -> Option<MutexGuard<'_, Nft>> {
         let mutex = self.0.as_ref()?;
-        let mut nft = mutex.lock().unwrap_or_else(PoisonError::into_inner);
-        nft.bytes_by_address(&ip.table(TABLE), SET).ok()
+        Some(mutex.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// Adds the rule that counts outgoing tunnel packets, and keeps them out of conntrack.
-pub(crate) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
+/// Adds the rules that count tunnel packets, and keep the outgoing ones out of conntrack.
+pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
     let ip = IpFields::of(topology.underlay.addr);
-
     let vteps = topology.peers.values().map(|peer| peer.vtep);
-    let mut vnis = Set::keys([Type::Vni]);
-    for (_, network) in topology.networks() {
-        vnis = vnis.member(network.vni);
-    }
+    let vteps = Vec::from_iter(vteps.filter(|vtep| ip.matches(*vtep)));
 
-    // Conntrack is of no use for tunnels, because both directions go to the same port.
-    let count = Rule::new()
-        .when(Field::UdpDestination, topology.vxlan_port)
-        .when_in_set(Field::VxlanVni, "vnis")
-        .then(Statement::NoTrack)
-        .unless(Field::VxlanEtherSource, SAMPLE_MAC)
-        .when_in_set(ip.destination, SET);
+    let mut tags = Set::map([ip.address_type], [Type::Integer]);
+    let mut received = Set::keys([Type::Integer]).with_counters();
+    for &vtep in &vteps {
+        tags = tags.entry(vtep, tag(vtep));
+        received = received.member(tag(vtep));
+    }
+    ruleset.table(switch::table()).set(RECEIVED, received);
+
+    let counters = ip.set_of(vteps).with_counters();
     ruleset
         .table(ip.table(TABLE))
-        .set(SET, ip.set_of(vteps).with_counters())
-        .set("vnis", vnis)
-        .chain(
-            "outgoing",
-            Chain::base(BaseChain::filter(Hook::Output, -300)).rule(count),
-        );
+        .set(SENT, counters.clone())
+        .set(RECEIVED, counters)
+        .set(TAGS, tags)
+        .set(VNIS, vnis(topology.networks()))
+        .set(USER_SPACE_VNIS, vnis(topology.user_space_networks()))
+        .chain("outgoing", outgoing(topology, ip))
+        .chain("incoming", incoming(topology, ip));
+}
+
+/// The rule for the ingress hook of a VXLAN device. It counts a frame and removes its tag.
+pub(crate) fn count_decapsulated() -> Rule {
+    Rule::new()
+        .when_in_set(Field::Priority, RECEIVED)
+        .set(WritableField::Priority, 0_u32)
+}
+
+fn outgoing(topology: &Topology, ip: IpFields) -> Chain {
+    // Conntrack is of no use for tunnels, because both directions go to the same port. Samples and
+    // returning echoes end at the peer's probe socket, so counting them would look like a loss.
+    let count = Rule::new()
+        .when(Field::UdpDestination, topology.vxlan_port)
+        .when_in_set(Field::VxlanVni, VNIS)
+        .then(Statement::NoTrack)
+        .unless(Field::VxlanEtherSource, SAMPLE_MAC)
+        .unless(Field::VxlanEtherType, echo::ETHER_TYPE)
+        .when_in_set(ip.destination, SENT);
+    Chain::base(BaseChain::filter(Hook::Output, -300)).rule(count)
+}
+
+/// This is the last chain of its hook, so it only sees what the host's firewall has accepted.
+fn incoming(topology: &Topology, ip: IpFields) -> Chain {
+    // The boundary has given the datagrams of strangers and foreign networks a non-zero priority,
+    // which makes the VXLAN devices drop them and must not be overwritten.
+    let from_peer = Rule::new()
+        .when(Field::UdpDestination, topology.vxlan_port)
+        .when(Field::Priority, 0_u32);
+
+    let count = from_peer
+        .clone()
+        .when_in_set(Field::VxlanVni, USER_SPACE_VNIS)
+        .unless(Field::VxlanEtherSource, SAMPLE_MAC)
+        .when_in_set(ip.source, RECEIVED)
+        .verdict(Verdict::Accept);
+    let tag = from_peer.set(
+        WritableField::Priority,
+        Expression::from(ip.source).lookup(TAGS),
+    );
+
+    let mut chain = Chain::base(BaseChain::filter(Hook::Input, i32::MAX));
+    if topology.user_space_networks().next().is_some() {
+        chain.rules.push(count);
+    }
+    chain.rule(tag)
+}
+
+fn vnis<'a>(networks: impl Iterator<Item = (&'a NetworkId, &'a OverlayNetwork)>) -> Set {
+    let mut vnis = Set::keys([Type::Vni]);
+    for (_, network) in networks {
+        vnis = vnis.member(network.vni);
+    }
+    vnis
+}
+
+/// A hash, so that it does not change when other hosts come and go. Two peers with the same tag
+/// share a counter, which can hide a loss but never invent one.
+fn tag(vtep: IpAddr) -> u32 {
+    let hash = match vtep {
+        IpAddr::V4(addr) => fnv1a(&addr.octets()),
+        IpAddr::V6(addr) => fnv1a(&addr.octets()),
+    };
+    let [.., a, b, c] = hash.to_be_bytes();
+    u32::from_be_bytes([TAG_PREFIX, a, b, c])
 }
 
 const TABLE: &str = "swarm-tunnels";
-const SET: &str = "sent";
+const SENT: &str = "sent";
+const RECEIVED: &str = "received";
+const TAGS: &str = "tags";
+const VNIS: &str = "vnis";
+const USER_SPACE_VNIS: &str = "user-space-vnis";
+
+/// Keeps tags apart from the priorities that the boundary uses, which begin with 0x5a and 0x5b.
+const TAG_PREFIX: u8 = 0x5c;
+const VXLAN_AND_ETHERNET_LEN: u64 = 8 + 14;

@@ -1,68 +1,136 @@
 //! Tunnels that lose only part of their traffic, and the evidence that findings give for a cause.
 
-use std::{process::Command, time::Duration};
-
-use overlay_dataplane::{
-    Cause, Traffic,
-    health::{LossPattern, TunnelProbe},
+use std::{
+    net::UdpSocket,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
 };
+
+use overlay_dataplane::{Cause, Finding, HostId, NetNs, Traffic};
 use test_harness::{wait_for, wait_until};
 
-use crate::cluster::{Cluster, Kind, block_on};
+use crate::{
+    cluster::{Cluster, Kind},
+    programs,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// Long enough for several surveys.
+const OBSERVATION: Duration = Duration::from_secs(8);
 
 #[test(namespaces)]
 fn samples_pass_every_kind_of_network_and_reach_no_workload() {
-    for cluster in [Cluster::new(2), Cluster::with_ipv6_underlay(2)] {
-        for (network, kind) in (1..).zip(Kind::ALL) {
-            cluster.add_dual_stack_network(network, kind);
+    let mut servers = Vec::new();
+    for kind in Kind::ALL {
+        for cluster in [Cluster::new(2), Cluster::with_ipv6_underlay(2)] {
+            cluster.add_dual_stack_network(1, kind);
+            cluster.add_dual_stack_workload(0, 10, &[1]);
+            servers.push((cluster.add_dual_stack_workload(1, 11, &[1]), cluster));
         }
-        let _client = cluster.add_dual_stack_workload(0, 10, &[1, 2, 3]);
-        let server = cluster.add_dual_stack_workload(1, 11, &[1, 2, 3]);
+    }
 
-        for network in ["1", "2", "3"] {
-            let result = probe(&cluster, network);
-            assert!(
-                result.sent >= 100 && result.lost == 0,
-                "network {network}: {result}"
-            );
-        }
-        assert_eq!(
-            block_on(cluster.planes[0].probe_tunnel("1", "missing")),
-            None
-        );
+    // Each spot check has four full-size samples. The allowance is for the multicast of new IPv6
+    // interfaces.
+    thread::sleep(OBSERVATION);
+    for (server, cluster) in servers {
+        let has_passed = wait_for("a report", TIMEOUT, || {
+            cluster.planes[0].tunnels()[&HostId::from("1")].passes_traffic
+        });
+        assert!(has_passed);
 
-        // A survey has about 90 kB. The allowance is for the multicast of new IPv6 interfaces.
         let traffic = server.run(Traffic::read).unwrap().unwrap();
-        assert!(traffic.received_bytes < 10_000, "{traffic:?}");
+        assert!(traffic.received_bytes < 5_000, "{traffic:?}");
     }
 }
 
 #[test(namespaces, programs("nft"))]
-fn a_probe_says_what_the_lost_packets_have_in_common() {
-    let cluster = Cluster::new(2);
-    cluster.add_network(1, |_| {});
-    let _workloads = [0, 1].map(|host| cluster.add_workload(host.into(), 10 + host, &[1], None));
-
+fn a_finding_says_what_the_lost_samples_have_in_common() {
     // The offsets are those of the VNI, and of the protocol and destination in the inner IP header.
-    for (rule, pattern) in [
-        ("@th,96,24 4096 drop", None),
-        ("@th,96,24 4097 drop", Some(LossPattern::All)),
-        ("@th,368,32 0x0a00010b drop", Some(LossPattern::All)),
-        ("@th,312,8 6 drop", Some(LossPattern::Tcp)),
-        ("@th,312,8 17 drop", Some(LossPattern::Udp)),
-        ("ip length 1500 drop", Some(LossPattern::FullSize)),
-        ("udp sport & 7 == 3 drop", Some(LossPattern::Flows)),
-        ("numgen inc mod 5 0 drop", Some(LossPattern::Scattered)),
-    ] {
+    let faults = [
+        ("@th,96,24 4097 drop", "other datagrams reach the same port"),
+        (
+            "@th,368,32 0x0a00010b drop",
+            "other datagrams reach the same port",
+        ),
+        ("@th,312,8 17 drop", "all of them with UDP inside"),
+        ("ip length 1500 drop", "all of them full-size"),
+        (
+            "udp sport & 7 == 3 drop",
+            "some source ports lost every packet",
+        ),
+    ];
+    let clusters = faults.map(|(rule, text)| {
+        let cluster = Cluster::new(2);
+        cluster.add_network(1, |_| {});
+        let workloads = [0, 1].map(|host| cluster.add_workload(host.into(), 10 + host, &[1], None));
         tamper(&cluster, 1, rule);
-        let result = probe(&cluster, "1");
-        assert_eq!(result.pattern, pattern, "{rule}: {result}");
+        (cluster, workloads, text)
+    });
+
+    for (cluster, _, text) in &clusters {
+        let finding = wait_for_finding(cluster, Cause::LossyTunnel);
+        assert!(finding.problem.contains(text), "{finding}");
         assert!(
-            result.advice("eth1").starts_with("The cause is unknown"),
-            "{rule}"
+            finding.remedy.starts_with("The cause is unknown"),
+            "{finding}"
         );
+    }
+}
+
+#[test(namespaces, programs("nft", "ethtool"))]
+fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
+    let firewall = "nft 'table inet own { chain in { type filter hook input priority 0; udp length 1058 drop; }; }'";
+    let mut faulty = Vec::new();
+    let mut healthy = Vec::new();
+
+    // Only the workloads' datagrams have this length. The first fault is what a network card with
+    // broken tunnel offloads does.
+    let corrupt = Sender::new(Cluster::new(2), Kind::Kernel);
+    shell(&corrupt.cluster, 0, "ethtool -K eth1 tx off");
+    tamper(
+        &corrupt.cluster,
+        1,
+        "udp length 1058 udp checksum set 0x1234",
+    );
+    faulty.push(corrupt);
+    for (cluster, kind) in [
+        (Cluster::with_ipv6_underlay(2), Kind::Kernel),
+        (Cluster::new(2), Kind::UserSpace),
+    ] {
+        shell(&cluster, 1, firewall);
+        faulty.push(Sender::new(cluster, kind));
+    }
+    for kind in Kind::ALL {
+        healthy.push(Sender::new(Cluster::new(2), kind));
+        healthy.push(Sender::new(Cluster::with_ipv6_underlay(2), kind));
+    }
+
+    let start = Instant::now();
+    wait_until("each loss is reported", TIMEOUT, || {
+        for sender in faulty.iter().chain(&healthy) {
+            sender.socket.send_to(&[0; 1000], "10.0.1.11:9").unwrap();
+        }
+        for sender in &healthy {
+            assert_eq!(sender.cluster.planes[0].findings(), []);
+        }
+        start.elapsed() > 2 * OBSERVATION
+            && faulty
+                .iter()
+                .all(|it| !it.cluster.planes[0].findings().is_empty())
+    });
+
+    for Sender { cluster, .. } in &faulty {
+        let finding = wait_for_finding(cluster, Cause::LossyTunnel);
+        assert!(
+            finding.problem.ends_with("although test packets arrive"),
+            "{finding}"
+        );
+        assert!(
+            finding.remedy.starts_with("The cause is unknown"),
+            "{finding}"
+        );
+        assert_eq!(cluster.planes[1].findings(), []);
     }
 }
 
@@ -112,12 +180,7 @@ fn a_cause_is_stated_only_if_a_kernel_confirms_it() {
         ),
         (&filtered, Cause::BlockedTunnel, "reverse path filter", true),
     ] {
-        let finding = wait_for(text, TIMEOUT, || {
-            cluster.planes[0]
-                .findings()
-                .into_iter()
-                .find(|it| it.cause == kind)
-        });
+        let finding = wait_for_finding(cluster, kind);
         assert!(finding.to_string().contains(text), "{finding}");
         assert_eq!(
             finding.remedy.contains("cause is unknown"),
@@ -133,9 +196,38 @@ fn a_cause_is_stated_only_if_a_kernel_confirms_it() {
     });
 }
 
-/// Tests the tunnel from host 0 to host 1.
-fn probe(cluster: &Cluster, network: &str) -> TunnelProbe {
-    block_on(cluster.planes[0].probe_tunnel("1", network)).expect("a report")
+/// A workload on host 0 that sends datagrams to one on host 1.
+struct Sender {
+    cluster: Cluster,
+    socket: UdpSocket,
+    _workloads: [Arc<NetNs>; 2],
+}
+
+impl Sender {
+    fn new(cluster: Cluster, kind: Kind) -> Self {
+        cluster.add_network(1, |it| kind.configure(it));
+        let workloads = [0, 1].map(|host| cluster.add_workload(host.into(), 10 + host, &[1], None));
+        let socket = workloads[0]
+            .run(|| UdpSocket::bind("0.0.0.0:0"))
+            .unwrap()
+            .unwrap();
+        Self {
+            cluster,
+            socket,
+            _workloads: workloads,
+        }
+    }
+}
+
+/// The first finding of this kind on host 0.
+#[track_caller]
+fn wait_for_finding(cluster: &Cluster, kind: Cause) -> Finding {
+    wait_for(&format!("{kind:?}"), TIMEOUT, || {
+        cluster.planes[0]
+            .findings()
+            .into_iter()
+            .find(|it| it.cause == kind)
+    })
 }
 
 /// Applies a rule to the real VXLAN packets that arrive at a host, before its IP stack sees them.
@@ -149,7 +241,5 @@ fn tamper(cluster: &Cluster, host: usize, rule: &str) {
 }
 
 fn shell(cluster: &Cluster, host: usize, script: &str) {
-    let output = cluster.hosts[host].run(|| Command::new("sh").args(["-ec", script]).output());
-    let output = output.unwrap().unwrap();
-    assert!(output.status.success(), "{script}: {output:?}");
+    programs::shell(cluster.hosts[host].netns(), script);
 }

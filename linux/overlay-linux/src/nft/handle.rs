@@ -62,7 +62,7 @@ impl Report {
 /// ```
 #[derive(Debug)]
 pub struct Nft {
-    socket: Socket,
+    pub(super) socket: Socket,
     owner: String,
     protect: bool,
     /// The ruleset generation at which our tables were last known to be correct.
@@ -495,4 +495,4 @@ const RECEIVE_BUFFER_LEN: usize = 4 << 20;
 /// What the kernel needs in a send buffer besides the message.
 const SEND_BUFFER_OVERHEAD: usize = 64 * 1024;
 /// `NFNL_SUBSYS_NFTABLES`: the upper byte of each message type.
-const SUBSYSTEM: u16 = 10;
+pub(super) const SUBSYSTEM: u16 = 10;

@@ -53,6 +53,7 @@ mod value;
 mod virtual_ips;
 
 pub use batch::{Batch, Op};
+pub use counters::Counter;
 pub use error::NftError;
 pub use expression::{Expression, MapRef};
 pub use field::{Field, WritableField};

@@ -5,7 +5,7 @@ mod firewall;
 mod kernel_tables;
 mod open_files;
 
-use std::{collections::BTreeMap, fs, net::IpAddr};
+use std::{collections::BTreeMap, fs};
 
 use overlay_linux::{
     firewall::{Blocker, Device, Firewall},
@@ -161,10 +161,9 @@ fn find_uplinks(topology: &Topology) -> Option<Uplinks> {
     let netlink = Netlink::open().ok()?;
     let underlay = &topology.underlay;
     let peer = topology.peers.values().next();
-    let route_to = |addr: IpAddr| netlink.route_to(addr).ok().flatten();
 
     let tunnels = Uplink {
-        device: match peer.and_then(|peer| route_to(peer.vtep)) {
+        device: match peer.and_then(|peer| netlink.route_to(peer.vtep).ok()?) {
             Some(route) => route.dev.to_string(),
             None => underlay.interface.clone()?,
         },
@@ -172,7 +171,7 @@ fn find_uplinks(topology: &Topology) -> Option<Uplinks> {
     };
 
     let separate_addr = peer.and_then(|peer| peer.control_addr.filter(|addr| *addr != peer.vtep));
-    let control = match separate_addr.and_then(route_to) {
+    let control = match separate_addr.and_then(|addr| netlink.route_to(addr).ok()?) {
         Some(route) => Uplink {
             device: route.dev.to_string(),
             addr: route.src.unwrap_or(underlay.addr),

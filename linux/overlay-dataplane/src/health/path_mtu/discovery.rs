@@ -110,8 +110,11 @@ impl Discovery {
         self.rounds.retain(|(_, vtep)| vteps.contains(vtep));
         self.checks.retain(|(_, vtep)| vteps.contains(vtep));
 
-        let added = vteps.iter().filter(|vtep| !self.peers.contains_key(vtep));
-        let added: Vec<IpAddr> = added.copied().collect();
+        let added: Vec<IpAddr> = vteps
+            .iter()
+            .copied()
+            .filter(|vtep| !self.peers.contains_key(vtep))
+            .collect();
         for (position, vtep) in (0_u32..).zip(added) {
             // Spread out the first checks when joining a large cluster: peers ignore this host until they
             // learn of it, and then probe it themselves. After a restart, however, the stored result must
@@ -224,7 +227,8 @@ impl Discovery {
             peer.deadline = now + REORDER_WINDOW;
             self.rounds.insert((peer.deadline, from));
         }
-        let (is_complete, deadline) = (search.is_complete(), peer.deadline);
+        let is_complete = search.is_complete();
+        let deadline = peer.deadline;
 
         // Use only the first ack of a search, since a reordered one could carry an outdated limit.
         if is_first && peer.limit.replace(ack.limit) != Some(ack.limit) {

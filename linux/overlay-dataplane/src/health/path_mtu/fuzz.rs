@@ -32,8 +32,8 @@ pub fn run(input: &[u8]) {
     for &[step, a, b, c, d] in input.as_chunks().0.iter().take(MAX_STEPS) {
         let size = u16::from_be_bytes([a, b]);
         let limit = u16::from_be_bytes([c, d]);
-        let message = |kind| Message {
-            kind,
+        let probe = Message {
+            kind: Kind::Probe,
             size,
             limit,
             interface_mtu: limit,
@@ -42,8 +42,15 @@ pub fn run(input: &[u8]) {
 
         match step % 8 {
             0 => discovery.configure(now, size, &[peer].into()),
-            1 => discovery.handle_input(now, peer, message(Kind::Probe)),
-            2..=4 => discovery.handle_input(now, peer, message(Kind::Ack)),
+            1 => discovery.handle_input(now, peer, probe),
+            2..=4 => discovery.handle_input(
+                now,
+                peer,
+                Message {
+                    kind: Kind::Ack,
+                    ..probe
+                },
+            ),
             _ => {
                 now += Duration::from_millis(size.into());
                 discovery.handle_timeout(now);

@@ -149,14 +149,17 @@ fn the_cost_does_not_grow_with_the_cluster() {
 
 #[test]
 fn an_idle_host_sends_as_much_among_100_hosts_as_among_10() {
-    let [small, large] = [10, 100].map(|count| {
-        let mut world = World::new(0, count, 1500);
-        world.run_for(20);
-        world.sent = 0;
-        world.run_for(200);
-        world.sent as f64 / count as f64
-    });
+    let small = idle_datagrams_per_host(10);
+    let large = idle_datagrams_per_host(100);
     assert!(large < small * 1.2, "{small} and {large}");
+}
+
+fn idle_datagrams_per_host(count: usize) -> f64 {
+    let mut world = World::new(0, count, 1500);
+    world.run_for(20);
+    world.sent = 0;
+    world.run_for(200);
+    world.sent as f64 / count as f64
 }
 
 #[test]

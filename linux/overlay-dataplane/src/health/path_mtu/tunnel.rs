@@ -18,7 +18,7 @@ pub struct Tunnel {
     /// The smaller MTU of the two hosts' interfaces. If [`mtu`](Self::mtu) is less than this, the
     /// network between them drops large packets.
     pub interface_mtu: Option<u16>,
-    /// Whether test packets that look like real traffic are repeatedly lost on the way to the other host.
+    /// Whether real traffic, or test packets that look like it, are repeatedly lost on the way to the other host.
     pub is_lossy: bool,
     /// Whether all of the latest test packets arrived. `None` if the other host has not reported on
     /// them, for example because it has not had its turn yet or runs an older version.

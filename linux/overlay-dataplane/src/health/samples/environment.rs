@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use overlay_linux::nft::Counter;
+
 use super::packet::Template;
 use crate::Vni;
 
@@ -13,6 +15,12 @@ pub(crate) trait Environment {
     fn mtu(&self, vni: Vni) -> Option<u16>;
 
     fn receive_errors(&self) -> ReceiveErrors;
+
+    /// The running total of the real traffic sent to a peer, in datagrams and bytes of UDP payload.
+    fn sent_to(&self, peer: IpAddr) -> Option<Counter>;
+
+    /// The running total of the bytes of real traffic received from a peer.
+    fn received_from(&self, peer: IpAddr) -> Option<u64>;
 
     /// Sends a datagram to a peer's VXLAN port, by default from the port of the probe socket. Returns
     /// false if the source port is unavailable, which says nothing about the tunnel.

@@ -23,11 +23,13 @@ pub(super) enum Message {
     Query {
         is_final: bool,
     },
-    /// `arrived` has one bit per sample.
+    /// `arrived` has one bit per sample. `received` is the running total of real traffic, if the
+    /// kernel has that counter.
     Report {
         is_final: bool,
         arrived: u128,
         checksum_errors: u32,
+        received: Option<u64>,
     },
 }
 
@@ -49,10 +51,12 @@ impl Message {
             QUERY => Self::Query { is_final: flag },
             REPORT => {
                 let (arrived, rest) = body.split_first_chunk()?;
+                let (checksum_errors, rest) = rest.split_first_chunk()?;
                 Self::Report {
                     is_final: flag,
                     arrived: u128::from_be_bytes(*arrived),
-                    checksum_errors: u32::from_be_bytes(*rest.first_chunk()?),
+                    checksum_errors: u32::from_be_bytes(*checksum_errors),
+                    received: rest.first_chunk().copied().map(u64::from_be_bytes),
                 }
             }
             _ => return None,
@@ -69,9 +73,11 @@ impl Message {
                 is_final,
                 arrived,
                 checksum_errors,
+                received,
             } => {
                 let mut body = arrived.to_be_bytes().to_vec();
                 body.extend(checksum_errors.to_be_bytes());
+                body.extend(received.into_iter().flat_map(u64::to_be_bytes));
                 (REPORT, is_final, body)
             }
         };

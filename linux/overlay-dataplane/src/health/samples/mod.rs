@@ -10,11 +10,15 @@
 //!          ◀──────────────────────────── Ready
 //!     samples ═════════════════════════════════▶ tproxy ─▶ socket (never a workload)
 //!     Query ───────────────────────────────────▶
-//!          ◀─────────────────────────── Report   which samples arrived intact
+//!          ◀─────────────────────────── Report   which samples arrived, and how much traffic
 //! ```
 //!
 //! A sample is only considered lost if the peer says so. A peer that is slow, restarting or too old
 //! to take part sends no report, and so cannot cause a false alarm.
+//!
+//! Samples cannot imitate everything: they have no application's payload, and do not pass through a
+//! VXLAN device, so a network card's tunnel offloads never touch them. Each report therefore also says
+//! how many bytes of real traffic the peer has received, which the sender compares with what it sent.
 //!
 //! | module | concern |
 //! |---|---|
@@ -22,6 +26,7 @@
 //! | `message` | the four control messages |
 //! | `outcome` | what the lost samples have in common |
 //! | `survey`, `responder` | the two sides of one survey |
+//! | `traffic` | whether real traffic is lost between two surveys |
 //! | `sampler` | when each peer is surveyed, and when a loss is confirmed |
 
 mod environment;
@@ -33,8 +38,8 @@ mod sampler;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod traffic;
 
-pub use outcome::{LossPattern, TunnelProbe};
 pub(crate) use {
     environment::{Environment, ReceiveErrors},
     outcome::Loss,

@@ -79,6 +79,7 @@ impl Responder {
             is_final,
             arrived: tally.arrived,
             checksum_errors,
+            received: env.received_from(peer),
         })
     }
 

@@ -10,17 +10,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use overlay_linux::link::Vxlan;
+use overlay_linux::{link::Vxlan, nft::Counter};
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use tokio::sync::oneshot;
 
 use super::{
     environment::Environment,
     message::Message,
-    outcome::{Loss, TunnelProbe},
+    outcome::{Loss, LostSamples},
     packet::{self, Template},
     responder::Responder,
     survey::{End, Survey},
+    traffic::{Reading, TrafficCheck},
 };
 
 #[derive(Debug)]
@@ -28,11 +28,9 @@ pub(crate) struct Sampler {
     peers: BTreeMap<IpAddr, Peer>,
     /// All peers, in the order of their next spot checks.
     turns: VecDeque<IpAddr>,
-    /// The peers that are silent or have lost samples, in the order of their next surveys.
+    /// The peers that are silent or have lost packets, in the order of their next surveys.
     watched: VecDeque<IpAddr>,
     surveys: BTreeMap<u32, Survey>,
-    /// The callers that are waiting for a survey.
-    requests: BTreeMap<u32, oneshot::Sender<TunnelProbe>>,
     responder: Responder,
     next_round: Instant,
     updates: VecDeque<(IpAddr, PeerStatus)>,
@@ -58,6 +56,9 @@ struct Peer {
     suspect: Option<Template>,
     /// The number of consecutive full surveys that lost samples.
     confirmations: u8,
+    traffic: TrafficCheck,
+    /// The real traffic that had been sent when the running survey began.
+    sent_before: Option<Counter>,
 }
 
 impl Sampler {
@@ -67,7 +68,6 @@ impl Sampler {
             turns: VecDeque::new(),
             watched: VecDeque::new(),
             surveys: BTreeMap::new(),
-            requests: BTreeMap::new(),
             responder: Responder::default(),
             next_round: now + ROUND,
             updates: VecDeque::new(),
@@ -104,22 +104,6 @@ impl Sampler {
         }
     }
 
-    /// Starts a full survey for a caller. `reply` is dropped if the peer does not report.
-    pub(crate) fn request(
-        &mut self,
-        now: Instant,
-        vtep: IpAddr,
-        template: Template,
-        reply: oneshot::Sender<TunnelProbe>,
-    ) {
-        if self.requests.len() < MAX_REQUESTS {
-            let id = self.rng.random();
-            self.surveys
-                .insert(id, Survey::new(now, id, vtep, template, true));
-            self.requests.insert(id, reply);
-        }
-    }
-
     /// Handles a UDP payload, ignoring everything but the samples and messages of known peers.
     pub(crate) fn handle_datagram(
         &mut self,
@@ -147,7 +131,7 @@ impl Sampler {
             Message::Ready { .. } | Message::Report { .. } => {
                 let survey = self.surveys.get_mut(&id).filter(|it| it.peer == vtep);
                 if let Some(end) = survey.and_then(|it| it.handle_reply(now, env, message)) {
-                    self.finish(now, id, end);
+                    self.finish(now, env, id, end);
                 }
                 None
             }
@@ -178,7 +162,7 @@ impl Sampler {
             .filter_map(|(id, it)| Some((*id, it.handle_timeout(now, env)?)))
             .collect();
         for (id, end) in ended {
-            self.finish(now, id, end);
+            self.finish(now, env, id, end);
         }
     }
 
@@ -204,6 +188,7 @@ impl Sampler {
         };
 
         peer.is_surveyed = true;
+        peer.sent_before = env.sent_to(vtep);
         let id = self.rng.random();
         self.surveys.insert(
             id,
@@ -211,22 +196,17 @@ impl Sampler {
         );
     }
 
-    fn finish(&mut self, now: Instant, id: u32, end: End) {
+    fn finish(&mut self, now: Instant, env: &impl Environment, id: u32, end: End) {
         let Some(survey) = self.surveys.remove(&id) else {
             return;
         };
-        if let Some(reply) = self.requests.remove(&id) {
-            if let End::Reported { probe, .. } = end {
-                let _ = reply.send(probe);
-            }
-            return;
-        }
         let Some(peer) = self.peers.get_mut(&survey.peer) else {
             return;
         };
 
         let had_loss = peer.status.loss.is_some();
-        peer.record(&survey, end);
+        peer.record_samples(&survey, end);
+        peer.record_traffic(now, end, env.sent_to(survey.peer));
 
         // One repair often fixes many tunnels, so look at the next ones right away.
         if had_loss && peer.status.loss.is_none() {
@@ -246,42 +226,72 @@ impl Sampler {
         self.watched.retain(|it| *it != vtep);
         if peer.suspect.is_some() && peer.status.loss.is_none() {
             self.watched.push_front(vtep);
-        } else if peer.suspect.is_some() || peer.is_silent {
+        } else if peer.suspect.is_some() || peer.is_silent || peer.traffic.is_suspect() {
             self.watched.push_back(vtep);
         }
     }
 }
 
 impl Peer {
-    fn record(&mut self, survey: &Survey, end: End) {
+    fn record_samples(&mut self, survey: &Survey, end: End) {
         self.is_surveyed = false;
         self.status.answers_on_other_ports = self.is_silent && !matches!(end, End::Unanswered);
         self.status.has_passed = None;
 
-        let is_confirmed = self.status.loss.is_some();
-        let (probe, lost_port) = match end {
-            End::Reported { probe, lost_port } => (probe, lost_port),
-            End::Unanswered if is_confirmed => return,
-            End::Unanswered | End::Skipped => return self.clear(),
-        };
-        self.status.has_passed = Some(probe.lost == 0);
-        let Some(source_port) = lost_port else {
-            return self.clear();
-        };
+        match end {
+            End::Reported { lost, .. } => {
+                self.status.has_passed = Some(lost.is_none());
+                match lost {
+                    Some(lost) => self.record_lost_samples(survey, lost),
+                    None => self.clear(),
+                }
+            }
+            // A lossy tunnel loses control messages too, which must not end its finding.
+            End::Unanswered if self.confirmations >= CONFIRMATIONS => {}
+            End::Unanswered | End::Skipped => self.clear(),
+        }
+    }
 
+    fn record_lost_samples(&mut self, survey: &Survey, lost: LostSamples) {
         // It takes more loss to raise a finding than to keep it, so that it does not flap.
-        if survey.is_full && probe.lost < MIN_LOST && !is_confirmed {
+        if survey.is_full && lost.count < MIN_LOST && self.confirmations < CONFIRMATIONS {
             return self.clear();
         }
 
         self.suspect = Some(survey.template);
         self.confirmations = self.confirmations.saturating_add(survey.is_full.into());
-        if self.confirmations >= CONFIRMATIONS {
-            self.status.loss = Some(Loss {
-                vni: survey.template.vni,
-                probe,
-                source_port,
-            });
+        self.status.loss = (self.confirmations >= CONFIRMATIONS).then_some(Loss::Samples {
+            vni: survey.template.vni,
+            lost,
+        });
+    }
+
+    fn record_traffic(&mut self, now: Instant, end: End, sent_after: Option<Counter>) {
+        match end {
+            End::Reported { received, .. } if self.suspect.is_none() => {
+                if let (Some(sent_before), Some(received), Some(sent_after)) =
+                    (self.sent_before, received, sent_after)
+                {
+                    self.traffic.record(
+                        now,
+                        Reading {
+                            sent_before,
+                            received,
+                            sent_after,
+                        },
+                    );
+                } else {
+                    self.traffic = TrafficCheck::default();
+                }
+            }
+            // Outages, restarts and lost samples explain a loss by themselves, and say more about it.
+            End::Reported { .. } | End::Unanswered | End::Skipped => {
+                self.traffic = TrafficCheck::default()
+            }
+        }
+
+        if let Some(percent) = self.traffic.lost_percent() {
+            self.status.loss = Some(Loss::Traffic { percent });
         }
     }
 
@@ -303,4 +313,3 @@ const ROUND: Duration = Duration::from_secs(2);
 /// Three rounds outlast a short outage, and give the networks time to adapt to a smaller path MTU.
 const CONFIRMATIONS: u8 = 3;
 const MIN_LOST: u32 = 2;
-const MAX_REQUESTS: usize = 64;

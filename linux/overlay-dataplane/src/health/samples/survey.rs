@@ -8,7 +8,7 @@ use std::{
 use super::{
     environment::Environment,
     message::Message,
-    outcome::TunnelProbe,
+    outcome::LostSamples,
     packet::{self, PER_FLOW, Template},
 };
 
@@ -42,10 +42,10 @@ pub(super) enum End {
     Unanswered,
     /// One of the two hosts lacks the network, or no source port was available.
     Skipped,
-    /// `lost_port` is the outer source port of the first lost sample.
+    /// `received` is the peer's running total of real traffic from this host.
     Reported {
-        probe: TunnelProbe,
-        lost_port: Option<u16>,
+        lost: Option<LostSamples>,
+        received: Option<u64>,
     },
 }
 
@@ -110,15 +110,14 @@ impl Survey {
                     is_final,
                     arrived,
                     checksum_errors,
+                    received,
                 },
             ) => {
                 self.attempts = 0;
-                let lost = self.sent & !arrived;
-                let first_lost = packet::indexes(lost).next();
-                (is_final || lost == 0).then(|| End::Reported {
-                    probe: TunnelProbe::new(self.sent, lost, checksum_errors),
-                    lost_port: first_lost.map(|index| self.template.source_port(index / PER_FLOW)),
-                })
+
+                // Missing samples may still be on their way, so only the final report can blame them.
+                let lost = LostSamples::find(&self.template, self.sent, arrived, checksum_errors);
+                (is_final || lost.is_none()).then_some(End::Reported { lost, received })
             }
             _ => None,
         }

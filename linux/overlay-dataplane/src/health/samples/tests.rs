@@ -8,37 +8,24 @@ use std::{
 };
 
 use overlay_core::wire::{Checksum, Ipv4Packet};
+use overlay_linux::nft::Counter;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
-    Environment, LossPattern, PeerStatus, ReceiveErrors, Sampler, Template, message::Message,
-    packet,
+    Environment, Loss, PeerStatus, ReceiveErrors, Sampler, Template, message::Message,
+    outcome::Pattern, packet,
 };
 use crate::Vni;
 
 #[test]
 fn selective_losses_are_described_by_their_sender_and_end_with_their_cause() {
-    let check = |pattern: LossPattern, drops: fn(&mut Datagram) -> bool| {
-        let mut world = World::new(0, 2);
-        world.run_for(20, |it| it.from == 0 && drops(it));
-        assert_eq!(
-            [world.pattern(0, 1), world.pattern(1, 0)],
-            [Some(pattern), None]
-        );
-
-        world.run_for(5, |_| false);
-        assert_eq!(world.pattern(0, 1), None);
-    };
-
-    check(LossPattern::All, |it| it.is_sample());
-    check(LossPattern::Tcp, |it| it.is_sample() && it.payload[31] == 6);
-    check(LossPattern::Udp, |it| {
-        it.is_sample() && it.payload[31] == 17
-    });
-    check(LossPattern::FullSize, |it| it.payload.len() == 1472);
-    check(LossPattern::Flows, |it| it.port % 8 == 1);
-    check(LossPattern::Flows, |it| it.port % 4 == PROBE_PORT % 4);
-    check(LossPattern::FullSize, |it| {
+    expect_pattern(Pattern::All, |it| it.is_sample());
+    expect_pattern(Pattern::Tcp, |it| it.is_sample() && it.payload[31] == 6);
+    expect_pattern(Pattern::Udp, |it| it.is_sample() && it.payload[31] == 17);
+    expect_pattern(Pattern::FullSize, |it| it.payload.len() == 1472);
+    expect_pattern(Pattern::Flows, |it| it.port % 8 == 1);
+    expect_pattern(Pattern::Flows, |it| it.port % 4 == PROBE_PORT % 4);
+    expect_pattern(Pattern::FullSize, |it| {
         if let Some(byte) = it.payload.get_mut(900) {
             *byte = 0;
         }
@@ -65,13 +52,60 @@ fn a_loss_of_30_percent_is_usually_seen_within_30_seconds_and_ends_with_its_caus
 fn outages_restarts_and_changes_of_the_mtu_are_no_losses() {
     let mut world = World::new(0, 2);
     for mtu in [1330, 1450, 850, 1350].repeat(5) {
-        let is_too_large = |it: &mut Datagram| it.payload.len() > usize::from(mtu) + 22;
-        world.run_for(3, is_too_large);
+        world.run_for(3, |it| it.exceeds(mtu));
         world.wire.mtu = mtu;
-        world.run_for(6, is_too_large);
+        world.run_for(6, |it| it.exceeds(mtu));
         world.run_for(2, |_| true);
         world.restart(1);
-        world.run_for(6, is_too_large);
+        world.run_for(6, |it| it.exceeds(mtu));
+    }
+    assert_eq!(world.alarms, 0);
+}
+
+#[test]
+fn lost_traffic_is_reported_although_all_samples_arrive() {
+    // A busy tunnel, and a client that only repeats its SYN.
+    for (count, packets, arriving, percent) in
+        [(2, 1000, 600, 40), (2, 1, 0, 100), (10, 1000, 0, 100)]
+    {
+        let mut world = World::new(0, count);
+        world.run_with_traffic(50, packets, arriving);
+        assert_eq!(world.loss(0, 1), Some(Loss::Traffic { percent }));
+        assert_eq!(world.loss(1, 0), None);
+
+        world.run_with_traffic(10, packets, packets);
+        assert_eq!(world.loss(0, 1), None);
+    }
+}
+
+#[test]
+fn a_report_of_lost_traffic_expires_when_the_traffic_stops() {
+    let mut world = World::new(0, 2);
+    world.run_with_traffic(20, 10, 0);
+    world.run_with_traffic(20, 0, 0);
+    assert!(world.loss(0, 1).is_some());
+
+    world.run_with_traffic(20, 0, 0);
+    assert_eq!(world.loss(0, 1), None);
+}
+
+#[test]
+fn congestion_short_losses_and_new_counters_are_no_lost_traffic() {
+    let mut world = World::new(0, 2);
+    for _ in 0..10 {
+        world.run_with_traffic(20, 1000, 850);
+        world.run_with_traffic(5, 1000, 0);
+        world.run_with_traffic(5, 1000, 1000);
+
+        world.wire.received = 0;
+        world.run_with_traffic(5, 1000, 1000);
+        world.wire.sent = Counter::default();
+    }
+
+    // The odd packet that is lost on an otherwise idle tunnel.
+    for _ in 0..20 {
+        world.run_with_traffic(1, 1, 0);
+        world.run_with_traffic(40, 0, 0);
     }
     assert_eq!(world.alarms, 0);
 }
@@ -155,12 +189,26 @@ fn truncated_messages_are_rejected() {
         is_final: true,
         arrived: 5,
         checksum_errors: 9,
+        received: None,
     };
     for message in [open, report] {
         let payload = message.emit(7);
         assert_eq!(Message::parse(&payload), Some((7, message)));
         assert!((0..payload.len()).all(|len| Message::parse(&payload[..len]).is_none()));
     }
+}
+
+#[track_caller]
+fn expect_pattern(pattern: Pattern, drops: fn(&mut Datagram) -> bool) {
+    let mut world = World::new(0, 2);
+    world.run_for(20, |it| it.from == 0 && drops(it));
+    assert_eq!(
+        [world.pattern(0, 1), world.pattern(1, 0)],
+        [Some(pattern), None]
+    );
+
+    world.run_for(5, |_| false);
+    assert_eq!(world.pattern(0, 1), None);
 }
 
 struct World {
@@ -177,6 +225,9 @@ struct Wire {
     /// If set, the sockets keep overflowing.
     overflows: Option<Cell<u64>>,
     in_flight: RefCell<VecDeque<Datagram>>,
+    /// The real traffic from host 0 to host 1. The others have none.
+    sent: Counter,
+    received: u64,
     rng: RefCell<StdRng>,
 }
 
@@ -199,6 +250,8 @@ impl World {
                 mtu: 1450,
                 overflows: None,
                 in_flight: RefCell::default(),
+                sent: Counter::default(),
+                received: 0,
                 rng: RefCell::new(StdRng::seed_from_u64(seed)),
             },
             statuses: BTreeMap::new(),
@@ -248,8 +301,25 @@ impl World {
         }
     }
 
-    fn pattern(&self, from: u8, to: u8) -> Option<LossPattern> {
-        self.statuses[&(from, addr(to))].loss?.probe.pattern
+    /// Every second, host 0 sends `packets` to host 1, of which `arriving` get there.
+    fn run_with_traffic(&mut self, seconds: u64, packets: u64, arriving: u64) {
+        for _ in 0..seconds {
+            self.wire.sent.packets += packets;
+            self.wire.sent.bytes += packets * 100;
+            self.wire.received += arriving * 100;
+            self.run_for(1, |_| false);
+        }
+    }
+
+    fn loss(&self, from: u8, to: u8) -> Option<Loss> {
+        self.statuses[&(from, addr(to))].loss
+    }
+
+    fn pattern(&self, from: u8, to: u8) -> Option<Pattern> {
+        match self.loss(from, to)? {
+            Loss::Samples { lost, .. } => Some(lost.pattern),
+            Loss::Traffic { .. } => None,
+        }
     }
 }
 
@@ -274,6 +344,20 @@ impl Environment for Wire {
         }
     }
 
+    fn sent_to(&self, peer: IpAddr) -> Option<Counter> {
+        let has_traffic = self.sender == 0 && peer == addr(1);
+        Some(if has_traffic {
+            self.sent
+        } else {
+            Counter::default()
+        })
+    }
+
+    fn received_from(&self, peer: IpAddr) -> Option<u64> {
+        let has_traffic = self.sender == 1 && peer == addr(0);
+        Some(if has_traffic { self.received } else { 0 })
+    }
+
     fn send(&self, source_port: Option<u16>, peer: IpAddr, payload: &[u8]) -> bool {
         self.in_flight.borrow_mut().push_back(Datagram {
             from: self.sender,
@@ -288,6 +372,10 @@ impl Environment for Wire {
 impl Datagram {
     fn is_sample(&self) -> bool {
         self.payload[0] == 0x08
+    }
+
+    fn exceeds(&self, mtu: u16) -> bool {
+        self.payload.len() > usize::from(mtu) + 22
     }
 }
 

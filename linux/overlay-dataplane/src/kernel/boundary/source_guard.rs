@@ -34,6 +34,7 @@ use crate::{
     LinkName, MacAddr, Vni,
     kernel::{
         host_access, link_indexes::LinkIndexes, multicast, routing_mesh::mesh_network, switch,
+        tunnel_traffic::count_decapsulated,
     },
     model::{
         ip_fields::IpFields,
@@ -287,6 +288,7 @@ pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, inde
         let deliver = Rule::new().goto(switch::chain_name(network.vni));
         let from_tunnel = ingress_chain(&device)
             .rule(unverified.clone())
+            .rule(count_decapsulated())
             .rule(deliver);
         table
             .chain(format!("from-{device}"), from_tunnel)
@@ -301,7 +303,10 @@ pub(super) fn add_shared_chains(ruleset: &mut Ruleset, topology: &Topology, inde
     let ingress = name(INGRESS_DEVICE);
     if indexes.of(&ingress).is_some() {
         let accept = Rule::new().verdict(Verdict::Accept);
-        let from_tunnel = ingress_chain(&ingress).rule(unverified).rule(accept);
+        let from_tunnel = ingress_chain(&ingress)
+            .rule(unverified)
+            .rule(count_decapsulated())
+            .rule(accept);
         table.chain(format!("from-{ingress}"), from_tunnel);
     }
 }

@@ -53,15 +53,19 @@ impl Answer {
     }
 }
 
-/// Hashes a host id to 48 bits. Uses FNV-1a because the result must be stable across versions.
+/// Hashes a host id to 48 bits.
 pub(crate) fn digest(host: &HostId) -> MacAddr {
+    let [_, _, octets @ ..] = fnv1a(host.as_str().as_bytes()).to_be_bytes();
+    MacAddr::new(octets)
+}
+
+/// A hash that is stable across versions, unlike those of the standard library.
+pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in host.as_str().bytes() {
+    for &byte in bytes {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     }
-
-    let [_, _, octets @ ..] = hash.to_be_bytes();
-    MacAddr::new(octets)
+    hash
 }
 
 /// A reserved VXLAN flag, so that VXLAN devices drop the probe. Path MTU probes use a different one.
