@@ -113,8 +113,7 @@ pub struct AddressRequest {
     /// Specific addresses to lease, at most one per IP version. The request fails if one is
     /// unavailable. IP versions not listed here are allocated dynamically.
     pub addrs: Vec<IpAddr>,
-    /// Ranges that dynamic allocation must skip because they are meant for other owners. Keep them
-    /// small: the cost grows with the number of free addresses they contain.
+    /// Ranges that dynamic allocation must skip because they are meant for other owners.
     #[cfg_attr(feature = "serde", serde(default))]
     pub avoid: Vec<RangeInclusive<IpAddr>>,
 }

@@ -1,6 +1,6 @@
 //! The addresses of one prefix.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, ops::RangeInclusive};
 
 use ipnet::IpNet;
 
@@ -107,7 +107,7 @@ impl AddrPool {
     /// Allocates the next free address of the range.
     #[inline]
     pub fn allocate(&mut self) -> Option<IpAddr> {
-        self.allocate_offset().map(|offset| self.addr(offset))
+        self.allocate_offset(&[]).map(|offset| self.addr(offset))
     }
 
     /// Allocates a specific address and returns whether it was free.
@@ -169,7 +169,9 @@ impl AddrPool {
         let available = if self.low == 0 && self.high == end {
             free
         } else {
-            self.high - self.low + 1 - self.used.count_range(self.low, self.high) + over_in_range
+            // The last address of `::/0` is beyond the set, and is never allocated.
+            let in_range = (self.high.min(end) + 1).saturating_sub(self.low);
+            in_range - self.used.count_range(self.low, self.high) + over_in_range
         };
         let quarantined = self.quarantined.count() - over;
         let reserved = u128::from(self.unassignable);
@@ -186,9 +188,10 @@ impl AddrPool {
         }
     }
 
+    /// Allocates the next free address that is in none of these ranges.
     #[inline]
-    pub(crate) fn allocate_offset(&mut self) -> Option<u128> {
-        let offset = self.next_free()?;
+    pub(crate) fn allocate_offset(&mut self, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
+        let offset = self.next_free(avoid)?;
         self.used.insert(offset);
         self.cursor = if offset >= self.high {
             self.low
@@ -200,8 +203,23 @@ impl AddrPool {
 
     /// The offset that [`allocate_offset`](Self::allocate_offset) would return.
     #[inline]
-    pub(crate) fn next_free(&self) -> Option<u128> {
-        self.used.next_fit(self.low, self.high, self.cursor)
+    pub(crate) fn next_free(&self, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
+        self.first_free(self.cursor, avoid)
+            .or_else(|| self.first_free(self.low, avoid))
+    }
+
+    #[inline]
+    fn first_free(&self, mut from: u128, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
+        loop {
+            let offset = self.used.next_absent(from).filter(|it| *it <= self.high)?;
+            let Some(range) = avoid.iter().find(|it| it.contains(&self.addr(offset))) else {
+                return Some(offset);
+            };
+
+            // Skip the range in one step, because it may be huge. If it ends beyond the prefix,
+            // nothing is left.
+            from = self.offset(*range.end())?.checked_add(1)?;
+        }
     }
 
     #[inline]

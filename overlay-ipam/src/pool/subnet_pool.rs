@@ -202,7 +202,8 @@ impl SubnetPool {
 
             // Skip past the whole exclusion, which may cover many subnets.
             let end = end.max(addr_bits::last(candidate)) - addr_bits::first(pool.base);
-            index = pool.blocked.next_absent((end >> pool.subnet_bits()) + 1)?;
+            let next = (end >> pool.subnet_bits()).checked_add(1)?;
+            index = pool.blocked.next_absent(next)?;
         }
     }
 

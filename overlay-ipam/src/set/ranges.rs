@@ -1,12 +1,13 @@
 //! A sparse set of numbers, as ranges.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, num::Wrapping};
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Ranges {
     /// Maps the start of each range to its inclusive end. Adjacent ranges are always merged.
     ranges: BTreeMap<u128, u128>,
-    count: u128,
+    /// Wraps to 0 in the one set that contains all 2¹²⁸ numbers.
+    count: Wrapping<u128>,
 }
 
 impl Ranges {
@@ -15,7 +16,7 @@ impl Ranges {
     }
 
     pub(crate) fn count(&self) -> u128 {
-        self.count
+        self.count.0
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u128, u128)> {
@@ -41,11 +42,11 @@ impl Ranges {
             low = low.min(start);
             high = high.max(end);
             self.ranges.remove(&start);
-            self.count -= end - start + 1;
+            self.count -= len(start, end);
         }
 
         self.ranges.insert(low, high);
-        self.count += high - low + 1;
+        self.count += len(low, high);
     }
 
     pub(crate) fn remove(&mut self, first: u128, last: u128) {
@@ -54,7 +55,7 @@ impl Ranges {
                 break;
             }
             self.ranges.remove(&start);
-            self.count -= end - start + 1;
+            self.count -= len(start, end);
 
             // Put back any parts that extend beyond `first..=last`.
             if end > last {
@@ -96,4 +97,8 @@ impl Ranges {
             .next_back()
             .map(|(first, last)| (*first, *last))
     }
+}
+
+fn len(first: u128, last: u128) -> Wrapping<u128> {
+    Wrapping(last - first) + Wrapping(1)
 }

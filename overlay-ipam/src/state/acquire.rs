@@ -394,38 +394,13 @@ fn allocate_next(
         };
 
         let cursor = pool.cursor();
-        if let Some(offset) = allocate_outside(pool, avoid) {
+        if let Some(offset) = pool.allocate_offset(avoid) {
             let position = Position { subnet, offset };
             allocator.allocated(id, position, cursor);
             return Some(position);
         }
     }
     None
-}
-
-/// Allocates the next free address of a pool that is in none of these ranges.
-fn allocate_outside(pool: &mut AddrPool, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
-    let cursor = pool.cursor();
-
-    // Hold on to skipped addresses until we are done. Otherwise the search could wrap around and
-    // find them again forever.
-    let mut skipped = Vec::new();
-    let found = loop {
-        match pool.allocate_offset() {
-            Some(offset) if avoid.iter().any(|it| it.contains(&pool.addr(offset))) => {
-                skipped.push(offset);
-            }
-            found => break found,
-        }
-    };
-
-    for offset in skipped {
-        pool.release_offset(offset, AddressKind::Endpoint, None);
-    }
-    if found.is_none() {
-        pool.set_cursor(cursor);
-    }
-    found
 }
 
 /// The address that [`allocate_next`] would allocate.
@@ -436,7 +411,7 @@ fn next_free(allocator: &mut impl Allocator, id: u32, ip_version: IpVersion) -> 
         .map_or(0, |network| network.subnets.len());
     (0..subnets).find_map(|subnet| {
         let pool = pool_of_version(allocator, id, subnet, ip_version)?;
-        pool.next_free().map(|offset| pool.addr(offset))
+        pool.next_free(&[]).map(|offset| pool.addr(offset))
     })
 }
 

@@ -327,7 +327,7 @@ impl SubnetPlan {
                 .iter()
                 .find(|fixed| fixed.subnet == subnet && fixed.offset == offset)
                 .map_or(Owner::Gateway, |fixed| fixed.owner.clone());
-            let next_free = pool.next_free().map(|offset| pool.addr(offset));
+            let next_free = pool.next_free(&[]).map(|offset| pool.addr(offset));
             return Err(IpamError::InUse {
                 network: network.clone(),
                 addr,
@@ -349,7 +349,7 @@ impl SubnetPlan {
         network: &NetworkKey,
         pool: &mut AddrPool,
     ) -> Result<IpAddr, IpamError> {
-        if let Some(offset) = pool.allocate_offset() {
+        if let Some(offset) = pool.allocate_offset(&[]) {
             self.fixed.push(FixedAddress {
                 owner: Owner::Gateway,
                 subnet: self.pools.len(),

@@ -206,7 +206,7 @@ impl Ipam {
         }
 
         let network = key.clone();
-        let next_free = pool.next_free().map(|offset| pool.addr(offset));
+        let next_free = pool.next_free(&[]).map(|offset| pool.addr(offset));
         if let Some(quarantine) = quarantine {
             let free_at_ms = quarantine.free_at_ms;
             return Err(IpamError::Quarantined {

@@ -5,9 +5,38 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use overlay_ipam::{
-    AddressRequest, Command, Config, IdPool, IpVersion, Ipam, IpamError, Lease, NetworkKey,
-    NumberSet, Owner, OwnerKey, PoolSpec, Reply, RestoreError, Subnet, SubnetPool, SubnetRequest,
+    AddrPool, AddressRequest, Command, Config, IdPool, IpVersion, Ipam, IpamError, Lease,
+    NetworkKey, NumberSet, Owner, OwnerKey, PoolSpec, QuarantineClock, Reply, RestoreError, Subnet,
+    SubnetPool, SubnetRequest,
 };
+
+#[test]
+fn the_whole_ipv6_address_space_does_not_overflow() {
+    let base = net("::/64");
+    let mut subnets = SubnetPool::new(&[PoolSpec {
+        base,
+        subnet_len: 128,
+    }]);
+    // A VPN takes the default route with these two halves.
+    subnets.set_exclusions([net("::/1"), net("8000::/1"), net("::/0")]);
+    assert_eq!(subnets.find_free(None, None, &[]), None);
+
+    let usage = AddrPool::new(net("::/0"), None).usage(&QuarantineClock::default());
+    assert_eq!(usage.available, usage.free);
+}
+
+#[test]
+fn a_huge_avoided_range_is_skipped_in_one_step() {
+    let mut ipam = ipam();
+    create(&mut ipam, "web", &[named("fd00::/64")]);
+    let avoided = net("fd00::/65");
+    let mut request = request("web", "t", None);
+    request.avoid = vec![avoided.network()..=avoided.broadcast()];
+
+    let leases = acquire(&mut ipam, 0, &[request]).unwrap();
+    let ipv6 = leases.iter().find(|it| it.addr.is_ipv6()).unwrap();
+    assert_eq!(ipv6.addr.to_string(), "fd00::8000:0:0:0");
+}
 
 #[test]
 fn releasing_an_owner_frees_all_its_addresses_if_a_network_was_deleted() {
