@@ -68,7 +68,12 @@ impl RedbLog {
 
         match stored_format(&database)? {
             Some(FORMAT) => {}
-            None => write_format(&database)?,
+            None => {
+                // The file is new, and redb does not fsync the directory that holds its name.
+                let synced = std::fs::File::open(dir).and_then(|it| it.sync_all());
+                synced.map_err(|error| open_error(&path, error))?;
+                write_format(&database)?;
+            }
             Some(found) => {
                 let path = path.display().to_string();
                 return Err(StoreError::Format {

@@ -18,12 +18,15 @@ use swarm_io::files;
 use swarm_state::Assignment;
 use tokio::{sync::watch, time::sleep};
 
-use super::{managing::Manager, state_file::identity_dir};
+use super::{
+    managing::Manager,
+    state_file::{identity_dir, raft_dir},
+};
 use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    security::{NodeIdentity, PeerIdentity, store, tls_info},
+    security::{DataKey, NodeIdentity, PeerIdentity, store, tls_info},
     worker::{RenewError, Worker},
 };
 
@@ -165,12 +168,14 @@ pub(super) async fn save(
     manager: Option<&Manager>,
     identity: &Arc<NodeIdentity>,
 ) -> Result<(), store::StoreError> {
-    let key = manager.and_then(Manager::identity_key);
+    let data_key = manager.map(Manager::data_key);
+    let raft_dir = raft_dir(&config.data_dir);
     let identity = Arc::clone(identity);
 
-    files::with(&identity_dir(&config.data_dir), move |dir| match key {
-        Some(key) => store::save_locked(dir, &identity, &key),
-        None => store::save(dir, &identity),
+    // Ask the disk whether this manager is locked, because its state may be stale without a quorum.
+    files::with(&identity_dir(&config.data_dir), move |dir| match data_key {
+        Some(key) if DataKey::is_locked(&raft_dir) => store::save_locked(dir, &identity, &key),
+        Some(_) | None => store::save(dir, &identity),
     })
     .await
 }

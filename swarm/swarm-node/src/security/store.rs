@@ -39,6 +39,22 @@ pub(crate) fn save_locked(
     write(dir, identity, &key.seal_node_key(identity.key_pem()))
 }
 
+/// Encrypts the private key with a new data key, which `commit` puts into use. After a crash,
+/// [`load_locked`] finds a copy for whichever data key has survived.
+pub(crate) fn change_data_key<E: From<StoreError>>(
+    dir: &Path,
+    identity: &NodeIdentity,
+    key: &DataKey,
+    commit: impl FnOnce() -> Result<(), E>,
+) -> Result<(), E> {
+    let sealed = key.seal_node_key(identity.key_pem());
+    files::sync::replace(&dir.join(NEW_KEY_FILE), sealed.as_bytes(), 0o600)
+        .map_err(|source| write_error(dir, source))?;
+
+    commit()?;
+    Ok(activate_new_key(dir).map_err(|source| write_error(dir, source))?)
+}
+
 fn write(dir: &Path, identity: &NodeIdentity, key: &str) -> Result<(), StoreError> {
     // Serialize writers, because a role change, an unlock key rotation and a renewal can all coincide.
     static WRITER: Mutex<()> = Mutex::new(());
@@ -168,7 +184,7 @@ const KEY_FILE: &str = "swarm-node.key";
 const NEW_KEY_FILE: &str = "swarm-node.key.new";
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::time::SystemTime;
 
     use swarm_state::{ClusterId, NodeId};
@@ -202,6 +218,21 @@ mod tests {
     }
 
     #[test]
+    fn a_crash_while_the_data_key_changes_keeps_the_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        let [identity, _] = two_identities();
+        let [old, new] = [DataKey::generate(), DataKey::generate()];
+        save_locked(dir.path(), &identity, &old).unwrap();
+
+        let crash = || Err(write_error(dir.path(), io::ErrorKind::Other.into()));
+        change_data_key(dir.path(), &identity, &new, crash).unwrap_err();
+        for survivor in [old, new] {
+            let loaded = load_locked(dir.path(), Some(&survivor)).unwrap().unwrap();
+            assert_eq!(loaded.key_pem(), identity.key_pem());
+        }
+    }
+
+    #[test]
     fn identities_can_be_saved_at_the_same_time() {
         let dir = tempfile::tempdir().unwrap();
         let identities = two_identities();
@@ -218,7 +249,7 @@ mod tests {
     }
 
     #[expect(clippy::disallowed_methods, reason = "certificates are made for now")]
-    fn two_identities() -> [NodeIdentity; 2] {
+    pub(crate) fn two_identities() -> [NodeIdentity; 2] {
         let now = SystemTime::now();
         let root = RootCa::generate(now).unwrap();
         [1, 2].map(|seed| {

@@ -97,7 +97,12 @@ pub(super) fn write_config(path: &Path, config: &Value) -> Result<Change, Instal
     } else {
         Action::Updated
     };
-    replace(path, |draft| fs::write(draft, format!("{config:#}\n")))?;
+
+    // Without the fsync, a power cut could leave an empty file, which we would not recognise as ours.
+    replace(path, |draft| {
+        fs::write(draft, format!("{config:#}\n"))?;
+        fs::File::open(draft)?.sync_all()
+    })?;
     Ok(action.at(path))
 }
 
@@ -169,7 +174,10 @@ fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> Result<
     if result.is_err() {
         let _ = fs::remove_file(&draft);
     }
-    result.map_err(at(path))
+    result.map_err(at(path))?;
+
+    let synced = fs::File::open(directory).and_then(|it| it.sync_all());
+    synced.map_err(at(directory))
 }
 
 fn at(path: &Path) -> impl FnOnce(io::Error) -> InstallError {

@@ -39,10 +39,6 @@ impl Manager {
         match *self {}
     }
 
-    pub(super) fn identity_key(&self) -> Option<DataKey> {
-        match *self {}
-    }
-
     pub(super) fn findings_to_log(&self) -> Option<Vec<Finding>> {
         match *self {}
     }

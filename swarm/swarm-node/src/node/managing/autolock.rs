@@ -101,14 +101,14 @@ fn replace_exposed(
         return Ok(data_key);
     }
 
-    // The node's private key is encrypted with the old data key, so decrypt it before that is gone.
-    // `maintain` encrypts it again.
+    // The node's private key is encrypted with the data key, so the two have to change together.
     let identity_dir = identity_dir(data_dir);
-    if let Some(identity) = store::load_locked(&identity_dir, Some(&data_key))? {
-        store::save(&identity_dir, &identity)?;
-    }
+    let identity = store::load_locked(&identity_dir, Some(&data_key))?;
+    let identity = identity.ok_or("the node's certificate is missing")?;
 
-    Ok(data_key.replace(&dir, unlock_key)?)
+    let new = DataKey::generate();
+    let commit = || Ok(data_key.replace(&dir, &new, unlock_key)?);
+    store::change_data_key(&identity_dir, &identity, &new, commit).map(|()| new)
 }
 
 fn unlock_error(error: DataKeyError) -> RequestError {
@@ -191,4 +191,28 @@ async fn change_lock(
 /// The swarm's unlock key; `None` if managers are not locked.
 pub(in crate::node) fn unlock_key(manager: &Manager) -> Option<UnlockKey> {
     manager.read(|state| state.cluster()?.unlock_key.as_ref()?.try_into().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_private_key_stays_encrypted_when_the_data_key_is_replaced() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let (raft_dir, identity_dir) = (raft_dir(data_dir.path()), identity_dir(data_dir.path()));
+        let [identity, _] = store::tests::two_identities();
+        let unlock_key = UnlockKey::from([1; 32]);
+        let exposed = DataKey::open(&raft_dir, None).unwrap();
+        exposed.save(&raft_dir, Some(&unlock_key)).unwrap();
+        store::save_locked(&identity_dir, &identity, &exposed).unwrap();
+
+        replace_exposed(data_dir.path(), exposed.clone(), &unlock_key).unwrap();
+        assert!(store::load(&identity_dir).is_err());
+        assert!(store::load_locked(&identity_dir, Some(&exposed)).is_err());
+
+        let key = DataKey::open(&raft_dir, Some(&unlock_key)).unwrap();
+        let loaded = store::load_locked(&identity_dir, Some(&key)).unwrap();
+        assert_eq!(loaded.unwrap().key_pem(), identity.key_pem());
+    }
 }

@@ -87,11 +87,6 @@ impl Manager {
         self.data_key.clone()
     }
 
-    /// The key that encrypts the node's private key on disk; `None` unless the swarm is locked.
-    pub(in crate::node) fn identity_key(&self) -> Option<DataKey> {
-        autolock::unlock_key(self).map(|_| self.data_key())
-    }
-
     /// Issues a certificate for this node without asking the leader.
     pub(in crate::node) fn renew_own_identity(
         &self,

@@ -2,9 +2,8 @@
 
 use std::{fs, path::Path};
 
-use overlay_raft::{
-    LogStore, Persist, PersistId, PersistentState, RecordCipher, RedbLog, StoreError,
-};
+use overlay_raft::{LogStore, Persist, PersistId, RecordCipher, RedbLog, StoreError};
+use swarm_io::files;
 
 use super::{DataKey, DataKeyError, FILE, io_error};
 use crate::security::{sealer::Sealer, unlock_key::UnlockKey};
@@ -18,47 +17,44 @@ impl DataKey {
         }
 
         // Create a key only if the log is empty. An existing log without its key can never be decrypted.
-        match RedbLog::open(dir)?.load()? {
-            Some(_) => Err(DataKeyError::Damaged {
-                path: dir.join(FILE),
-            }),
-            None => Self::create(dir, None),
+        if RedbLog::open(dir)?.load()?.is_some() {
+            let path = dir.join(FILE);
+            return Err(DataKeyError::Damaged { path });
         }
+
+        let key = Self::generate();
+        key.save(dir, None)?;
+        Ok(key)
     }
 
-    /// Re-encrypts the log with a new data key, which is in turn encrypted with the unlock key.
-    pub(crate) fn replace(&self, dir: &Path, unlock_key: &UnlockKey) -> Result<Self, DataKeyError> {
-        match self.open_log(dir)?.load()? {
-            Some(state) => Self::encrypt_again(dir, state, unlock_key),
-            None => Ok(self.clone()),
-        }
-    }
-
-    /// Replaces the log in `dir` with a copy under a new key. A crash leaves either the old or the new log,
-    /// each with its own key.
-    fn encrypt_again(
+    /// Replaces the log in `dir` with a copy under the data key `new`, which is in turn encrypted with the
+    /// unlock key. A crash leaves either the old or the new log, each with its own key.
+    pub(crate) fn replace(
+        &self,
         dir: &Path,
-        state: PersistentState,
+        new: &Self,
         unlock_key: &UnlockKey,
-    ) -> Result<Self, DataKeyError> {
+    ) -> Result<(), DataKeyError> {
         let draft = dir.with_extension("draft");
         let _ = fs::remove_dir_all(&draft); // an interrupted attempt may have left it
         fs::create_dir_all(&draft).map_err(|source| io_error(&draft, source))?;
 
-        let key = Self::create(&draft, Some(unlock_key))?;
-        key.open_log(&draft)?.save(&[Persist {
-            id: PersistId(0),
-            hard_state: state.hard_state,
-            snapshot: state.snapshot,
-            first_index: 0,
-            entries: state.entries,
-        }])?;
+        new.save(&draft, Some(unlock_key))?;
+        if let Some(state) = self.open_log(dir)?.load()? {
+            new.open_log(&draft)?.save(&[Persist {
+                id: PersistId(0),
+                hard_state: state.hard_state,
+                snapshot: state.snapshot,
+                first_index: 0,
+                entries: state.entries,
+            }])?;
+        }
 
         // This rename is the commit point: after a crash from here on, `open` finishes the replacement.
+        // It must be on disk before the old log is deleted, or a power cut could leave neither.
         let complete = dir.with_extension("new");
-        fs::rename(&draft, &complete).map_err(|source| io_error(&draft, source))?;
-        finish_replacement(dir)?;
-        Ok(key)
+        files::sync::rename(&draft, &complete).map_err(|source| io_error(&draft, source))?;
+        finish_replacement(dir)
     }
 
     /// Opens the log in `dir`.
@@ -75,7 +71,7 @@ fn finish_replacement(dir: &Path) -> Result<(), DataKeyError> {
     }
 
     let _ = fs::remove_dir_all(dir);
-    fs::rename(&complete, dir).map_err(|source| io_error(&complete, source))
+    files::sync::rename(&complete, dir).map_err(|source| io_error(&complete, source))
 }
 
 impl RecordCipher for Sealer {
@@ -90,7 +86,7 @@ impl RecordCipher for Sealer {
 
 #[cfg(test)]
 mod tests {
-    use overlay_raft::MemberId;
+    use overlay_raft::{MemberId, PersistentState};
 
     use super::*;
 
@@ -106,7 +102,7 @@ mod tests {
             .unwrap();
         assert!(!contains_secret(&dir));
 
-        fs::rename(&dir, dir.with_extension("new")).unwrap(); // a crash between the two steps
+        files::sync::rename(&dir, &dir.with_extension("new")).unwrap(); // a crash between the two steps
         fs::create_dir(&dir).unwrap();
         let key = DataKey::open(&dir, None).unwrap();
         assert_eq!(key.open_log(&dir).unwrap().load().unwrap(), Some(state));
@@ -144,8 +140,9 @@ mod tests {
         exposed.save(&dir, Some(&unlock_key)).unwrap();
         assert!(DataKey::is_exposed(&dir));
 
-        let key = exposed.replace(&dir, &unlock_key).unwrap();
-        assert!(key.0 != exposed.0 && !DataKey::is_exposed(&dir));
+        let key = DataKey::generate();
+        exposed.replace(&dir, &key, &unlock_key).unwrap();
+        assert!(!DataKey::is_exposed(&dir));
         assert_eq!(key.open_log(&dir).unwrap().load().unwrap(), Some(state()));
         assert!(exposed.open_log(&dir).unwrap().load().is_err());
         assert!(matches!(

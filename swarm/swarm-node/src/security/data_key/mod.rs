@@ -75,10 +75,8 @@ impl DataKey {
         matches!(Self::read(dir), Ok(Some(stored)) if stored.exposed)
     }
 
-    fn create(dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<Self, DataKeyError> {
-        let key = Self(clock::random());
-        key.save(dir, unlock_key)?;
-        Ok(key)
+    pub(crate) fn generate() -> Self {
+        Self(clock::random())
     }
 
     /// Reads the key of the log in `dir`; `None` if there is none.
