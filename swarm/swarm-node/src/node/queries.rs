@@ -1,13 +1,13 @@
 //! [`RawNode`] queries for local status, networks, logs and change notifications.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::DataPlaneFailure;
 use swarm_state::{
     AssignedNetwork, Assignment, Change, NetworkId, RequestError, State, TaskId,
     spec::NodeDescription,
 };
-use tokio::sync::broadcast;
+use tokio::{sync::broadcast, time::timeout};
 
 use super::{
     Membership, RawNode,
@@ -162,13 +162,15 @@ impl RawNode {
     ) -> Result<(), RequestError> {
         let mut changes = self.changes();
         while !self.read(&mut condition)? {
-            // Lagging behind is harmless, because the condition is evaluated on the current state.
-            let _ = changes.recv().await;
+            // The channel outlives the manager, and stays silent when a snapshot replaces the state, so we
+            // also check regularly. Lagging is harmless, because we always read the current state.
+            let _ = timeout(RECHECK_INTERVAL, changes.recv()).await;
         }
         Ok(())
     }
 
-    /// Subscribes to changes of the replicated state, on a manager.
+    /// Subscribes to changes of the replicated state, on a manager. The channel stays open, but silent,
+    /// when the node ceases to be one; [`wait_until`](Self::wait_until) reports that.
     #[must_use]
     pub fn changes(&self) -> broadcast::Receiver<Change> {
         self.inner.changes.subscribe()
@@ -220,3 +222,5 @@ fn peers_of(node: &ActiveNode, network: NetworkId) -> Option<Vec<NetworkPeer>> {
     }
     Some(peers)
 }
+
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);

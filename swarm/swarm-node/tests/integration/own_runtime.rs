@@ -48,7 +48,10 @@ fn the_lines_of_an_own_runtime_arrive_through_the_node() {
         assert_eq!(lines.recv().await.unwrap().line, b"line 2\n");
         assert_eq!(lines.recv().await.unwrap().line, b"line 3\n");
 
-        node.leave(true).await.unwrap();
+        // A wait for the state must end when the node is no longer a manager.
+        let (waited, left) = tokio::join!(node.wait_until(|_| false), node.leave(true));
+        waited.unwrap_err();
+        left.unwrap();
     };
 
     let limited = async { timeout(scaled(3 * TIMEOUT), scenario).await };

@@ -110,7 +110,7 @@ pub(crate) async fn own_task_logs(
 }
 
 /// Sends the output of all tasks of a service, including those that start later. Ends when the
-/// service is removed.
+/// service is removed, or this node ceases to be a manager.
 async fn follow(
     node: RawNode,
     service: ServiceId,
@@ -118,6 +118,7 @@ async fn follow(
     sender: mpsc::Sender<TaskLine>,
 ) {
     let mut changes = node.changes();
+    let mut ended = std::pin::pin!(node.wait_until(|state| state.service(service).is_none()));
     let mut followed = FollowedTasks {
         node: node.clone(),
         tasks: BTreeMap::new(),
@@ -136,6 +137,7 @@ async fn follow(
 
         loop {
             tokio::select! {
+                _ = &mut ended => return,
                 change = changes.recv() => match change {
                     Err(RecvError::Closed) => return,
                     Ok(_) | Err(RecvError::Lagged(_)) => break,
