@@ -73,10 +73,9 @@ impl Daemon {
         let mut result = self.call_patiently(|| self.client.post("/attachments", &body));
 
         // During an upgrade the binary is replaced before the daemon restarts, so we may be talking
-        // to an older daemon. Retry without the new fields.
-        if let Err(PluginError::Refused { message, .. }) = &result
-            && message.contains("unknown field")
-        {
+        // to an older daemon, which rejects the new fields as a bad request. If the request is bad
+        // for another reason, the retry fails in the same way.
+        if matches!(result, Err(PluginError::Refused { status: 400, .. })) {
             let mut body = json!(request);
             if let Some(options) = body.as_object_mut() {
                 options.insert("Ready".to_owned(), json!(true));
@@ -232,3 +231,61 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const RECONNECTS: u32 = 20;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+    use crate::request::Device;
+
+    #[test]
+    fn a_bad_request_is_repeated_in_the_older_form_whatever_the_message() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("socket");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let server = std::thread::spawn(move || [400, 409].map(|it| reject(&listener, it)));
+
+        let request = AttachRequest {
+            key: Key {
+                network: "app".to_owned(),
+                owner: "cni:web".to_owned(),
+            },
+            name: "web".to_owned(),
+            device: Device::Namespace("/run/netns/web".to_owned()),
+            interface: "eth0".to_owned(),
+            aliases: Vec::new(),
+            addresses: [].into(),
+            mac: None,
+            service: None,
+            host_ports: [].into(),
+            runtime_holds_ports: false,
+            dns_servers: Vec::new(),
+        };
+        let result = Daemon::new(socket.to_str()).unwrap().attach(request);
+        assert!(matches!(
+            result,
+            Err(PluginError::Refused { status: 409, .. })
+        ));
+
+        let [first, second] = server.join().unwrap();
+        assert_eq!(first["FollowsSockets"], true);
+        assert_eq!(second.get("FollowsSockets"), None);
+    }
+
+    /// Rejects the next request, and returns its body.
+    fn reject(listener: &UnixListener, status: u16) -> Value {
+        let (stream, _) = listener.accept().unwrap();
+        let mut reader = BufReader::new(&stream);
+        (&mut reader)
+            .lines()
+            .find(|it| it.as_ref().unwrap().is_empty());
+        let mut bodies = serde_json::Deserializer::from_reader(reader).into_iter();
+        let body = bodies.next().unwrap().unwrap();
+
+        let response = format!("HTTP/1.1 {status} No\r\nContent-Length: 2\r\n\r\n{{}}");
+        (&stream).write_all(response.as_bytes()).unwrap();
+        body
+    }
+}

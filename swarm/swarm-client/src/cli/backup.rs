@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use http_body_util::BodyExt as _;
 
 use super::ClientError;
-use crate::api::Client;
+use crate::api::{Client, encode};
 use crate::out;
 
 /// Saves the swarm's state to a file (managers only)
@@ -93,7 +93,12 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(&draft, path)
+    fs::rename(&draft, path)?;
+
+    // Without an fsync of the directory, a power cut could bring the previous backup back.
+    let mut dir = std::path::absolute(path)?;
+    dir.pop();
+    fs::File::open(dir)?.sync_all()
 }
 
 impl RestoreArgs {
@@ -104,14 +109,18 @@ impl RestoreArgs {
     /// The daemon is unreachable, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         let backup = fs::read(&self.file).map_err(|error| file_error(&self.file, error))?;
-        let path = format!("/swarm/restore?advertiseAddr={}", self.advertise_addr);
-        let node = client.post_bytes(&path, backup).await?;
+        let node = client.post_bytes(&self.path(), backup).await?;
 
         out::line(format_args!(
             "this node ({}) is now the only manager of the swarm; `swarm-bin node ls` shows the others",
             node.as_str().unwrap_or_default()
         ));
         Ok(())
+    }
+
+    fn path(&self) -> String {
+        let addr = encode(&self.advertise_addr);
+        format!("/swarm/restore?advertiseAddr={addr}")
     }
 }
 
@@ -129,6 +138,15 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn the_advertised_address_is_encoded() {
+        let args = RestoreArgs {
+            file: PathBuf::new(),
+            advertise_addr: "br+a&b".to_owned(),
+        };
+        assert_eq!(args.path(), "/swarm/restore?advertiseAddr=br%2Ba%26b");
+    }
 
     #[test]
     fn a_backup_is_written_into_pipes_and_through_links() {

@@ -50,24 +50,39 @@ impl LogsArgs {
         );
         let mut body = client.stream(&path).await?;
 
+        // A terminal has only one output stream, so the daemon sends its lines without frame headers.
+        let tty = found.pointer("/Spec/TaskTemplate/ContainerSpec/TTY");
+        let is_raw = tty == Some(&true.into());
+
         // HTTP chunks are not aligned with log frames, so buffer until a frame is complete.
         let mut pending = BytesMut::new();
-        while let Some(chunk) = body.frame().await {
-            let chunk = chunk.map_err(|error| self.error(error))?;
-            if let Some(data) = chunk.data_ref() {
-                pending.extend_from_slice(data);
+        let mut has_ended = false;
+        while !has_ended {
+            match body
+                .frame()
+                .await
+                .transpose()
+                .map_err(|it| self.error(it))?
+            {
+                Some(chunk) => pending.extend_from_slice(&chunk.into_data().unwrap_or_default()),
+                None => has_ended = true,
             }
 
-            while let Some((is_stderr, line)) =
-                next_frame(&mut pending).map_err(|error| self.error(error))?
-            {
+            loop {
+                let next = if is_raw {
+                    next_raw_line(&mut pending, has_ended).map(|line| (false, line))
+                } else {
+                    next_frame(&mut pending).map_err(|error| self.error(error))?
+                };
+                let Some((is_stderr, line)) = next else { break };
+
                 let line = String::from_utf8_lossy(&line).into_owned();
                 let LogLine {
                     time,
                     details,
                     rest,
                 } = split_line(&line, self.timestamps);
-                let prefix = if self.raw {
+                let prefix = if self.raw || details.is_empty() {
                     String::new()
                 } else {
                     prefixes.get(details).await?
@@ -117,6 +132,16 @@ fn next_frame(pending: &mut BytesMut) -> Result<Option<(bool, BytesMut)>, String
         return Err(String::from_utf8_lossy(&content).trim_end().to_owned());
     }
     Ok(Some((stream == STDERR, content)))
+}
+
+/// Takes the next line of a stream without frames. The last line, or an overlong one, may lack its line break.
+fn next_raw_line(pending: &mut BytesMut, has_ended: bool) -> Option<BytesMut> {
+    if let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
+        return Some(pending.split_to(end + 1));
+    }
+
+    let is_complete = has_ended || pending.len() > MAX_FRAME_LEN;
+    (is_complete && !pending.is_empty()).then(|| pending.split())
 }
 
 /// The parts of a line of the log.
@@ -219,6 +244,15 @@ mod tests {
         }
         assert_eq!(frames, [(false, b"ab\n".to_vec()), (true, b"c\n".to_vec())]);
         assert!(next_frame(&mut BytesMut::from(&[1, 0, 0, 0, 255, 255, 255, 255][..])).is_err());
+    }
+
+    #[test]
+    fn the_output_of_a_terminal_is_split_into_lines() {
+        let mut pending = BytesMut::from("one\r\nprompt> ");
+        assert_eq!(next_raw_line(&mut pending, false).unwrap(), "one\r\n");
+        assert_eq!(next_raw_line(&mut pending, false), None);
+        assert_eq!(next_raw_line(&mut pending, true).unwrap(), "prompt> ");
+        assert_eq!(next_raw_line(&mut pending, true), None);
     }
 
     #[test]
