@@ -343,20 +343,6 @@ impl NatTarget {
             types: vec![address_type(socket.ip()), Type::Port],
         }
     }
-
-    /// Maps the packet's address into `network`, keeping its host part, and sets the port.
-    pub fn prefix(network: IpNet, port: u16) -> Self {
-        let ty = address_type(network.addr());
-        let to = Value::concat([
-            network.network().into(),
-            network.broadcast().into(),
-            port.into(),
-        ]);
-        Self {
-            to: to.into(),
-            types: vec![ty, ty, Type::Port],
-        }
-    }
 }
 
 const fn address_type(addr: IpAddr) -> Type {

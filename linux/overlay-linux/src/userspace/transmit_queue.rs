@@ -434,7 +434,10 @@ impl Message {
                 slices,
             };
             match batch.send(socket, std::iter::once(message)) {
-                Ok(_) => sent += 1,
+                Ok(_) => {
+                    sent += 1;
+                    stats.sent_bytes += datagram.len() as u64;
+                }
                 Err(error) => stats.count_errors(1, errno_of(&error)),
             }
         }
@@ -443,7 +446,6 @@ impl Message {
         stats.send_calls += self.count as u64;
         stats.sent_messages += sent;
         stats.sent_datagrams += sent;
-        stats.sent_bytes += self.total_len as u64;
     }
 }
 
@@ -476,3 +478,30 @@ const MAX_MESSAGE_LEN: usize = 65_487;
 const MAX_COPIED_LEN: usize = 512;
 /// How long to wait for room in a socket before datagrams are dropped.
 const QUEUE_FULL_TIMEOUT_MILLIS: u8 = 1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn datagrams_that_fail_one_by_one_do_not_count_as_sent() {
+        let to: std::net::SocketAddr = "192.0.2.1:4789".parse().unwrap();
+        let all = Chunk {
+            in_arena: true,
+            start: 0,
+            len: 20,
+        };
+        let message = Message {
+            segment_len: 10,
+            total_len: 20,
+            count: 2,
+            chunks: vec![all],
+            ..Message::new(to.into(), to.ip())
+        };
+
+        let not_a_socket = std::fs::File::open("/dev/null").unwrap();
+        let mut stats = UnderlayStats::default();
+        message.handle_error(Errno::EIO, not_a_socket.as_fd(), &[0; 20], &[], &mut stats);
+        assert_eq!((stats.send_errors, stats.sent_bytes), (2, 0));
+    }
+}
