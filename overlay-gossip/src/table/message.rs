@@ -380,6 +380,39 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_messages_of_version_0_2_keep_their_meaning() {
+        let (node, network) = (NodeName::new("a").unwrap(), NetworkId::new("n").unwrap());
+
+        let phases = [Phase::Starting, Phase::Ready, Phase::Draining, Phase::Gone];
+        for (phase, byte) in phases.into_iter().zip(0..) {
+            let mut sample = b"\xc7og\x01\x01\x01a\x01n\x01a\x09\x01\x01t\x01k\xac\x02".to_vec();
+            sample.extend([byte, 1, b'v']);
+            let record = StoredRecord {
+                generation: 9,
+                version: 300,
+                phase,
+                value: Bytes::from_static(b"v"),
+                changed_at: Instant::now(),
+            };
+            let mut packer = RecordPacker::new(&node, 200);
+            packer.push(&network, &node, &TableKey::new("t", "k"), &record);
+            assert_eq!(packer.finish(), [sample]);
+        }
+
+        let summary = emit_summary(&node, [(&network, 7)].into_iter());
+        assert_eq!(summary, b"\xc7og\x01\x02\x01a\x01n\0\0\0\0\0\0\0\x07");
+
+        let owners = vec![OwnerDigest {
+            name: node.clone(),
+            generation: 9,
+            hash: 7,
+        }];
+        let digest = emit_digest(&node, true, &[NetworkDigest { network, owners }]);
+        let sample = b"\xc7og\x01\x03\x01a\x01\x01n\x01\x01a\x09\0\0\0\0\0\0\0\x07";
+        assert_eq!(digest, sample);
+    }
+
+    #[test]
     fn records_are_packed_into_messages_of_bounded_length() {
         let local_name = NodeName::new("me").unwrap();
         let network = NetworkId::new("n1").unwrap();

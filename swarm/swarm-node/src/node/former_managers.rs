@@ -69,3 +69,14 @@ fn rival_managers(gossip: &Agent, own: Epoch) -> BTreeSet<SocketAddr> {
     let newest = epochs.iter().rev().take(MAX_RIVALS);
     newest.filter_map(|epoch| epoch.manager).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::assert_gossip_is_kept;
+
+    #[test]
+    fn the_metadata_of_version_0_2_loses_no_field() {
+        assert_gossip_is_kept::<Epoch>("Epoch");
+    }
+}

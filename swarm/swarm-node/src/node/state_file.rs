@@ -131,17 +131,23 @@ impl StateFile {
     }
 }
 
+/// The only part of a [`StateFile`] that every version is sure to understand.
+#[derive(Deserialize)]
+pub(super) struct VersionStamp {
+    #[serde(default = "InstalledVersion::unstated")]
+    installed: InstalledVersion,
+}
+
+impl VersionStamp {
+    pub(super) fn check(&self) -> Result<(), VersionError> {
+        Version::current().check_files(self.installed.version)
+    }
+}
+
 /// Checks that this version may use the data directory.
 pub(super) async fn check_version(data_dir: &Path) -> Result<(), VersionError> {
-    /// The only part of the state file that every version is sure to understand.
-    #[derive(Deserialize)]
-    struct Stamp {
-        #[serde(default = "InstalledVersion::unstated")]
-        installed: InstalledVersion,
-    }
-
     match files::load(&path(data_dir)).await {
-        Ok(Some(Stamp { installed })) => Version::current().check_files(installed.version),
+        Ok(Some(stamp)) => VersionStamp::check(&stamp),
         // A file that cannot be loaded is reported, and checked again, when the node resumes.
         Ok(None) | Err(_) => Ok(()),
     }

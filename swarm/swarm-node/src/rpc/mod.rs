@@ -35,7 +35,7 @@ pub(crate) mod logs;
 pub mod messages;
 pub(crate) mod questions;
 #[cfg(test)]
-mod samples;
+pub(crate) mod samples;
 pub(crate) mod session;
 
 pub use connection::{Connection, DialError};

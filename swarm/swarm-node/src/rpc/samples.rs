@@ -1,4 +1,7 @@
-//! The messages, Raft entries and snapshots of released versions must keep their meaning.
+//! The messages, gossip payloads, Raft entries and snapshots of released versions must keep their meaning.
+//!
+//! The types of the gossip payloads are private, so their tests are next to them. A record's sample is
+//! filed under the name of its table, which pins that name too.
 
 use std::fs;
 
@@ -43,6 +46,35 @@ fn the_messages_of_version_0_2_lose_no_field() {
         let written = serde_json::from_slice(&written).unwrap();
         assert_contains(kind, &written, &serde_json::from_str(json).unwrap());
     }
+}
+
+/// Checks that `T` reads the JSON samples of this kind of gossip payload, and loses none of their fields.
+pub(crate) fn assert_gossip_is_kept<T: DeserializeOwned + Serialize>(kind: &str) {
+    for json in gossip_samples(kind) {
+        let written = serde_json::from_slice(&rewrite::<T>(json)).unwrap();
+        assert_contains(kind, &written, &serde_json::from_str(json).unwrap());
+    }
+}
+
+/// The values of a gossip table whose samples are in hex.
+pub(crate) fn binary_gossip(table: &str) -> Vec<Vec<u8>> {
+    let parse = |hex: &str| {
+        let pairs = (0..hex.len()).step_by(2).map(|at| &hex[at..at + 2]);
+        pairs
+            .map(|it| u8::from_str_radix(it, 16).unwrap())
+            .collect()
+    };
+    gossip_samples(table).into_iter().map(parse).collect()
+}
+
+fn gossip_samples(kind: &str) -> Vec<&'static str> {
+    let lines = include_str!("../../tests/fixtures/0.2/gossip.txt").lines();
+    let samples: Vec<_> = lines
+        .map(|line| line.split_once(' ').unwrap_or((line, "")))
+        .filter_map(|(name, sample)| (name == kind).then_some(sample))
+        .collect();
+    assert!(!samples.is_empty(), "no samples of {kind}");
+    samples
 }
 
 fn rewrite<T: DeserializeOwned + Serialize>(json: &str) -> Vec<u8> {

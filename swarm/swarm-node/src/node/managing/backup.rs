@@ -15,7 +15,7 @@ use overlay_raft::{Snapshot, SoleMember, StateMachine as _};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use swarm_io::files;
-use swarm_state::{NodeId, RequestError, Timestamp, Version, object::Cluster};
+use swarm_state::{NodeId, RequestError, Timestamp, object::Cluster};
 
 use super::{
     force_new_cluster::{in_next_epoch, sole_member, with_addresses},
@@ -28,7 +28,7 @@ use crate::{
     node::{
         Membership, RawNode, advertise,
         errors::{internal, invalid_argument},
-        state_file::{StateFile, delete_incomplete, delete_membership, identity_dir},
+        state_file::{StateFile, VersionStamp, delete_incomplete, delete_membership, identity_dir},
     },
     security::{CertRole, NodeIdentity, NodeKey, store},
     untrusted_text::check_hostname,
@@ -44,6 +44,12 @@ struct Header {
     membership: StateFile,
     /// The snapshot's digest, in hex.
     sha256: String,
+}
+
+/// The part of a [`Header`] that tells which version wrote it.
+#[derive(Deserialize)]
+struct HeaderStamp {
+    membership: VersionStamp,
 }
 
 const FORMAT: u32 = 1;
@@ -103,9 +109,6 @@ impl RawNode {
         check_hostname(&self.inner.config.hostname)?;
 
         let (header, snapshot) = parse(backup)?;
-        Version::current()
-            .check_files(header.membership.installed.version)
-            .map_err(|error| invalid_argument(format!("cannot restore the backup: {error}")))?;
 
         let config = &self.inner.config;
         let on_this_host = if advertise_addr.is_empty() {
@@ -161,6 +164,15 @@ fn parse(backup: &[u8]) -> Result<(Header, Snapshot), RequestError> {
         .position(|byte| *byte == b'\n')
         .ok_or_else(not_a_backup)?;
     let (first_line, snapshot) = backup.split_at(end_of_line + 1);
+
+    // Check the version first, or the backup of a distant one would be reported as corrupt.
+    let stamp: HeaderStamp = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
+    if let Err(error) = stamp.membership.check() {
+        return Err(invalid_argument(format!(
+            "cannot restore the backup: {error}"
+        )));
+    }
+
     let header: Header = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
 
     if header.format != FORMAT {
@@ -232,4 +244,24 @@ fn sha256(bytes: &[u8]) -> String {
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_in_the_format_of_a_later_version_is_rejected_for_its_version() {
+        let installed = serde_json::json!({
+            "version": {"release": [99, 1, 0], "oldest": [99, 0, 0]},
+            "since": "2030-01-01T00:00:00Z",
+        });
+        let header = serde_json::json!({"format": 2, "membership": {"installed": installed}});
+
+        let error = parse(format!("{header}\nsnapshot").as_bytes()).unwrap_err();
+        assert!(
+            error.message.contains("99.1.0, which is too new"),
+            "{error}"
+        );
+    }
 }

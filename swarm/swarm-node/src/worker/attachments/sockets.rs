@@ -190,3 +190,29 @@ const UDP: u8 = 17;
 const MAX_PORTS: usize = 64;
 /// Polling is cheap, since it usually reads just two counters in the namespace.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::binary_gossip;
+
+    #[test]
+    fn the_records_of_version_0_2_keep_their_meaning() {
+        let ports = [
+            (80, Protocol::Tcp),
+            (8080, Protocol::Tcp),
+            (53, Protocol::Udp),
+        ];
+        let ports = ports.map(|(number, protocol)| TaskPort { number, protocol });
+        let meanings = [BTreeSet::new(), ports.into()];
+
+        let samples = binary_gossip(TABLE);
+        assert_eq!(
+            Vec::from_iter(samples.iter().map(|it| decode(it))),
+            meanings
+        );
+        for ports in meanings {
+            assert_eq!(decode(&encode(&ports)), ports);
+        }
+    }
+}

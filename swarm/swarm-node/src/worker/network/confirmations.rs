@@ -223,3 +223,14 @@ async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = 
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::assert_gossip_is_kept;
+
+    #[test]
+    fn the_messages_of_version_0_2_lose_no_field() {
+        assert_gossip_is_kept::<Message>("PhaseMessage");
+    }
+}

@@ -496,3 +496,24 @@ fn not_in<'a, T: Eq, I: Ord>(
 
 /// The gossip table that holds endpoint records.
 const TABLE: &str = "endpoints";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::binary_gossip;
+
+    #[test]
+    fn the_records_of_version_0_2_keep_their_meaning() {
+        let meanings = [
+            Discovery::Hidden,
+            Discovery::of_container(None),
+            Discovery::of_container(Some("3f4e8a1b09cd77")),
+        ];
+        let samples = binary_gossip(TABLE);
+        assert_eq!(samples, meanings.map(Discovery::to_bytes));
+
+        for (sample, meaning) in samples.iter().zip(meanings) {
+            assert_eq!(Discovery::parse(sample), meaning);
+        }
+    }
+}

@@ -144,3 +144,14 @@ async fn answers_connections(cluster: &ClusterView, network: &NodeNetwork, node:
 
 const CONNECTION_ATTEMPTS: u32 = 4;
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(125);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::assert_gossip_is_kept;
+
+    #[test]
+    fn the_reports_of_version_0_2_lose_no_field() {
+        assert_gossip_is_kept::<ReportMessage>("HostReport");
+    }
+}

@@ -112,3 +112,14 @@ fn ingress_network(assignment: &Assignment) -> Option<NetworkId> {
 }
 
 const TABLE: &str = "nodes";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::assert_gossip_is_kept;
+
+    #[test]
+    fn the_profiles_of_version_0_2_lose_no_field() {
+        assert_gossip_is_kept::<HostProfile>(TABLE);
+    }
+}
