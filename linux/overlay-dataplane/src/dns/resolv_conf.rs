@@ -22,15 +22,7 @@ use super::SERVER_ADDR;
 pub fn resolv_conf(search: &[String], options: &[String]) -> String {
     let mut search = search.to_vec();
     if search.is_empty() {
-        // Of several such lines, the last one counts.
-        let domains = host_settings("search")
-            .unwrap_or_default()
-            .pop()
-            .unwrap_or_default();
-        search = domains
-            .split_ascii_whitespace()
-            .map(str::to_owned)
-            .collect();
+        search = search_domains(&read_host_file().unwrap_or_default());
     }
     search.retain(|domain| domain != ".");
 
@@ -54,25 +46,49 @@ pub fn host_servers() -> Vec<IpAddr> {
 
 /// Like [`host_servers`], but distinguishes a file that cannot be read from one that lists no server.
 pub(super) fn read_host_servers() -> io::Result<Vec<IpAddr>> {
-    let lines = host_settings("nameserver")?;
-
-    // A comment may follow the address.
-    let servers = lines
-        .iter()
-        .filter_map(|line| line.split([' ', '\t', '#', ';']).next()?.parse().ok());
-    Ok(servers.take(3).collect())
+    Ok(servers(&read_host_file()?))
 }
 
-/// The values of a keyword in the host's `/etc/resolv.conf`.
-fn host_settings(keyword: &str) -> io::Result<Vec<String>> {
-    let bytes = match fs::read("/etc/resolv.conf") {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        result => result?,
-    };
+fn read_host_file() -> io::Result<String> {
+    match fs::read("/etc/resolv.conf") {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(error),
+    }
+}
 
-    let text = String::from_utf8_lossy(&bytes);
-    let values = text
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix(keyword)?.strip_prefix([' ', '\t']));
-    Ok(values.map(|value| value.trim().to_owned()).collect())
+fn servers(text: &str) -> Vec<IpAddr> {
+    // A comment may follow the address.
+    let servers = settings(text, &["nameserver"])
+        .filter_map(|value| value.split([' ', '\t', '#', ';']).next()?.parse().ok());
+    servers.take(3).collect()
+}
+
+fn search_domains(text: &str) -> Vec<String> {
+    // `domain` is the older form of `search`, which DHCP clients still write. The last line of either counts.
+    let domains = settings(text, &["search", "domain"]).last();
+    let domains = domains.unwrap_or_default().split_ascii_whitespace();
+    domains.map(str::to_owned).collect()
+}
+
+/// The values of the lines that have one of these keywords.
+fn settings<'a>(text: &'a str, keywords: &[&str]) -> impl Iterator<Item = &'a str> {
+    text.lines().filter_map(|line| {
+        let (keyword, value) = line.trim().split_once([' ', '\t'])?;
+        keywords.contains(&keyword).then(|| value.trim())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_search_or_domain_line_counts() {
+        assert_eq!(search_domains("search a b\ndomain\tlan\r\n"), ["lan"]);
+        assert_eq!(
+            search_domains("domain lan\nsearch a  b\n#search c"),
+            ["a", "b"]
+        );
+    }
 }

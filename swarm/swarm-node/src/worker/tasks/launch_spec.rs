@@ -46,11 +46,11 @@ pub(in crate::worker) fn launch_spec(
 
     // With host networking, the task inherits the host's name resolution.
     if host_network {
-        let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
+        let hosts = read_host_file("/etc/hosts");
         spec.hosts.extend(hosts.lines().map(str::to_owned));
     }
     let resolv_conf = if host_network {
-        fs::read_to_string("/etc/resolv.conf").unwrap_or_default()
+        read_host_file("/etc/resolv.conf")
     } else {
         let config = spec.dns_config.unwrap_or_default();
         dns::resolv_conf(&config.search, &config.options)
@@ -164,4 +164,22 @@ fn overlay_addresses(assigned: &AssignedTask, assignment: Option<&Assignment>) -
     attachments
         .flat_map(|attachment| attachment.addresses.iter().map(ipnet::IpNet::addr))
         .collect()
+}
+
+/// The C library does not care about the encoding, so a comment in Latin-1 must not cost a task the whole file.
+fn read_host_file(path: &str) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_file_need_not_be_utf_8() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, b"# B\xfcro\n192.0.2.7 printer\n").unwrap();
+        let text = read_host_file(file.path().to_str().unwrap());
+        assert!(text.ends_with("\n192.0.2.7 printer\n"));
+    }
 }
