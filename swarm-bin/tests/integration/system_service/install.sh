@@ -8,7 +8,8 @@ for unit in shutdown.target umount.target final.target poweroff.target reboot.ta
     systemd-poweroff.service systemd-reboot.service; do
     cp "$systemd/system/$unit" .
 done
-sed 's|/usr/bin/swarm-bin|/usr/local/bin/swarm-bin|' /root/swarm-bin.service > swarm-bin.service
+cp /root/swarm-bin*.service .
+sed -i 's|/usr/bin/swarm-bin|/usr/local/bin/swarm-bin|' swarm-bin*.service
 ln -s ../swarm-bin.service ../networking.service multi-user.target.wants
 
 unit() { name=$1; shift; printf '%s\n' '[Unit]' "$@" > "$name"; }

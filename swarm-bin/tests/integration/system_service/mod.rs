@@ -34,17 +34,22 @@ fn no_request_is_lost_when_a_host_shuts_down_in_any_role() {
          swarm-bin network create --attachable app
          swarm-bin service create --name attached --network app --attachable -p 8081:80"
     ));
-    peer.sh(ATTACH);
-    server.sh(ATTACH);
-    peer.eventually("docker service ls | grep 'stubborn.* 1/1'");
+    peer.sh(&format!("{ATTACH}; {MEMBER} > /dev/null 2>&1 &"));
+    server.sh(&format!("{ATTACH}; {MEMBER} > /dev/null 2>&1 &"));
+    peer.eventually(
+        "docker service ls | grep 'stubborn.* 1/1'; docker service ls | grep 'web.* 2/2'",
+    );
+    start_sole_replica(&peer);
     configure(&server, "TimeoutStopSec=3");
 
+    // Without the second unit, the daemon has to drain its attachment. Stopping that unit must not do so.
     println!("a worker");
-    shut_down_under_load(&peer, &server, "poweroff", &[8080, 8081]);
+    server.sh("systemctl stop swarm-bin-drain");
+    shut_down_under_load(&peer, &server, "poweroff", &[8080, 8081, SOLE_PORT], 2);
     peer.eventually("docker service ps --no-trunc stubborn | grep 'within its grace period'");
     server.power_on();
     peer.eventually("docker service ls | grep 'stubborn.* 1/1'");
-    peer.sh("docker service rm stubborn");
+    peer.sh("docker service rm stubborn sole");
 
     println!("a manager without a quorum");
     peer.sh("docker node promote server");
@@ -54,7 +59,7 @@ fn no_request_is_lost_when_a_host_shuts_down_in_any_role() {
         "nft 'add table inet cut; add chain inet cut in { type filter hook input priority -10; }
          add rule inet cut in tcp dport 2377 drop; add rule inet cut in tcp sport 2377 drop'",
     );
-    shut_down_under_load(&peer, &server, "reboot", &[8080]);
+    shut_down_under_load(&peer, &server, "reboot", &[8080], 1);
     server.power_on();
     peer.sh("nft delete table inet cut");
 
@@ -64,15 +69,22 @@ fn no_request_is_lost_when_a_host_shuts_down_in_any_role() {
     server.eventually(
         "docker node ls | grep 'server.*Leader'; ! docker node ls | grep -i 'peer.*reachable'",
     );
-    shut_down_under_load(&peer, &server, "poweroff", &[8080]);
+
+    // Like `podman-restart.service`, this unit stops its member before the daemon is told to stop.
+    server.sh(&format!(
+        "{ATTACH}; cd /run/systemd/system
+         printf '%s\\n' [Unit] After=swarm-bin.service Before=multi-user.target \
+             [Service] 'ExecStart={MEMBER}' > runtime.service
+         systemctl daemon-reload; systemctl start runtime"
+    ));
+    shut_down_under_load(&peer, &server, "poweroff", &[8080, 8081], 2);
     server.power_on();
     server.eventually("docker service ls | grep 'web.* 2/2'");
 
     println!("a locked manager");
     server.sh("docker swarm update --autolock=true");
     server.eventually("systemctl restart swarm-bin; docker info 2>&1 | grep 'Swarm: locked'");
-    server.shut_down("poweroff");
-    peer.expect_output("cat /var/log/goodbyes.log", "server");
+    shut_down_under_load(&peer, &server, "poweroff", &[8080], 1);
 }
 
 #[test(root, programs("docker", "ip", "/lib/systemd/systemd"))]
@@ -202,6 +214,19 @@ fn prepare(machine: &Machine) {
     machine.sh("docker context create swarm --docker host=unix:///run/swarm-bin.sock; docker context use swarm");
 }
 
+/// Starts a service's only replica on the server. Its successor takes longer to start than a node waits for
+/// a leader that does not respond.
+fn start_sole_replica(peer: &Machine) {
+    peer.sh(&format!(
+        "docker node update --availability pause peer
+         {CREATE} --name sole --hostname '{{{{.Node.Hostname}}}}' -p {SOLE_PORT}:80 \
+             --update-order start-first --stop-grace-period 60s \
+             host:///bin/sh -c 'sleep 4; exec {WORKLOAD} serve'"
+    ));
+    peer.eventually("docker service ls | grep 'sole.* 1/1'");
+    peer.sh("docker node update --availability active peer");
+}
+
 /// Overrides a setting of the unit until the next boot.
 fn configure(server: &Server, setting: &str) {
     server.sh(&format!(
@@ -210,17 +235,25 @@ fn configure(server: &Server, setting: &str) {
     ));
 }
 
-/// Shuts the server down while it is answering requests that enter the swarm at `peer`.
-fn shut_down_under_load(peer: &Machine, server: &Server, how: &str, ports: &[u16]) {
+/// Shuts the server down while it is answering requests that enter the swarm at `peer`, and
+/// expects this number of its workloads to say goodbye.
+fn shut_down_under_load(
+    peer: &Machine,
+    server: &Server,
+    how: &str,
+    ports: &[u16],
+    goodbyes: usize,
+) {
     let mut load = format!("{WORKLOAD} load");
     for port in ports {
         load += &format!(" {port}");
     }
     peer.start("load", &load);
     for port in ports {
-        peer.eventually(&format!(
-            "grep -q '{port} server' /var/log/load.log; grep -q '{port} peer' /var/log/load.log"
-        ));
+        peer.eventually(&format!("grep -q '{port} server' /var/log/load.log"));
+        if *port != SOLE_PORT {
+            peer.eventually(&format!("grep -q '{port} peer' /var/log/load.log"));
+        }
     }
     peer.sh(": > /var/log/load.log");
 
@@ -233,7 +266,10 @@ fn shut_down_under_load(peer: &Machine, server: &Server, how: &str, ports: &[u16
     peer.stop("load", "TERM");
 
     assert_eq!(peer.sh("grep lost /var/log/load.log || true"), "");
-    peer.expect_output("cat /var/log/goodbyes.log", "server");
+    peer.expect_output(
+        "grep -c server /var/log/goodbyes.log",
+        &goodbyes.to_string(),
+    );
     peer.sh(": > /var/log/load.log; : > /var/log/goodbyes.log");
 }
 
@@ -247,7 +283,8 @@ fn task_pid(service: &str) -> String {
 
 const CREATE: &str = "docker service create -d --no-resolve-image";
 const WORKLOAD: &str = "/usr/bin/python3 /opt/workloads.py";
-/// Starts a member of the service `attached` that nothing stops before the network goes down.
+const SOLE_PORT: u16 = 8082;
+/// Adds a namespace to the service `attached`, in which [`MEMBER`] then serves.
 const ATTACH: &str = "ip netns add member
-    swarm-bin attachment add --network app --netns /run/netns/member --service attached $(uname -n)
-    ip netns exec member /usr/bin/python3 /opt/workloads.py serve > /dev/null 2>&1 &";
+    swarm-bin attachment add --network app --netns /run/netns/member --service attached $(uname -n)";
+const MEMBER: &str = "ip netns exec member /usr/bin/python3 /opt/workloads.py serve";

@@ -13,14 +13,11 @@ pub struct Server {
 impl Server {
     pub fn new(site: &Rc<Site>, name: &str) -> Self {
         let machine = site.add_machine(name, &[]);
-        let unit = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../contrib/debian/swarm-bin.service"
-        );
-        machine.write(
-            "/root/swarm-bin.service",
-            &std::fs::read_to_string(unit).unwrap(),
-        );
+        for unit in ["swarm-bin.service", "swarm-bin-drain.service"] {
+            let path = format!("{}/../contrib/debian/{unit}", env!("CARGO_MANIFEST_DIR"));
+            let content = std::fs::read_to_string(path).unwrap();
+            machine.write(&format!("/root/{unit}"), &content);
+        }
         machine.write("/root/power.sh", include_str!("power.sh"));
         machine.run(include_str!("install.sh")).expect_success();
 

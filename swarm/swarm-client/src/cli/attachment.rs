@@ -117,8 +117,11 @@ pub struct AddArgs {
 #[derive(Clone, Debug, clap::Args)]
 pub struct Selection {
     /// Names, owners or IDs
-    #[arg(required = true, value_name = "ATTACHMENT")]
+    #[arg(required_unless_present = "all", value_name = "ATTACHMENT")]
     attachments: Vec<String>,
+    /// Selects all attachments of this node
+    #[arg(long, conflicts_with = "attachments")]
+    all: bool,
     /// Only in this network [default: in all networks]
     #[arg(long)]
     network: Option<String>,
@@ -149,12 +152,16 @@ impl AttachmentCommand {
                 selection.print(selected);
             }
             Self::Ready { not, selection } => {
-                let action = format!("ready?ready={}", !not);
-                selection.post(&client, &action).await?;
+                let selected = selection.find(&client).await?;
+                post(&client, &selected, &format!("ready?ready={}", !not)).await?;
+                selection.print(selected);
             }
             Self::Drain { timeout, selection } => {
-                let action = format!("drain?timeout={timeout}");
-                selection.post(&client, &action).await?;
+                // Start all drains before waiting for any, so that they overlap and a timeout skips none.
+                let selected = selection.find(&client).await?;
+                post(&client, &selected, "ready?ready=false").await?;
+                post(&client, &selected, &format!("drain?timeout={timeout}")).await?;
+                selection.print(selected);
             }
         }
         Ok(())
@@ -191,16 +198,6 @@ impl AddArgs {
 }
 
 impl Selection {
-    async fn post(&self, client: &Client, action: &str) -> Result<(), ClientError> {
-        let selected = self.find(client).await?;
-        for attachment in &selected {
-            let path = format!("/attachments/{action}&{}", query(attachment));
-            client.post(&path, &Value::Null).await?;
-        }
-        self.print(selected);
-        Ok(())
-    }
-
     /// Fails if one of the arguments matches nothing, so that a mistyped command changes nothing.
     async fn find(&self, client: &Client) -> Result<Vec<Value>, ClientError> {
         let all = client.get("/attachments").await?;
@@ -219,7 +216,7 @@ impl Selection {
 
         candidates.retain(|found| {
             let mut terms = self.attachments.iter();
-            terms.any(|term| has_value(found, KEYS, term))
+            self.all || terms.any(|term| has_value(found, KEYS, term))
         });
         Ok(candidates)
     }
@@ -227,10 +224,22 @@ impl Selection {
     fn print(&self, selected: Vec<Value>) {
         if self.json {
             out::line(Value::Array(selected));
+        } else if self.all {
+            for attachment in &selected {
+                out::line(text(attachment, "/Options/Name"));
+            }
         } else {
             out::line(self.attachments.join("\n"));
         }
     }
+}
+
+async fn post(client: &Client, attachments: &[Value], action: &str) -> Result<(), ClientError> {
+    for attachment in attachments {
+        let path = format!("/attachments/{action}&{}", query(attachment));
+        client.post(&path, &Value::Null).await?;
+    }
+    Ok(())
 }
 
 fn has_value(attachment: &Value, pointers: &[&str], value: &str) -> bool {

@@ -1,21 +1,26 @@
 //! What a service manager such as systemd needs from a node.
 
-use super::RawNode;
-use crate::worker::tasks::stop_unsupervised;
+use super::{RawNode, lock};
+use crate::worker::tasks::{Shutdown, stop_unsupervised};
 
 impl RawNode {
     /// Prepares for the host to power off or reboot; call [`shutdown`](Self::shutdown) next.
     ///
     /// Tasks and attachments leave the load balancers of all nodes, and then each task receives its stop
-    /// signal and grace period. This needs no quorum. The node stays in its swarm, and accepts tasks again
-    /// after its next start.
+    /// signal and the rest of its grace period, which starts with this call. This needs no quorum, and works
+    /// on a locked manager. The node stays in its swarm, and accepts tasks again after its next start.
     pub async fn evacuate(&self) {
+        let shutdown = Shutdown::begin();
+
         // As a transition, because a change of role would replace the worker halfway through.
-        let evacuated = self.transition(async |node| {
+        let evacuated = self.transition(async move |node| {
+            let standby = lock(&node.inner.standby).clone();
             if let Some(active) = node.active() {
-                active.worker.evacuate().await;
+                active.worker.evacuate(shutdown).await;
+            } else if let Some(standby) = standby {
+                standby.drain().await;
             }
-            stop_unsupervised(&node.inner.config).await;
+            stop_unsupervised(&node.inner.config, shutdown).await;
             Ok(())
         });
 

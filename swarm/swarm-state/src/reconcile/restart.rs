@@ -43,8 +43,9 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
             let runs_alongside = earlier.find(|old| old.is_live()).map(|old| old.id);
 
             // The restart policy only applies to tasks that exited on their own. A task that lost its
-            // node is always replaced.
-            let is_interrupted = !task.has_ended() || task.status.state == TaskState::Orphaned;
+            // node is always replaced, even if the node has already stopped it in order to shut down.
+            let is_interrupted = !task.has_ended()
+                || matches!(task.status.state, TaskState::Orphaned | TaskState::Shutdown);
             if must_move && is_interrupted {
                 plan.create_successor(service, *task_slot, TaskState::Ready, runs_alongside);
             } else if should_restart(service, tasks, task, plan.now) {

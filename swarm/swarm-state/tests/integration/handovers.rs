@@ -72,6 +72,28 @@ fn only_the_first_replica_waits_for_the_monitor_time() {
 }
 
 #[test]
+fn a_task_that_its_host_stopped_before_the_leader_could_is_replaced() {
+    let never = json!({"RestartPolicy": {"Condition": "none"}});
+    let (mut world, service) = start_first(2, 1, &never, "pause");
+    let task = newest(&world, service).id;
+    let node = world.state.task(task).and_then(|it| it.node_id).unwrap();
+
+    let known = world.state.node(node).unwrap().clone();
+    let mut description = Box::new(known.description);
+    description.is_shutting_down = true;
+    world.ok(Operation::RegisterNode {
+        id: node,
+        description,
+        addr: known.status.addr.unwrap(),
+        data_path_addr: None,
+    });
+    world.report(task, TaskState::Shutdown);
+
+    world.run_for(SECOND);
+    assert_eq!(world.running(service).len(), 1);
+}
+
+#[test]
 fn an_overdue_task_fails_the_update() {
     for (action, end) in [
         ("pause", UpdateState::Paused),

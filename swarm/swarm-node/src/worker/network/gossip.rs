@@ -12,7 +12,7 @@ use std::{
 use overlay_gossip::{Config, Event, NetworkId, NodeName, Profile, tokio::Agent};
 use swarm_io::Pacer;
 use swarm_state::{
-    Assignment, NodeId,
+    Assignment, NodeId, TaskId,
     worker::{EndpointPhase, batch_interval},
 };
 use tokio::{
@@ -112,6 +112,22 @@ async fn start(
 /// Withdraws the records of workloads that did not survive the restart, for example after a reboot. Peers
 /// would otherwise keep using the previous daemon's records.
 fn withdraw_lost_workloads(network: &NodeNetwork, agent: &Agent, assignment: &Assignment) {
+    let mut assigned = networks_by_workload(assignment);
+    for adopted in network.workloads() {
+        assigned.remove(&adopted);
+    }
+
+    // The agent can only withdraw records from its current run, so publish each one first.
+    for (id, networks) in assigned {
+        publish_endpoints(agent, id, &networks, EndpointPhase::Starting, None);
+        publish_endpoints(agent, id, &networks, EndpointPhase::Gone, None);
+    }
+}
+
+/// The networks in which each of this node's workloads has a record.
+pub(in crate::worker) fn networks_by_workload(
+    assignment: &Assignment,
+) -> BTreeMap<TaskId, Vec<swarm_state::NetworkId>> {
     let mut assigned: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for task in assignment.tasks.iter().map(|it| &it.task) {
         let networks = task.networks.iter().map(|it| it.network_id);
@@ -121,16 +137,11 @@ fn withdraw_lost_workloads(network: &NodeNetwork, agent: &Agent, assignment: &As
         let networks = attachment.networks().map(|it| it.network_id);
         assigned.insert(attachment.id, networks.collect());
     }
-    for adopted in network.workloads() {
-        assigned.remove(&adopted);
-    }
 
-    // The agent can only withdraw records from its current run, so publish each one first.
-    for (id, mut networks) in assigned {
+    for networks in assigned.values_mut() {
         networks.retain(|network| assignment.networks.iter().any(|it| it.id == *network));
-        publish_endpoints(agent, id, &networks, EndpointPhase::Starting, None);
-        publish_endpoints(agent, id, &networks, EndpointPhase::Gone, None);
     }
+    assigned
 }
 
 async fn follow_assignment(
@@ -222,5 +233,16 @@ async fn handle_events(
         } else if let Event::NameProbed { from } = event {
             duplicates.record(assignment.node, from.ip());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::samples::assert_gossip_is_kept;
+
+    #[test]
+    fn the_port_probes_of_version_0_2_lose_no_field() {
+        assert_gossip_is_kept::<port_probes::Message>("PortProbe");
     }
 }

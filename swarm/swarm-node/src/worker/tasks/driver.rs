@@ -230,6 +230,10 @@ impl Driver {
             TaskAction::Stop { signal, grace } => {
                 self.health = None;
                 self.ports = None;
+
+                let shutdown = *tasks.shutdown.borrow();
+                let grace =
+                    shutdown.map_or(grace, |it| it.remaining_grace(clock::instant(), grace));
                 Box::pin(async move {
                     let exit = tasks.runtime.stop(id.as_str(), &signal, grace).await;
                     Event::Input(TaskInput::Stopped(exit))

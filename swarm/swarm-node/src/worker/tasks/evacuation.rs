@@ -3,8 +3,19 @@
 //! The node announces the shutdown, and the leader moves its tasks as it would for a drained node. The
 //! host cannot wait for a leader, though, so the node soon stops whatever is left on its own. Either way
 //! the tasks go through their usual drain, which only needs gossip.
+//!
+//! A task's grace period starts with the shutdown, so that these waits do not prolong it:
+//!
+//! ```text
+//!   ├─ leader, successor ─┼─ drain ─┼─ stop signal ──────────────────────┤ SIGKILL
+//!   ├────────────────────────── grace period ────────────────────────────┤
+//! ```
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join_all;
 use swarm_io::files;
@@ -13,40 +24,90 @@ use swarm_state::{
     object::{Task, TaskState},
     spec::TaskSpec,
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::Tasks;
 use crate::{
+    clock,
     config::NodeConfig,
     worker::{Worker, attachments},
 };
 
+/// The progress of the host's shutdown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shutdown {
+    began: Instant,
+    /// How long the node has left it to the leader to stop the tasks.
+    waited: Duration,
+}
+
+impl Shutdown {
+    pub(crate) fn begin() -> Self {
+        Self {
+            began: clock::instant(),
+            waited: Duration::ZERO,
+        }
+    }
+
+    /// Whether the task has to stop, whatever the assignment says.
+    pub(super) fn must_stop(self, task: &Task) -> bool {
+        self.waited >= handover_timeout(task)
+    }
+
+    /// The time between a stop signal at `now` and SIGKILL. However long the waits took, a task keeps
+    /// half of its grace period, because killing it early could lose data.
+    pub(super) fn remaining_grace(self, now: Instant, grace: Duration) -> Duration {
+        let spent = now.saturating_duration_since(self.began);
+        grace.saturating_sub(spent).max(grace / 2)
+    }
+}
+
 impl Worker {
     /// Drains all workloads and stops the tasks. Every step has a timeout.
-    pub(crate) async fn evacuate(&self) {
+    pub(crate) async fn evacuate(&self, shutdown: Shutdown) {
+        let sessions = self.watch_sessions();
         self.reports.is_shutting_down.send_replace(true);
 
         let drain = timeout(DRAIN_TIMEOUT, attachments::drain_all(&self.attachments));
-        let (drained, ()) = tokio::join!(drain, self.stop_tasks());
+        let (drained, ()) = tokio::join!(drain, self.stop_tasks(shutdown, &sessions));
         if drained.is_err() {
             tracing::warn!("some nodes may still send connections to this node's attachments");
         }
     }
 
-    async fn stop_tasks(&self) {
+    /// `sessions` changes when a leader has received the announcement, which takes a new session.
+    async fn stop_tasks(&self, mut shutdown: Shutdown, sessions: &watch::Receiver<()>) {
         let Some(tasks) = &self.tasks else { return };
 
-        // Letting the leader go first gives the replacement of a `start-first` task a chance to start.
-        wait_until(LEADER_TIMEOUT, || {
-            !self.has_session() || !self.assigned_tasks().iter().any(|it| it.task.should_run())
-        })
-        .await;
+        let assigned = self.assigned_tasks();
+        let interrupted = assigned.iter().map(|it| it.task.id).collect();
+        record_interrupted(&self.network.config.node, interrupted).await;
+        tasks.shutdown.send_replace(Some(shutdown));
+
+        // A leader that knows of the shutdown stops most tasks immediately. Those with `start-first` keep
+        // serving until their successors do, so it is worth waiting for as long as there is such a leader.
+        let began = shutdown.began;
+        let is_handing_over = || {
+            let is_announced = sessions.has_changed().unwrap_or(false);
+            self.has_session()
+                && (is_announced || began.elapsed() < LEADER_TIMEOUT)
+                && self.assigned_tasks().iter().any(|it| it.task.should_run())
+        };
+        let limits = BTreeSet::from_iter(assigned.iter().map(|it| handover_timeout(&it.task)));
+        for limit in limits {
+            wait_until(limit.saturating_sub(began.elapsed()), || !is_handing_over()).await;
+            shutdown.waited = limit;
+            tasks.shutdown.send_replace(Some(shutdown));
+        }
+
+        // This covers any task that has been assigned in the meantime.
+        shutdown.waited = Duration::MAX;
+        tasks.shutdown.send_replace(Some(shutdown));
 
         let running = self.started_tasks();
-        let interrupted = running.iter().map(|task| task.id).collect();
-        record_interrupted(&self.network.config.node, interrupted).await;
-        tasks.must_stop.send_replace(true);
-
         let longest = running.iter().map(|task| grace_period(&task.spec)).max();
         let limit = longest.unwrap_or_default().saturating_add(STOP_MARGIN);
         wait_until(limit, || self.started_tasks().is_empty()).await;
@@ -79,7 +140,7 @@ impl Tasks {
 }
 
 /// Stops the tasks that no worker looks after, for example on a manager that is still locked.
-pub(crate) async fn stop_unsupervised(config: &NodeConfig) {
+pub(crate) async fn stop_unsupervised(config: &NodeConfig, shutdown: Shutdown) {
     let Some(runtime) = &config.runtime else {
         return;
     };
@@ -101,7 +162,7 @@ pub(crate) async fn stop_unsupervised(config: &NodeConfig) {
             .container_spec
             .as_ref()
             .map_or("", |it| it.stop_signal.as_str());
-        let grace = grace_period(spec);
+        let grace = shutdown.remaining_grace(clock::instant(), grace_period(spec));
         let stop = runtime.stop(&task.launch.task, signal, grace);
         stops.push(timeout(grace.saturating_add(STOP_MARGIN), stop));
     }
@@ -151,6 +212,11 @@ fn grace_period(spec: &TaskSpec) -> Duration {
     container.stop_grace_period().duration()
 }
 
+/// How long the leader has to stop a task before the node does.
+fn handover_timeout(task: &Task) -> Duration {
+    (grace_period(&task.spec) / 2).max(MIN_HANDOVER_TIMEOUT)
+}
+
 async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
     let poll = async {
         while !is_done() {
@@ -160,8 +226,10 @@ async fn wait_until(limit: Duration, is_done: impl Fn() -> bool) {
     let _ = timeout(limit, poll).await;
 }
 
-/// How long the leader has to stop the tasks before the node does.
+/// How long a leader has to acknowledge the shutdown.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Gives the leader a chance even if a task has no grace period.
+const MIN_HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long attachments wait for the other nodes. Tasks have the same limit.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Covers the drain and a slow container engine, so that only a stuck task runs into the timeout.
@@ -169,3 +237,18 @@ const STOP_MARGIN: Duration = Duration::from_secs(20);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_uses_up_at_most_half_of_the_grace_period() {
+        let shutdown = Shutdown::begin();
+        for (waited, remaining) in [(0, 10), (3, 7), (5, 5), (60, 5)] {
+            let now = shutdown.began + Duration::from_secs(waited);
+            let grace = shutdown.remaining_grace(now, Duration::from_secs(10));
+            assert_eq!(grace, Duration::from_secs(remaining));
+        }
+    }
+}

@@ -30,7 +30,7 @@ use tokio::sync::watch;
 
 pub(super) use swarm_runtime::RuntimeError as AdoptError;
 
-pub(crate) use self::evacuation::stop_unsupervised;
+pub(crate) use self::evacuation::{Shutdown, stop_unsupervised};
 pub(crate) use self::health::HealthChanges;
 use self::health::{HealthStatus, HealthTable, TaskHealth};
 pub(super) use self::logs::output;
@@ -62,8 +62,8 @@ pub(super) struct Tasks {
     network: Arc<NodeNetwork>,
     reports: Arc<Reports>,
     health: HealthTable,
-    /// Set when the host shuts down. From then on no task may run, whatever the assignment says.
-    must_stop: watch::Sender<bool>,
+    /// Set when the host shuts down.
+    shutdown: watch::Sender<Option<Shutdown>>,
     unreachable: watch::Receiver<BTreeMap<TaskId, Unreachable>>,
 }
 
@@ -138,7 +138,7 @@ impl Adopted {
             network: Arc::clone(&worker.network),
             reports: Arc::clone(&worker.reports),
             health: HealthTable::new(health_changes),
-            must_stop: watch::Sender::new(false),
+            shutdown: watch::Sender::new(None),
             unreachable: diagnostics.unreachable_tasks.subscribe(),
         });
 

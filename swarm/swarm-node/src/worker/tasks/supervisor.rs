@@ -25,7 +25,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
         ..
     } = adopted;
     let mut assignments = tasks.cluster.assignment.subscribe();
-    let mut must_stop = tasks.must_stop.subscribe();
+    let mut shutdown = tasks.shutdown.subscribe();
     let ended = tasks.runtime.ended().await;
     let mut local = LocalTasks::new(EarlierTasks {
         adopted: adopted.keys().copied().collect(),
@@ -68,7 +68,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                     drivers.push(spawner.spawn("task driver", driver));
                 }
             }
-            Ok(()) = must_stop.changed() => assignments.mark_changed(),
+            Ok(()) = shutdown.changed() => assignments.mark_changed(),
             Some(finished) = drivers.next() => {
                 if let Some(id) = finished {
                     senders.remove(&id);
@@ -90,7 +90,8 @@ fn desired<'a>(
     id: TaskId,
 ) -> Option<Cow<'a, AssignedTask>> {
     let mut assigned = Cow::Borrowed(assignment.task(id)?);
-    if *tasks.must_stop.borrow() && assigned.task.should_run() {
+    let shutdown = *tasks.shutdown.borrow();
+    if assigned.task.should_run() && shutdown.is_some_and(|it| it.must_stop(&assigned.task)) {
         assigned.to_mut().task.desired_state = TaskState::Shutdown;
     }
     Some(assigned)
