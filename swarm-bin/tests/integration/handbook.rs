@@ -3,26 +3,20 @@
 //! Blocks marked `console` have [commands](crate::documented). One without a host runs outside of the
 //! demo, with the socket of its first node. A `yaml` block that begins with `# NAME` is that file.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use test_harness::scaled;
+use test_harness::{scaled, wait_until};
 
 use crate::common::{Cluster, CommandOutput, User};
 use crate::documented::{DocumentedCommand, documented_commands};
 
 const HANDBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/handbook");
 /// Commands with these words change nothing. They are repeated until they show the last change.
-const QUERIES: [&str; 7] = [
-    " ls",
-    " ps ",
-    " inspect ",
-    "curl ",
-    " enter ",
-    " trace ",
-    " doctor",
-];
+const QUERIES: [&str; 6] = [" ls", " ps ", " inspect ", "curl ", " enter ", " doctor"];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test(programs("docker", "nsenter", "curl"))]
@@ -103,6 +97,18 @@ pub fn run_page(cluster: &Cluster, name: &str) {
 }
 
 fn run(cluster: &Cluster, command: &DocumentedCommand<'_>) {
+    // A diagnosis has to be right the first time, so it is never repeated.
+    if let Some(arguments) = command.line.strip_prefix("swarm-bin trace ") {
+        wait_until("all services have converged", QUERY_TIMEOUT, || {
+            have_services_converged(cluster)
+        });
+        wait_for_real_client(
+            cluster,
+            arguments,
+            !command.output.contains("Not connected"),
+        );
+    }
+
     let is_query = QUERIES.iter().any(|word| command.line.contains(word));
     let deadline = Instant::now() + scaled(QUERY_TIMEOUT);
 
@@ -116,6 +122,72 @@ fn run(cluster: &Cluster, command: &DocumentedCommand<'_>) {
         assert!(may_repeat, "{command:#?}\n{actual:#?}");
         std::thread::sleep(Duration::from_millis(200));
     }
+}
+
+/// Whether all replicas are running, and the tasks that they replace have stopped.
+fn have_services_converged(cluster: &Cluster) -> bool {
+    let replicas = execute(cluster, "", "docker service ls --format {{.Replicas}}").stdout;
+    let list =
+        "docker service ps $(docker service ls -q) --format '{{.DesiredState}} {{.CurrentState}}'";
+    let states = execute(cluster, "", list).stdout;
+
+    replicas.lines().all(|it| {
+        it.split_once('/')
+            .is_some_and(|(running, desired)| running == desired && running != "0")
+    }) && states
+        .lines()
+        .all(|it| it.starts_with("Running") == it.contains(" Running"))
+}
+
+/// Waits until `curl` is served by every task behind the destination of a trace, or else by none.
+fn wait_for_real_client(cluster: &Cluster, arguments: &str, should_connect: bool) {
+    let (source, destination) = arguments.split_once(' ').unwrap();
+    let (name, port) = destination.split_once(':').unwrap();
+    let host = match cluster.nodes.iter().find(|node| node.name == name) {
+        Some(node) => node.addr.to_string(),
+        None => name.to_owned(),
+    };
+    let url = format!("http://{host}:{port}/?[1-30]");
+    let curl = [
+        "curl",
+        "-s",
+        "-m",
+        "2",
+        "--fail-early",
+        "-H",
+        "Connection:close",
+        &url,
+    ];
+
+    wait_until(
+        &format!("a real client agrees about {arguments}"),
+        QUERY_TIMEOUT,
+        || {
+            // `enter` only works on the node that runs the task, and prints no answer on the others.
+            let answers: String = if source.parse::<IpAddr>().is_ok() {
+                cluster.run_in_network(cluster.client_pid, &curl).stdout
+            } else {
+                let enter = [["enter", source, "--"].as_slice(), &curl].concat();
+                (0..cluster.nodes.len())
+                    .map(|node| cluster.swarm_bin_args(node, &enter).stdout)
+                    .collect()
+            };
+
+            // Each answer begins with "hello from SERVICE.SLOT", and does not end with a newline.
+            let tasks: BTreeSet<&str> = answers
+                .split("hello from ")
+                .filter_map(|it| Some(it.split_once(' ')?.0))
+                .collect();
+            let Some((service, _)) = tasks.first().and_then(|it| it.split_once('.')) else {
+                return !should_connect;
+            };
+            let running = cluster.docker(
+                0,
+                &format!("service ps -q -f desired-state=running {service}"),
+            );
+            should_connect && tasks.len() == running.stdout.lines().count()
+        },
+    );
 }
 
 /// Runs a command on a node, on the `client`, or outside of the demo if `host` is empty.

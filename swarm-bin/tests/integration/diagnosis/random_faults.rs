@@ -54,24 +54,17 @@ fn trace_locates_random_faults_and_raises_no_false_alarm() {
     }
 
     let runs = faults.div_ceil(lanes);
-    let exact: usize = thread::scope(|scope| {
-        let threads = (0..lanes).map(|index| {
+    thread::scope(|scope| {
+        for index in 0..lanes {
             let rng = StdRng::seed_from_u64((seed * 100 + index) as u64);
-            scope.spawn(move || Lane::start(cluster, index).run(runs, rng))
-        });
-        Vec::from_iter(threads)
-            .into_iter()
-            .map(|it| it.join().unwrap())
-            .sum()
+            scope.spawn(move || Lane::start(cluster, index).run(runs, rng));
+        }
     });
-
-    let total = runs * lanes;
     println!(
-        "{exact} of {total} faults at the exact hop; {} clean runs",
+        "{} faults at the exact hop; {} clean runs",
+        runs * lanes,
         runs.div_ceil(4) * lanes
     );
-    // Each fault was checked on its own. The share is only meaningful for a large sample.
-    assert!(total < 200 || exact * 10 >= total * 9);
 }
 
 impl<'a> Lane<'a> {
@@ -114,9 +107,7 @@ impl<'a> Lane<'a> {
         lane
     }
 
-    /// Returns how many faults were located at the exact hop.
-    fn run(&self, faults: usize, mut rng: StdRng) -> usize {
-        let mut exact = 0;
+    fn run(&self, faults: usize, mut rng: StdRng) {
         for round in 0..faults {
             if round % 4 == 0 {
                 let trace = self.trace(Traffic::random(&mut rng));
@@ -130,10 +121,9 @@ impl<'a> Lane<'a> {
             let fault = Fault::random(&mut rng);
             let table = self.inject(&fault);
             assert!(!self.works(fault.traffic, 200), "{fault:?} is harmless");
-            exact += usize::from(fault.check(&self.trace(fault.traffic)));
+            fault.check(&self.trace(fault.traffic));
             self.nft(fault.hop, &format!("delete table {table}"));
         }
-        exact
     }
 
     /// Returns the table that holds the fault.
@@ -222,8 +212,8 @@ impl<'a> Lane<'a> {
 impl Traffic {
     fn random(rng: &mut StdRng) -> Self {
         let network = match rng.random_range(0..10) {
-            0 => "encrypted",
-            1..4 => "ingress",
+            0..3 => "encrypted",
+            3..6 => "ingress",
             _ => "plain",
         };
         Self {
@@ -326,8 +316,8 @@ impl Fault {
         self.is_in_tunnel() && self.traffic.network == "encrypted"
     }
 
-    /// Asserts that the trace tells the truth, and returns whether it found the exact hop.
-    fn check(&self, trace: &Value) -> bool {
+    /// Asserts that the trace tells the truth, and finds the exact hop.
+    fn check(&self, trace: &Value) {
         let context = format!("{self:?}: {trace:#}");
         let step = trace["steps"].as_array().unwrap().last().unwrap();
         assert_eq!(trace["connected"], false, "{context}");
@@ -346,18 +336,12 @@ impl Fault {
         };
         assert!(is_true, "{context}");
 
-        // An encrypted tunnel can only be observed from its two ends.
-        let mut expected = if self.is_hidden() {
-            [1, 4]
-        } else {
-            [self.hop, self.hop + 1]
-        };
+        let mut expected = [self.hop, self.hop + 1];
         if self.is_reply {
             expected.reverse();
         }
         let found = ["last_seen", "first_missed"].map(|it| step["loss"][it].as_str());
         assert_eq!(found, expected.map(|it| Some(CHECKPOINTS[it])), "{context}");
-        !self.is_hidden()
     }
 }
 

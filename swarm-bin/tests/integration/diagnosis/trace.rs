@@ -157,6 +157,24 @@ fn a_cause_is_reported_with_its_evidence() {
         "dns",
         "/etc/hosts answers 192.0.2.1",
     );
+
+    // A stranger's address is used if it comes first, even though the right one is listed too.
+    let address = run(cluster, 0, "swarm-bin enter app -- getent hosts app");
+    let (address, _) = address.split_once(' ').unwrap();
+    run(
+        cluster,
+        0,
+        &format!("{create} mixed --host app:192.0.2.1 --host app:{address} hello"),
+    );
+    wait_for_tasks(cluster, "mixed");
+    expect_failure(
+        cluster,
+        0,
+        "mixed app:8080",
+        "dns",
+        "/etc/hosts answers 192.0.2.1, ",
+    );
+
     let steps = expect_connection(cluster, 0, "searching web:8080");
     assert!(steps.contains("for web.front"), "{steps}");
     let steps = cluster.swarm_bin(0, "trace odd odd:8080").expect_success();
@@ -167,7 +185,24 @@ fn a_cause_is_reported_with_its_evidence() {
         "{steps}"
     );
 
+    expect_nat_to_be_no_failure(cluster);
     expect_faults_of_hosts_explained(cluster);
+}
+
+/// The captures lose track of a connection whose port changes, although it works.
+fn expect_nat_to_be_no_failure(cluster: &Cluster) {
+    let chain = "chain c { type nat hook postrouting priority 90; oifname eth1 tcp dport 8080 masquerade fully-random; }";
+    run(cluster, 0, &format!("nft 'table ip own {{ {chain}; }}'"));
+    wait_for_client(cluster, "app", "192.168.99.101:8080");
+
+    let steps = cluster
+        .swarm_bin(0, "trace app node01:8080")
+        .expect_success();
+    assert!(
+        steps.contains("rewrites source ports") && !steps.contains("Connected"),
+        "{steps}"
+    );
+    run(cluster, 0, "nft delete table ip own");
 }
 
 fn expect_faults_of_hosts_explained(cluster: &Cluster) {
@@ -287,6 +322,8 @@ fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
         "request",
         "The full-size ones were seen arriving at db.",
     );
+    in_task("flush chain inet own in; add rule inet own in meta nfproto ipv6 tcp dport 8080 drop");
+    expect_alarm(&cluster, "app db:8080", "WARNING request  over IPv6");
     in_task("delete table inet own");
 
     expect_host_rules_named(&cluster);

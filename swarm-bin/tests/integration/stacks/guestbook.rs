@@ -59,8 +59,8 @@ fn the_example_runs(engine: &str) {
 /// Not even if someone puts it into the database's network.
 fn the_proxy_cannot_reach_the_database(manager: &Machine) {
     manager.sh("docker service update -q --network-add guestbook_back guestbook_proxy");
-    manager
-        .eventually("swarm-bin trace guestbook_proxy db:5432 | grep 'FAILED.*allow-from=app:5432'");
+    manager.eventually("swarm-bin enter guestbook_proxy -- getent hosts db");
+    manager.sh("swarm-bin trace guestbook_proxy db:5432 | grep 'FAILED.*allow-from=app:5432'");
     manager.sh("swarm-bin trace guestbook_app db:5432");
     manager.sh("swarm-bin map guestbook_db | grep -E '^guestbook_proxy +guestbook_db +5432/tcp +0 +0 +[1-9]'");
     manager.sh("docker service update -q --network-rm guestbook_back guestbook_proxy");

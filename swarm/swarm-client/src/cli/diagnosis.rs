@@ -164,7 +164,7 @@ impl SwarmCheck {
 
         writeln!(
             f,
-            "\nChecked:  ports between nodes, host settings, listening sockets, quorum, replicas, free addresses"
+            "\nChecked:  ports and lost traffic between nodes, host settings, listening sockets, quorum, replicas, free addresses"
         )?;
         writeln!(
             f,

@@ -34,6 +34,6 @@ pub(crate) async fn run(
 
         // Report it only in its second round, because a renewal may be under way.
         let is_confirmed = std::mem::replace(&mut had_problem, problem.is_some());
-        finding.send_replace(problem.filter(|_| is_confirmed));
+        finding.send_replace(if is_confirmed { problem } else { None });
     }
 }

@@ -1,6 +1,5 @@
 //! Detects host networks that overlap with the gateway bridge.
 
-use ipnet::IpNet;
 use swarm_state::object::HostNetworks;
 
 use super::{Cause, Finding};
@@ -14,8 +13,7 @@ pub(crate) fn examine(host: &HostNetworks) -> Option<Finding> {
         .attached
         .iter()
         .filter(|it| it.prefix_len() < it.max_prefix_len());
-    let overlaps = |it: &&IpNet| it.contains(&gateway) || gateway.contains(*it);
-    let other = subnets.find(overlaps)?;
+    let other = subnets.find(|it| it.contains(&gateway) || gateway.contains(*it))?;
 
     let finding = Finding::new(
         Cause::RouteConflict,

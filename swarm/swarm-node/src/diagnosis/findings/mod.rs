@@ -41,7 +41,7 @@ pub enum Cause {
     BlockedManagerPort,
     /// The network between two nodes drops packets that their interfaces allow.
     SmallPathMtu,
-    /// The tunnel to another node loses some of the packets that look like real traffic.
+    /// The tunnel to another node loses real traffic, or test packets that look like it.
     LossyTunnel,
     /// Part of the network could not be configured, or another program is in the way.
     DataPlaneFailure,

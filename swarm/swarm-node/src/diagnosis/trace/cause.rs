@@ -63,6 +63,7 @@ impl Cause {
             Self::NoForwarding { problem, remedy } => {
                 Remedy::advice(format!("On {place}, {problem}. {remedy}"))
             }
+
             Self::NoRoute { to } => Remedy::command(
                 format!("{place} has no route to {to}. Check its routing tables and rules"),
                 format!("{enter}ip route show table all && {enter}ip rule"),
@@ -81,6 +82,7 @@ impl Cause {
                 "Another machine ({mac}) answers ARP for {addr}, the address of {place}. Give one of \
                  them a different address"
             )),
+
             Self::Corruption { packets } => Remedy::advice(format!(
                 "{place} saw {packets} packets with a bad checksum or altered contents. If they were \
                  intact when they left another node, check the link and try turning off checksum \

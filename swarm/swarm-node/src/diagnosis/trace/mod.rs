@@ -58,7 +58,7 @@ pub struct Trace {
     pub destination: String,
     /// Whether the intended destination answered the probes. If not, the last step has failed.
     pub connected: bool,
-    /// The steps, up to the first one that failed.
+    /// The steps, up to the first one that failed. A last warning is added if only IPv6 loses packets.
     pub steps: Vec<Step>,
 }
 

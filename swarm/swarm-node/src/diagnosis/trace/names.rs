@@ -43,6 +43,17 @@ pub(crate) fn without_dns(state: &State, destination: &Destination) -> Option<(S
     Some((step.skipped(), addr))
 }
 
+/// The address that a trace connects to: the first one, with IPv4 before IPv6.
+pub(crate) fn preferred(addresses: &[IpAddr]) -> Option<IpAddr> {
+    addresses.iter().copied().min_by_key(IpAddr::is_ipv6)
+}
+
+/// Whether an address is in a subnet of an overlay network.
+pub(crate) fn is_in_swarm(state: &State, addr: IpAddr) -> bool {
+    let mut subnets = state.networks().values().flat_map(|it| &it.subnets);
+    subnets.any(|it| it.net.contains(&addr))
+}
+
 /// The step for the answer to the source's query.
 pub(crate) fn judge(
     state: &State,
@@ -93,8 +104,11 @@ pub(crate) fn judge(
         let is_public = visible.is_none()
             && !resolution.is_from_search
             && name.is_none_or(|it| it.text.contains('.'));
-        if name.is_none() || is_public || owners.any(|it| it.owns_any(state, &resolution.addresses))
-        {
+
+        // One right address is not enough if a stranger's comes first, because that one gets used.
+        let is_owned = owners.any(|it| it.owns_any(state, &resolution.addresses))
+            && preferred(&resolution.addresses).is_some_and(|it| is_in_swarm(state, it));
+        if name.is_none() || is_public || is_owned {
             return step.seen(&observed);
         }
         observed += &format!(", which is not an address of {host}");

@@ -36,7 +36,7 @@ pub(crate) struct Path {
     pub(crate) target_port: u16,
     pub(crate) service: Option<BackendService>,
     pub(crate) vxlan_port: u16,
-    /// Whether the tunnels hide their contents from a capture.
+    /// Whether the tunnels are encrypted.
     pub(crate) is_encrypted: bool,
     /// A setting that forbids this connection: the step to show if it does fail.
     pub(crate) restriction: Option<Step>,

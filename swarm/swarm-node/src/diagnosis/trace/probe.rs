@@ -116,6 +116,9 @@ pub(crate) struct Flows {
     pub(crate) vxlan_port: u16,
     /// Whether the destination is a workload, whose node can answer echoes.
     pub(crate) has_echoes: bool,
+    /// Whether the hosts have to decrypt the tunnel packets to recognise them.
+    #[serde(default)]
+    pub(crate) is_encrypted: bool,
 }
 
 /// The packets that a flow sends, each of which expects a reply.
@@ -184,6 +187,9 @@ pub(crate) struct Recording {
     pub(crate) drops: BTreeMap<String, u64>,
     /// Whether an echo went unanswered for a reason that would not affect the server's own replies.
     pub(crate) cannot_echo: bool,
+    /// Whether the sightings cover the packets inside encrypted tunnels.
+    #[serde(default)]
+    pub(crate) has_decrypted: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

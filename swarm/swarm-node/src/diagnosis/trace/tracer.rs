@@ -12,7 +12,7 @@ use futures_util::future::{join_all, try_join_all};
 use swarm_state::{NodeId, RequestError, State, TaskId, spec::Protocol};
 
 use super::{
-    Remedy, Step, StepKind, Trace, TraceRequest,
+    Outcome, Remedy, Step, StepKind, Trace, TraceRequest,
     destination::Destination,
     judge::Evidence,
     names,
@@ -54,11 +54,11 @@ impl<S: Swarm> Tracer<'_, S> {
             let mut steps = vec![self.0.read(|state| source.step(state, &sources))];
             self.follow(source, &destination, &mut steps).await?;
 
-            let last = steps.last();
+            let has_reply = steps.iter().any(|it| it.kind == StepKind::Reply);
             Ok::<_, RequestError>(Trace {
                 source: source.to_string(),
                 destination: destination.to_string(),
-                connected: last.is_some_and(|it| it.kind == StepKind::Reply && !it.has_failed()),
+                connected: has_reply && !steps.iter().any(Step::has_failed),
                 steps,
             })
         });
@@ -82,20 +82,47 @@ impl<S: Swarm> Tracer<'_, S> {
     ) -> Result<(), RequestError> {
         let addresses = self.resolve(source, destination, steps).await?;
 
-        // Clients fall back to IPv4, so a name with both IP versions works if that one does.
-        let Some(&addr) = addresses.iter().min_by_key(|addr| addr.is_ipv6()) else {
+        let Some(addr) = names::preferred(&addresses) else {
             return Ok(());
         };
-        let node = self.node_with(source, addr).await;
-        let mut path = match self
-            .0
-            .read(|it| Path::plan(it, source, destination, addr, &addresses, node))
+        steps.extend(self.connect(source, destination, addr, &addresses).await?);
+
+        // A client that prefers IPv6 falls back at once if it is refused, but hangs if its packets
+        // are lost. Outside the swarm, not reaching an IPv6 address is too common to mention.
+        if addr.is_ipv4()
+            && !steps.iter().any(Step::has_failed)
+            && let Some(&ipv6) = addresses.iter().find(|it| it.is_ipv6())
+            && self.0.read(|state| names::is_in_swarm(state, ipv6))
+            && let Some(mut step) = self
+                .connect(source, destination, ipv6, &addresses)
+                .await?
+                .pop()
+            && step.has_failed()
+            && step.loss.is_some()
         {
+            step.outcome = Outcome::Warning;
+            step.configured
+                .insert_str(0, "over IPv6, which some clients prefer: ");
+            steps.push(step);
+        }
+        Ok(())
+    }
+
+    /// Sends the flows to `addr`, one of the destination's `addresses`. Returns the steps after DNS.
+    async fn connect(
+        &self,
+        source: &Source,
+        destination: &Destination,
+        addr: IpAddr,
+        addresses: &[IpAddr],
+    ) -> Result<Vec<Step>, RequestError> {
+        let node = self.node_with(source, addr).await;
+        let planned = self
+            .0
+            .read(|it| Path::plan(it, source, destination, addr, addresses, node));
+        let mut path = match planned {
             Ok(path) => path,
-            Err(step) => {
-                steps.push(*step);
-                return Ok(());
-            }
+            Err(step) => return Ok(vec![*step]),
         };
 
         let targets = path.targets();
@@ -106,6 +133,7 @@ impl<S: Swarm> Tracer<'_, S> {
             to: path.addr,
             vxlan_port: path.vxlan_port,
             has_echoes: !path.backends.is_empty(),
+            is_encrypted: path.is_encrypted,
         };
         let id = flows.id;
         let watching = self.watch(&path, &flows).await;
@@ -117,10 +145,7 @@ impl<S: Swarm> Tracer<'_, S> {
         };
         let mut attempts = match self.0.probe(source.host.id, probe).await? {
             Some(ProbeResult::Attempts(attempts)) if !attempts.is_empty() => attempts,
-            result => {
-                steps.push(cannot_probe(source, result));
-                return Ok(());
-            }
+            result => return Ok(vec![cannot_probe(source, result)]),
         };
         attempts.truncate(MAX_FLOWS);
 
@@ -146,8 +171,7 @@ impl<S: Swarm> Tracer<'_, S> {
         });
         evidence.examinations = join_all(answers).await.into_iter().flatten().collect();
 
-        steps.extend(evidence.judge());
-        Ok(())
+        Ok(evidence.judge())
     }
 
     /// Adds the steps up to DNS. Returns the destination's addresses, or none if a step failed.

@@ -51,12 +51,7 @@ fn a_large_swarm_has_bounded_rounds_that_reach_all_peers() {
 
 #[test]
 fn rounds_without_a_loss_do_not_grow_with_the_swarm() {
-    let probes = |count| {
-        let mut monitor = LinkMonitor::default();
-        let rounds = (0..100).map(|_| monitor.start_round(&nodes(count)).len());
-        rounds.sum::<usize>()
-    };
-    assert_eq!(probes(250), probes(25));
+    assert_eq!(probes_in_100_rounds(250), probes_in_100_rounds(25));
 }
 
 #[test]
@@ -111,6 +106,13 @@ fn many_peers_share_one_short_finding() {
         "2377/tcp from node00 to node01, node02, node03, node04 and 95 more"
     );
     assert!(findings[0].remedy.contains("from 10.0.0.0 to 10.0.0.1, "));
+}
+
+fn probes_in_100_rounds(peers: u8) -> usize {
+    let mut monitor = LinkMonitor::default();
+    (0..100)
+        .map(|_| monitor.start_round(&nodes(peers)).len())
+        .sum()
 }
 
 fn rounds_until_blocked(evidence: Evidence) -> Option<u32> {

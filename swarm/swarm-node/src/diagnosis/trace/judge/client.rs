@@ -20,15 +20,16 @@ pub(super) fn questions(path: &Path, client_port: u16) -> Vec<Question> {
     };
 
     let source = &path.source;
+    let stand_in = if source.host.id == path.entry.id {
+        None
+    } else {
+        source.host.addr
+    };
     let subjects = [
         (Topic::Client, source.client, arrival),
         (Topic::Client, source.client, Passage::Replied),
         (Topic::Client, source.client, Passage::Expected),
-        (
-            Topic::StandIn,
-            source.host.addr.filter(|_| source.host.id != path.entry.id),
-            arrival,
-        ),
+        (Topic::StandIn, stand_in, arrival),
     ];
     let questions = subjects.into_iter().filter_map(|(topic, addr, passage)| {
         let client = SocketAddr::new(
@@ -85,9 +86,11 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
         .filter_map(|(_, it)| it.cause.clone());
 
     // A rule that appears to drop the probes, although they passed, comes after DNAT and is harmless.
-    let refuted = of_stand_in
-        .filter(|_| evidence.has_any_passed())
-        .map(Cause::name);
+    let refuted = if evidence.has_any_passed() {
+        of_stand_in.map(Cause::name)
+    } else {
+        None
+    };
     let Some(mut cause) = causes.find(|it| Some(it.name()) != refuted) else {
         let clue = evidence
             .answers(Topic::Client)

@@ -1,6 +1,9 @@
 //! Looks for the cause of a loss, but only at the hop where the packets disappeared.
 
-use std::net::SocketAddr;
+use std::{
+    mem,
+    net::{IpAddr, SocketAddr},
+};
 
 use overlay_dataplane::host::GATEWAY_BRIDGE;
 use swarm_state::spec::Protocol;
@@ -21,96 +24,103 @@ use crate::diagnosis::trace::{
 /// What to ask the hosts in the gap about a lost packet.
 pub(super) fn questions(path: &Path, journey: &Journey<'_>) -> Vec<Question> {
     let gap = journey.gap();
-    let uses_gateway = !matches!(path.route, Route::Vip { .. } | Route::Direct);
-    let is_first = journey.kind == PacketKind::Opening || journey.attempt.opening().is_none();
-
     let mut questions = Vec::new();
-    let mut ask = |at: &Stop<'_>, passage, header: Option<Header>| {
-        let is_tunnel = matches!(at.tap, Tap::TunnelIn | Tap::TunnelOut);
-        let protocol = if is_tunnel {
-            Protocol::Udp
-        } else {
-            path.destination.protocol
-        };
-        questions.extend(header.map(|header| Question {
-            topic: Topic::Loss,
-            host: at.host.clone(),
-            packet: HostPacket {
-                passage,
-                header,
-                protocol,
-                is_tunnel,
-            },
-        }));
-    };
 
     for (from, to) in gap.iter().zip(gap.iter().skip(1)) {
-        let header = from
+        if let Some(header) = from
             .header
             .cloned()
-            .or_else(|| expected_header(path, journey, from));
-        let with_device = |device: Option<&str>| {
-            header.clone().map(|it| Header {
-                device: device.map(str::to_owned),
-                ..it
-            })
-        };
-        let arrival = if path.is_published() && from.host.id == path.entry.id {
-            Passage::Published
-        } else {
-            Passage::Received
-        };
-        let is_request = from.direction == Direction::Request;
-
-        // Firewall rules are evaluated for a new connection, which says nothing about later packets.
-        match (from.workload, from.tap) {
-            (None, Tap::Out | Tap::TunnelOut) => {
-                ask(from, Passage::Departed, header.clone());
-                if to.host.id != from.host.id {
-                    ask(to, Passage::Expected, with_device(None));
-                } else {
-                    ask(
-                        to,
-                        Passage::Expected,
-                        header.as_ref().map(|it| Header {
-                            from: it.to,
-                            to: it.from,
-                            device: None,
-                        }),
-                    );
-                }
-            }
-            (None, Tap::TunnelIn) => ask(from, Passage::Received, header),
-            (None, Tap::In) if !is_request => ask(from, Passage::Returning, header),
-            (None, Tap::In) if is_first => ask(from, arrival, header),
-            (None, Tap::Sent) if is_first && is_request && to.tap != Tap::TunnelOut => {
-                ask(from, Passage::Sent, header)
-            }
-            (Some(_), Tap::Out) if is_first && is_request && uses_gateway => {
-                ask(from, arrival, with_device(Some(GATEWAY_BRIDGE)))
-            }
-            _ => {}
+            .or_else(|| expected_header(path, journey, from))
+        {
+            questions.extend(questions_at_hop(path, journey, from, to, header));
         }
-        if to.tap == Tap::TunnelOut {
-            ask(to, Passage::Sent, expected_header(path, journey, to));
+        if to.tap == Tap::TunnelOut
+            && let Some(header) = expected_header(path, journey, to)
+        {
+            questions.push(question(path, to, Passage::Sent, header));
         }
     }
     questions
 }
 
+/// The questions about a packet that had this header at `from`, and should have gone on to `to`.
+fn questions_at_hop(
+    path: &Path,
+    journey: &Journey<'_>,
+    from: &Stop<'_>,
+    to: &Stop<'_>,
+    mut header: Header,
+) -> Vec<Question> {
+    let uses_gateway = !matches!(path.route, Route::Vip { .. } | Route::Direct);
+    let is_request = from.direction == Direction::Request;
+    let arrival = if path.is_published() && from.host.id == path.entry.id {
+        Passage::Published
+    } else {
+        Passage::Received
+    };
+
+    // Firewall rules are evaluated for a new connection, which says nothing about later packets.
+    let is_first = journey.kind == PacketKind::Opening || journey.attempt.opening().is_none();
+
+    let passage = match (from.workload, from.tap) {
+        (None, Tap::Out | Tap::TunnelOut) => {
+            // If the next stop is on the same host, the packet left the swarm and a reply is missing.
+            let mut expected = Header {
+                device: None,
+                ..header
+            };
+            if to.host.id == from.host.id {
+                mem::swap(&mut expected.from, &mut expected.to);
+            }
+            return vec![
+                question(path, from, Passage::Departed, header),
+                question(path, to, Passage::Expected, expected),
+            ];
+        }
+        (None, Tap::TunnelIn) => Passage::Received,
+        (None, Tap::In) if !is_request => Passage::Returning,
+        (None, Tap::In) if is_first => arrival,
+        (None, Tap::Sent) if is_first && is_request && to.tap != Tap::TunnelOut => Passage::Sent,
+        (Some(_), Tap::Out) if is_first && is_request && uses_gateway => {
+            header.device = Some(GATEWAY_BRIDGE.to_owned());
+            arrival
+        }
+        _ => return Vec::new(),
+    };
+    vec![question(path, from, passage, header)]
+}
+
+fn question(path: &Path, at: &Stop<'_>, passage: Passage, header: Header) -> Question {
+    let is_tunnel = matches!(at.tap, Tap::TunnelIn | Tap::TunnelOut);
+    let protocol = if is_tunnel {
+        Protocol::Udp
+    } else {
+        path.destination.protocol
+    };
+    Question {
+        topic: Topic::Loss,
+        host: at.host.clone(),
+        packet: HostPacket {
+            passage,
+            header,
+            protocol,
+            is_tunnel,
+        },
+    }
+}
+
 /// The header that a packet should have at a stop that has not captured it.
 fn expected_header(path: &Path, journey: &Journey<'_>, stop: &Stop<'_>) -> Option<Header> {
-    let vtep = |tap| {
-        let mut stops = journey.stops.iter();
-        stops
-            .find(|it| it.tap == tap && it.direction == stop.direction)?
-            .host
-            .vtep
-    };
     let (from, to) = match stop.tap {
         Tap::TunnelIn | Tap::TunnelOut => (
-            SocketAddr::new(vtep(Tap::TunnelOut)?, TUNNEL_SOURCE_PORT),
-            SocketAddr::new(vtep(Tap::TunnelIn)?, path.vxlan_port),
+            SocketAddr::new(
+                vtep(journey, stop.direction, Tap::TunnelOut)?,
+                TUNNEL_SOURCE_PORT,
+            ),
+            SocketAddr::new(
+                vtep(journey, stop.direction, Tap::TunnelIn)?,
+                path.vxlan_port,
+            ),
         ),
         Tap::Sent => (
             SocketAddr::new(stop.host.addr?, journey.attempt.client_port),
@@ -125,69 +135,64 @@ fn expected_header(path: &Path, journey: &Journey<'_>, stop: &Stop<'_>) -> Optio
     })
 }
 
+/// The tunnel address of the host at which a packet enters or leaves its tunnel.
+fn vtep(journey: &Journey<'_>, direction: Direction, tap: Tap) -> Option<IpAddr> {
+    let mut stops = journey.stops.iter();
+    stops
+        .find(|it| it.tap == tap && it.direction == direction)?
+        .host
+        .vtep
+}
+
 /// The cause of the losses at one hop with its remedy, if there is evidence for one.
 pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'static str, Remedy)> {
     let journey = lost.first().filter(|it| !it.reply.is_prompt())?;
     let [last, .., missed] = journey.gap() else {
         return None;
     };
-    let found =
-        |cause: Cause, at: &Stop<'_>| Some((cause.name(), cause.remedy(&at.place(), &enter(at))));
 
     let corrupt = lost
         .iter()
         .filter(|it| it.gap().iter().any(|stop| stop.is_corrupt))
         .count();
     if corrupt * 2 > lost.len() {
-        return found(
-            Cause::Corruption {
-                packets: corrupt as u64,
-            },
-            missed,
-        );
+        let packets = corrupt as u64;
+        return Some(found_at(missed, &Cause::Corruption { packets }));
     }
     if *journey.reply == Reply::NoRoute {
-        return found(
-            Cause::NoRoute {
-                to: journey.attempt.to.ip(),
-            },
-            last,
-        );
+        let to = journey.attempt.to.ip();
+        return Some(found_at(last, &Cause::NoRoute { to }));
     }
+
     for (question, examination) in evidence.answers(Topic::Loss) {
         if let Some(cause) = &examination.cause {
             return Some((cause.name(), cause.remedy(&question.host.name, "")));
         }
     }
 
-    // Counters include other traffic, so one must account for every lost packet to be evidence.
-    let counter = |name| {
-        last.recording?
-            .drops
-            .get(name)
-            .copied()
-            .filter(|it| *it >= lost.len() as u64)
+    let is_syn =
+        journey.kind == PacketKind::Opening && evidence.path.destination.protocol == Protocol::Tcp;
+    let cause = if last.tap == Tap::TunnelIn {
+        let packets = drops(last, "UdpInCsumErrors", lost.len())?;
+        Cause::Corruption { packets }
+    } else if last.checkpoint == Checkpoint::ServerSocket && is_syn {
+        let overflows = drops(last, "ListenOverflows", lost.len())?;
+        Cause::FullAcceptQueue { overflows }
+    } else {
+        return None;
     };
-    if last.tap == Tap::TunnelIn {
-        return found(
-            Cause::Corruption {
-                packets: counter("UdpInCsumErrors")?,
-            },
-            last,
-        );
-    }
-    if last.checkpoint == Checkpoint::ServerSocket
-        && journey.kind == PacketKind::Opening
-        && evidence.path.destination.protocol == Protocol::Tcp
-    {
-        return found(
-            Cause::FullAcceptQueue {
-                overflows: counter("ListenOverflows")?,
-            },
-            last,
-        );
-    }
-    None
+    Some(found_at(last, &cause))
+}
+
+fn found_at(stop: &Stop<'_>, cause: &Cause) -> (&'static str, Remedy) {
+    (cause.name(), cause.remedy(&stop.place(), &enter(stop)))
+}
+
+/// The increase of a kernel counter. It includes other traffic, so it is only evidence if it accounts
+/// for every lost packet.
+fn drops(stop: &Stop<'_>, counter: &str, lost: usize) -> Option<u64> {
+    let increase = *stop.recording?.drops.get(counter)?;
+    (increase >= lost as u64).then_some(increase)
 }
 
 /// Further observations at the hop, none of which proves a cause.
@@ -217,9 +222,9 @@ pub(super) fn clues(evidence: &Evidence, gap: &[Stop<'_>]) -> Vec<String> {
 
         match stop.recording {
             None => clues.push(format!("packets could not be captured in {}", stop.name())),
-            Some(_) if stop.count.is_none() => {
-                clues.push("packets cannot be followed inside an encrypted tunnel".to_owned())
-            }
+            Some(_) if stop.count.is_none() => clues.push(format!(
+                "{node} could not decrypt all tunnel packets, which happens in a busy network"
+            )),
             Some(_) => {}
         }
         let drops = stop.recording.into_iter().flat_map(|it| &it.drops);

@@ -2,7 +2,7 @@
 //!
 //! This module only establishes what happened. [`explain`](super::explain) looks for the reason.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
 use swarm_state::spec::Protocol;
 
@@ -108,6 +108,18 @@ impl<'a> Journey<'a> {
         self.stops.get(last..=missed).unwrap_or_default()
     }
 
+    /// Whether the request vanished on its way to the entry node, where it may have passed through NAT.
+    /// Captures recognise packets by their client port, so they lose track of one whose port changes.
+    pub(super) fn may_be_translated(&self) -> bool {
+        self.gap().last().is_some_and(|missed| {
+            missed.direction == Direction::Request
+                && matches!(
+                    missed.checkpoint,
+                    Checkpoint::ClientHost | Checkpoint::EntryHost
+                )
+        })
+    }
+
     fn find_fate(&self, protocol: Protocol) -> Fate {
         let (requests, replies) = self.stops.split_at(self.stops.len() / 2);
 
@@ -116,13 +128,15 @@ impl<'a> Journey<'a> {
             .iter()
             .any(|it| it.checkpoint == Checkpoint::ServerInterface && it.count == Some(0));
         if self.reply.is_answered() && !has_missed_backend {
-            let repeated =
-                first_shortfall(requests, 0).or_else(|| first_shortfall(replies, requests.len()));
-            return repeated
-                .filter(|_| !self.reply.is_prompt())
+            if self.reply.is_prompt() {
+                return Fate::Completed;
+            }
+            return first_shortfall(requests, 0)
+                .or_else(|| first_shortfall(replies, requests.len()))
                 .unwrap_or(Fate::Completed);
         }
 
+        // The replies that such a stranger sent say nothing about how far the request got.
         let credible = if self.reply.is_answered() {
             requests
         } else {
@@ -195,13 +209,13 @@ fn intended_backend<'a>(
         kind: *attempt.replies.keys().next()?,
         direction: Direction::Request,
     };
-    let destination = |host, namespace, tap| {
-        let sighting = evidence.recording(host, namespace)?.sighting(packet, tap)?;
-        Some(sighting.header.as_ref()?.to)
-    };
 
     // A VIP is translated before the packet leaves its source.
-    let translated = destination(path.source.host.id, path.source.namespace(), Tap::Out);
+    let translated = captured_destination(
+        evidence.recording(path.source.host.id, path.source.namespace()),
+        packet,
+        Tap::Out,
+    );
     let addressed = path.backends.iter().find(|it| {
         it.addr
             .is_some_and(|it| it == attempt.to || Some(it) == translated)
@@ -212,13 +226,26 @@ fn intended_backend<'a>(
     }
 
     // Otherwise take the backend that saw the fewest packets, on the node that the tunnel led to.
-    let vtep = destination(path.entry.id, None, Tap::TunnelOut).map(|it| it.ip());
+    let vtep = captured_destination(
+        evidence.recording(path.entry.id, None),
+        packet,
+        Tap::TunnelOut,
+    )
+    .map(|it| it.ip());
     serving.iter().copied().min_by_key(|it| {
         (
             it.workload.host.vtep != vtep,
             evidence.recording_of(it).map(|it| it.sightings.len()),
         )
     })
+}
+
+fn captured_destination(
+    recording: Option<&Recording>,
+    packet: PacketId,
+    tap: Tap,
+) -> Option<SocketAddr> {
+    Some(recording?.sighting(packet, tap)?.header.as_ref()?.to)
 }
 
 /// Echoes are not answered for a virtual machine, or for a workload that forwards the port.
@@ -290,7 +317,11 @@ fn stops<'a>(
         let count = match tap {
             // A reply is due for each request that was delivered.
             Tap::Sent => stops.last().map_or(Some(1), |it| it.count),
-            Tap::TunnelIn | Tap::TunnelOut if path.is_encrypted => None,
+            Tap::TunnelIn | Tap::TunnelOut
+                if path.is_encrypted && !recording.is_some_and(|it| it.has_decrypted) =>
+            {
+                None
+            }
             Tap::In | Tap::Out | Tap::TunnelIn | Tap::TunnelOut | Tap::Delivered => {
                 recording.map(|_| sighting.map_or(0, |it| it.count))
             }

@@ -78,37 +78,29 @@ fn counts(journeys: &[Journey<'_>], direction: Direction) -> String {
         }
     }
 
-    let texts = totals.into_iter().map(
-        |(
-            (checkpoint, tap),
-            Total {
-                expected,
-                seen,
-                names,
-            },
-        )| {
-            let names = match (names.len(), checkpoint) {
-                (2.., Checkpoint::ServerTunnel) => "the other nodes".to_owned(),
-                (2.., _) => "the backends".to_owned(),
-                _ => list(names),
-            };
+    let mut texts = Vec::new();
+    for ((checkpoint, tap), total) in totals {
+        let names = match (total.names.len(), checkpoint) {
+            (2.., Checkpoint::ServerTunnel) => "the other nodes".to_owned(),
+            (2.., _) => "the backends".to_owned(),
+            _ => list(total.names),
+        };
 
-            // Packets for a local backend skip the tunnel, which must not look like a loss.
-            let total = if expected == journeys.len() {
-                seen.to_string()
-            } else {
-                format!("{seen} of {expected}")
-            };
-            match tap {
-                Tap::Sent if direction == Direction::Reply => format!("{total} due"),
-                Tap::Sent => format!("{total} sent"),
-                Tap::Out | Tap::TunnelOut => format!("{total} left {names}"),
-                Tap::In | Tap::TunnelIn => format!("{total} reached {names}"),
-                Tap::Delivered => format!("{total} delivered"),
-            }
-        },
-    );
-    let mut texts = Vec::from_iter(texts);
+        // Packets for a local backend skip the tunnel, which must not look like a loss.
+        let count = if total.expected == journeys.len() {
+            total.seen.to_string()
+        } else {
+            format!("{} of {}", total.seen, total.expected)
+        };
+        texts.push(match tap {
+            Tap::Sent if direction == Direction::Reply => format!("{count} due"),
+            Tap::Sent => format!("{count} sent"),
+            Tap::Out | Tap::TunnelOut => format!("{count} left {names}"),
+            Tap::In | Tap::TunnelIn => format!("{count} reached {names}"),
+            Tap::Delivered => format!("{count} delivered"),
+        });
+    }
+
     if direction == Direction::Reply {
         texts.reverse();
     }
@@ -126,6 +118,8 @@ fn with_loss(
     let gap @ [last, .., missed] = journey.gap() else {
         return step;
     };
+
+    // Flows to other backends never passed this hop, so they do not count as having survived it.
     let same_way = all.iter().filter(|it| {
         gap.iter()
             .all(|stop| it.stops.iter().any(|it| it.name() == stop.name()))
@@ -180,6 +174,15 @@ fn with_loss(
         step.cause = Some(cause.to_owned());
         return step.failed(remedy);
     }
+    if is_answered_but_untraceable(lost, all) {
+        return step.warning(Remedy::advice(format!(
+            "The connections were answered, but could not be followed to a backend, and the cause is \
+             unknown. NAT that rewrites source ports has this effect and is harmless. Otherwise, check \
+             whether a proxy or another machine answers for {}",
+            journey.attempt.to
+        )));
+    }
+
     let mut remedy = explain::what_to_check(evidence, journey, pattern);
     remedy.advice.insert_str(0, "The cause is unknown. ");
     step = step.failed(remedy);
@@ -195,6 +198,15 @@ fn with_loss(
         step.outcome = Outcome::Warning;
     }
     step
+}
+
+/// Whether NAT could explain the `lost` packets, given that the server answered every time. Echoes
+/// prove nothing then, because the backend's node ignores or confuses flows whose ports have changed.
+fn is_answered_but_untraceable(lost: &[&Journey<'_>], all: &[Journey<'_>]) -> bool {
+    let mut openings = all.iter().filter(|it| it.kind == PacketKind::Opening);
+    lost.iter()
+        .any(|it| it.may_be_translated() && it.reply.is_prompt())
+        && openings.all(|it| it.reply.is_prompt())
 }
 
 /// Completes the step `reply` when no packet was lost.

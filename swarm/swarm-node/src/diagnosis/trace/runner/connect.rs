@@ -213,8 +213,10 @@ impl<'a> Flow<'a> {
     fn echoes(&self, header_len: usize, mss: Option<usize>) -> [(PacketKind, usize); 2] {
         // A published port of this very host has the MTU of loopback, although its backends do not.
         let ip = self.attempt.to.ip();
-        let mtu = capture::path_mtu(self.socket.as_fd(), IpVersion::of(ip)).ok();
-        let mtu = mtu.filter(|it| *it <= JUMBO_MTU).unwrap_or(1500);
+        let mtu = match capture::path_mtu(self.socket.as_fd(), IpVersion::of(ip)) {
+            Ok(mtu @ ..=JUMBO_MTU) => mtu,
+            Ok(_) | Err(_) => 1500,
+        };
 
         let fitting = mtu.saturating_sub(header_len + if ip.is_ipv4() { 20 } else { 40 });
         let full_size = fitting.min(mss.unwrap_or(fitting)).max(SMALL_ECHO_LEN + 1);
@@ -243,6 +245,7 @@ impl<'a> Flow<'a> {
             self.settle(id.kind, self.answered());
         }
 
+        // Echoes take their sequence numbers from the SYN-ACK, so they can only be sent now.
         if packet.has_flag(packet::SYN)
             && self.syn_ack.replace(bytes.to_vec()).is_none()
             && self.flows.has_echoes

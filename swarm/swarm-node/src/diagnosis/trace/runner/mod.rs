@@ -3,6 +3,7 @@
 //! Every probe finishes before the manager stops waiting for its result.
 
 mod connect;
+mod decrypt;
 mod examine;
 mod inspect;
 pub(crate) mod packet;
@@ -18,7 +19,7 @@ use overlay_linux::firewall::Transport;
 use swarm_io::blocking;
 use swarm_state::{TaskId, spec::Protocol};
 
-use self::watch::Watches;
+use self::{decrypt::TunnelKeys, watch::Watches};
 use super::probe::{Envelope, Probe, ProbeResult};
 use crate::diagnosis::{Diagnostics, LocalNode};
 
@@ -56,7 +57,12 @@ pub(crate) async fn run(
                 // A namespace that cannot be watched has no recording, and is reported as unobserved.
                 let watches = Arc::clone(&watches);
                 let flows = flows.clone();
-                let _ = run_in(node, namespace, move || watches.start(flows, namespace)).await;
+                let sees_encrypted = flows.is_encrypted && namespace.is_none();
+                let keys = sees_encrypted.then(|| TunnelKeys::of(node)).flatten();
+                let _ = run_in(node, namespace, move || {
+                    watches.start(flows, namespace, keys)
+                })
+                .await;
             }
             Ok(ProbeResult::Watching)
         }

@@ -9,27 +9,39 @@ use ipnet::IpNet;
 
 /// The variable that applies, as `NAME=HOST:PORT`. Credentials never leave the node.
 pub(super) fn find(environment: &[(String, String)], host: &str, port: u16) -> Option<String> {
-    let spellings = |wanted: &'static str| {
-        environment
-            .iter()
-            .filter(move |(name, value)| name.eq_ignore_ascii_case(wanted) && !value.is_empty())
-    };
-
     let host = host.trim_end_matches('.').to_ascii_lowercase();
-    let mut exemptions = spellings("no_proxy").peekable();
+    let mut exemptions = spellings(environment, "no_proxy").peekable();
     if exemptions.peek().is_some() && exemptions.all(|(_, list)| exempts(list, &host, port)) {
         return None;
     }
 
-    let names: &[&'static str] = match port {
+    let names: &[&str] = match port {
         80 => &["http_proxy", "all_proxy"],
         443 => &["https_proxy", "all_proxy"],
         _ => &["http_proxy", "https_proxy", "all_proxy"],
     };
-    let (name, url) = names.iter().copied().flat_map(spellings).next()?;
-    let server = url.rsplit('@').next()?;
-    let server = server.split_once("://").map_or(server, |it| it.1);
-    Some(format!("{name}={}", server.split(['/', '?']).next()?))
+    let (name, url) = names
+        .iter()
+        .flat_map(|it| spellings(environment, it))
+        .next()?;
+    Some(format!("{name}={}", server_of(url)?))
+}
+
+/// The variables with this name in any case. An empty one is the same as none.
+fn spellings<'a>(
+    environment: &'a [(String, String)],
+    wanted: &str,
+) -> impl Iterator<Item = &'a (String, String)> {
+    environment
+        .iter()
+        .filter(move |(name, value)| name.eq_ignore_ascii_case(wanted) && !value.is_empty())
+}
+
+fn server_of(url: &str) -> Option<&str> {
+    // The credentials go first, because a password may contain any of the other separators.
+    let public = url.rsplit('@').next()?;
+    let without_scheme = public.split_once("://").map_or(public, |it| it.1);
+    without_scheme.split(['/', '?']).next()
 }
 
 fn exempts(list: &str, host: &str, port: u16) -> bool {
@@ -38,8 +50,8 @@ fn exempts(list: &str, host: &str, port: u16) -> bool {
 
     list == "*"
         || list.split(',').map(str::trim).any(|entry| {
-            let entry = entry.strip_suffix(&format!(":{port}")).unwrap_or(entry);
-            let entry = entry.trim_matches(['.', '[', ']']);
+            let without_port = entry.strip_suffix(&format!(":{port}")).unwrap_or(entry);
+            let entry = without_port.trim_matches(['.', '[', ']']);
 
             // Clients do not resolve a name to compare it with a subnet.
             entry == host

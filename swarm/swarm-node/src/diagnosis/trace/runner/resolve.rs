@@ -42,6 +42,8 @@ struct Resolver {
     servers: Vec<IpAddr>,
     search: Vec<String>,
     ndots: usize,
+    /// Whether the servers take turns at being asked first.
+    rotates: bool,
 }
 
 /// `name_files` supplies the files of a workload whose own cannot be read.
@@ -79,8 +81,10 @@ pub(super) async fn run(
         _ if !needs_dns => None,
         Some(files) => {
             let resolver = Resolver::new(&files.resolv_conf, &environment);
-            let lookup = move || resolver.resolve(&host, &files.hosts, swarm_server);
-            Some(run_in(node, namespace, lookup).await?)
+            let lookup = run_in(node, namespace, move || {
+                resolver.resolve(&host, &files.hosts, swarm_server)
+            });
+            Some(lookup.await?)
         }
         None => Some(resolve_on_host(node, host).await),
     };
@@ -128,6 +132,7 @@ impl Resolver {
             servers: Vec::new(),
             search: Vec::new(),
             ndots: 1,
+            rotates: false,
         };
         for (keyword, value) in lines.chain(overrides) {
             let mut words = value.split_ascii_whitespace();
@@ -139,10 +144,11 @@ impl Resolver {
                     resolver.search = words.take(MAX_DOMAINS).map(str::to_owned).collect()
                 }
                 "options" => {
-                    let ndots = words
-                        .rev()
-                        .find_map(|it| it.strip_prefix("ndots:")?.parse().ok());
-                    resolver.ndots = ndots.unwrap_or(resolver.ndots);
+                    for option in words {
+                        let ndots = option.strip_prefix("ndots:").and_then(|it| it.parse().ok());
+                        resolver.ndots = ndots.unwrap_or(resolver.ndots);
+                        resolver.rotates |= option == "rotate";
+                    }
                 }
                 _ => {}
             }
@@ -175,21 +181,32 @@ impl Resolver {
         names
     }
 
+    /// The servers to ask, in order. If they take turns, a trace must take the turn that can fail: the
+    /// one in which a server that does not know the swarm's names comes first.
+    fn servers(&self, swarm_server: Option<IpAddr>) -> Vec<IpAddr> {
+        let mut servers = self.servers.clone();
+        if self.rotates {
+            servers.sort_by_key(|it| Some(*it) == swarm_server);
+        }
+        servers
+    }
+
     fn resolve(&self, name: &str, hosts: &str, swarm_server: Option<IpAddr>) -> Resolution {
         let listed = listed_addresses(hosts, name);
         if !listed.is_empty() {
             return answer_of("/etc/hosts", listed);
         }
 
+        let servers = self.servers(swarm_server);
         let deadline = clock::instant() + TIMEOUT;
         let mut resolution = Resolution::default();
         let mut events = Vec::new();
 
         'names: for candidate in self.candidates(name) {
-            for (index, &server) in self.servers.iter().enumerate() {
+            for (index, &server) in servers.iter().enumerate() {
                 // A silent server must leave time for the next one.
                 let now = clock::instant();
-                let shares = u32::try_from(self.servers.len() - index).unwrap_or(1);
+                let shares = u32::try_from(servers.len() - index).unwrap_or(1);
                 if now >= deadline {
                     break 'names;
                 }
@@ -416,6 +433,17 @@ mod tests {
         let variables = [("RES_OPTIONS", "ndots:2"), ("LOCALDOMAIN", "c")];
         let resolver = Resolver::new(file, &variables.map(|(a, b)| (a.into(), b.into())));
         assert_eq!(resolver.candidates("1.web"), ["1.web.c", "1.web"]);
+    }
+
+    #[test]
+    fn if_the_servers_take_turns_the_swarms_own_is_asked_last() {
+        let swarm = IpAddr::from([127, 0, 0, 11]);
+        let other = IpAddr::from([192, 0, 2, 1]);
+
+        for (options, expected) in [("ndots:0", [swarm, other]), ("rotate", [other, swarm])] {
+            let file = format!("nameserver {swarm}\nnameserver {other}\noptions {options}");
+            assert_eq!(Resolver::new(&file, &[]).servers(Some(swarm)), expected);
+        }
     }
 
     #[test]

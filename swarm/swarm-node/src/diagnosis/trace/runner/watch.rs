@@ -16,7 +16,11 @@ use overlay_linux::{
 };
 use swarm_state::TaskId;
 
-use super::{packet::Packet, transport};
+use super::{
+    decrypt::{TunnelKeys, datagrams},
+    packet::Packet,
+    transport,
+};
 use crate::{
     clock,
     diagnosis::trace::{
@@ -46,9 +50,23 @@ struct Recorder {
     cannot_echo: bool,
 }
 
+/// A capture of all encrypted traffic. It is separate from the others, so that a busy network can
+/// overflow it without spoiling the rest of the recording.
+struct EncryptedCapture {
+    capture: Capture,
+    keys: TunnelKeys,
+    budget: u32,
+}
+
 impl Watches {
-    /// Starts a capture in the calling thread's namespace, which its own thread inherits.
-    pub(super) fn start(&self, flows: Flows, namespace: Option<TaskId>) -> io::Result<()> {
+    /// Starts a capture in the calling thread's namespace, which its own thread inherits. With
+    /// `keys`, it also looks inside encrypted tunnels.
+    pub(super) fn start(
+        &self,
+        flows: Flows,
+        namespace: Option<TaskId>,
+        keys: Option<TunnelKeys>,
+    ) -> io::Result<()> {
         let ports = &flows.client_ports;
         let mut watches = self.lock();
         watches.retain(|it| !it.thread.is_finished());
@@ -64,6 +82,14 @@ impl Watches {
                 transport(flows.protocol),
             )?,
         ];
+        let encrypted = match keys {
+            Some(keys) => Some(EncryptedCapture {
+                capture: Capture::of_encrypted_tunnels(flows.vxlan_port)?,
+                keys,
+                budget: MAX_DECRYPTED,
+            }),
+            None => None,
+        };
         let counters = DropCounters::read();
 
         let trace = flows.id;
@@ -76,8 +102,8 @@ impl Watches {
         };
         let interest = Arc::new(());
         let weak = Arc::downgrade(&interest);
-        let thread =
-            thread::Builder::new().spawn(move || recorder.run(captures, &counters, &weak))?;
+        let thread = thread::Builder::new()
+            .spawn(move || recorder.run(captures, encrypted, &counters, &weak))?;
 
         watches.push(Watch {
             trace,
@@ -116,6 +142,7 @@ impl Recorder {
     fn run(
         mut self,
         mut captures: [Capture; 2],
+        mut encrypted: Option<EncryptedCapture>,
         before: &DropCounters,
         interest: &Weak<()>,
     ) -> Option<Recording> {
@@ -130,6 +157,9 @@ impl Recorder {
                     self.record(&captured);
                 }
             }
+
+            // Nothing waits for these packets, so they need not wake this thread.
+            encrypted.take_if(|it| self.record_encrypted(it).is_none());
 
             if is_last_round {
                 break;
@@ -147,12 +177,55 @@ impl Recorder {
             sightings: self.sightings.into_iter().collect(),
             drops: DropCounters::read().since(before).0,
             cannot_echo: self.cannot_echo,
+            has_decrypted: encrypted.is_some(),
         })
     }
 
     fn record(&mut self, captured: &Captured) -> Option<()> {
         let outer = Packet::parse(&captured.bytes)?;
-        let inner = outer.inner(self.flows.vxlan_port).filter(|_| self.is_host);
+        let inner = if self.is_host {
+            outer.inner(self.flows.vxlan_port)
+        } else {
+            None
+        };
+
+        // The outer checksum is computed for the finished inner one, so it only holds once that does.
+        let is_tunnel_corrupt = inner.is_some_and(|it| it.has_valid_checksum().is_some())
+            && outer.has_valid_checksum() == Some(false);
+        self.record_packet(captured, outer, inner, is_tunnel_corrupt)
+    }
+
+    /// Empties the capture. Returns `None` if there was too much traffic to look at all of it.
+    fn record_encrypted(&mut self, encrypted: &mut EncryptedCapture) -> Option<()> {
+        while let Some(captured) = encrypted.capture.receive() {
+            encrypted.budget = encrypted.budget.checked_sub(1)?;
+            let Some(outer) = Packet::parse(&captured.bytes) else {
+                continue;
+            };
+
+            // A corrupt datagram cannot be decrypted, so it counts as missing from here on.
+            for datagram in datagrams(outer.payload) {
+                encrypted.budget = encrypted.budget.checked_sub(1)?;
+                if let Some(bytes) = encrypted
+                    .keys
+                    .decrypt(&outer, datagram, captured.is_outgoing)
+                    && let Some(inner) = Packet::parse(&bytes)
+                {
+                    self.record_packet(&captured, outer, Some(inner), false);
+                }
+            }
+        }
+        (!encrypted.capture.has_overflowed()).then_some(())
+    }
+
+    /// `inner` is the packet in the tunnel, if `outer` belongs to one.
+    fn record_packet(
+        &mut self,
+        captured: &Captured,
+        outer: Packet<'_>,
+        inner: Option<Packet<'_>>,
+        is_tunnel_corrupt: bool,
+    ) -> Option<()> {
         let packet = inner.unwrap_or(outer);
         let id = packet.identify(&self.flows)?;
 
@@ -171,11 +244,7 @@ impl Recorder {
             return None;
         }
 
-        // The outer checksum is computed for the finished inner one, so it only holds once that does.
-        let is_tunnel_corrupt = inner.is_some_and(|it| it.has_valid_checksum().is_some())
-            && outer.has_valid_checksum() == Some(false);
         let is_intact = packet.is_intact(id) && !is_tunnel_corrupt;
-
         let device = captured.interface.and_then(|it| self.device_name(it));
         let sighting = self.sightings.entry((id, tap)).or_insert_with(|| Sighting {
             count: 0,
@@ -197,6 +266,7 @@ impl Recorder {
         }
         sighting.count = sighting.count.saturating_add(is_intact.into());
 
+        // Only the first intact copy is answered, and only once it has passed the workload's firewall.
         let is_echo = id.direction == Direction::Request && id.kind != PacketKind::Opening;
         if is_echo
             && tap == Tap::Delivered
@@ -224,4 +294,6 @@ const MAX_WATCHES: usize = 320;
 const MAX_DURATION: Duration = Duration::from_secs(15);
 /// Stops a capture that other traffic floods.
 const MAX_PACKETS: u32 = 100_000;
+/// Bounds the work in a busy encrypted network, counted in captured packets plus their datagrams.
+const MAX_DECRYPTED: u32 = 20_000;
 const STOP_INTERVAL: Duration = Duration::from_millis(25);
