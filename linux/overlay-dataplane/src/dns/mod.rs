@@ -190,6 +190,7 @@ impl DnsClient {
         }
 
         let servers = if let Some(configured) = &config.dns_servers {
+            // Configured servers never change, so the sender can be dropped right away.
             watch::channel(configured.clone()).1
         } else {
             // A new workload must not have to wait for the next poll.

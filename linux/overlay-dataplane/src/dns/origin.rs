@@ -56,12 +56,16 @@ impl Upstream {
     /// Opens a socket that is not connected yet.
     pub(super) async fn open(&self, netns: &Arc<NetNs>, udp: bool) -> io::Result<Socket> {
         if self.origin != Origin::Host {
-            let (server, netns) = (self.clone(), Arc::clone(netns));
+            // A socket stays in the namespace in which it was created, so only the creation has
+            // to happen inside. Entering a namespace blocks.
+            let server = self.clone();
+            let netns = Arc::clone(netns);
             let opened = spawn_blocking(move || netns.run(|| server.open_inside(udp)));
             if let Some(socket) = opened.await??? {
                 return Ok(socket);
             }
         }
+
         self.socket(udp)
     }
 
@@ -73,8 +77,9 @@ impl Upstream {
             Origin::Namespace(None) => {}
             Origin::Namespace(Some(source)) => socket.bind(&SocketAddr::new(*source, 0).into())?,
             Origin::ByRoute(gateway_interface) => {
-                let route = Netlink::open()?.route_to(self.addr.ip());
-                let route = route.map_err(io::Error::other)?;
+                let route = Netlink::open()?
+                    .route_to(self.addr.ip())
+                    .map_err(io::Error::other)?;
                 if route.is_none_or(|route| route.dev == *gateway_interface) {
                     return Ok(None);
                 }

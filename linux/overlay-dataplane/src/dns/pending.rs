@@ -94,6 +94,7 @@ impl PendingQueries {
             return None;
         }
 
+        // Pad the record to a whole slot, because `claim` stops at the first short read.
         let mut bytes = Vec::with_capacity(SLOT_LEN);
         bytes.extend(u16::try_from(packet.len()).ok()?.to_be_bytes());
         bytes.extend(client.port().to_be_bytes());
@@ -122,8 +123,12 @@ impl PendingQueries {
         let mut slots = self.slots();
         slots.inherited.retain(|server, _| is_kept(server));
 
-        let abandoned = slots.used.iter().filter(|(_, server)| !is_kept(server));
-        let abandoned: Vec<Slot> = abandoned.map(|(slot, _)| *slot).collect();
+        let abandoned: Vec<Slot> = slots
+            .used
+            .iter()
+            .filter(|(_, server)| !is_kept(server))
+            .map(|(slot, _)| *slot)
+            .collect();
         for slot in abandoned {
             slots.remove(slot);
         }
@@ -137,7 +142,9 @@ impl PendingQueries {
 impl Slots {
     fn remove(&mut self, slot: Slot) {
         if self.used.remove(&slot).is_some() {
-            let _ = self.write(slot, &[0, 0]); // at worst, the query is answered twice
+            // A length of zero marks the slot as free. If the write fails, the worst outcome is
+            // that the next data plane answers the query again.
+            let _ = self.write(slot, &[0, 0]);
             self.free.push(slot);
         }
     }

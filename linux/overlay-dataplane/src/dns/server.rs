@@ -113,6 +113,7 @@ pub(super) fn start(
 }
 
 async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, unanswered: Vec<PendingQuery>) {
+    // First resume the queries that the previous data plane had read but not answered.
     let mut forwarded = JoinSet::new();
     for pending in unanswered {
         if let Ok(query) = Query::parse(&pending.packet) {
@@ -261,6 +262,7 @@ async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<(
         let len = u16::try_from(bytes.len()).map_err(io::Error::other)?;
         let answer = [&len.to_be_bytes(), bytes.as_slice()].concat();
         stream.write_all(&answer).await?;
+        // The answer is on its way, so the query can finally be consumed.
         recv(stream.as_raw_fd(), &mut message, MsgFlags::empty())?;
     }
 }
@@ -302,6 +304,9 @@ impl Server {
 
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let answer = (self.resolver)(query.question().with_rotation(rotation));
+
+        // A name that the cluster does not have may still belong to a container engine's network
+        // that the namespace is also in.
         let may_be_in_namespace =
             answer == Answer::NxDomain && !self.upstreams.borrow().in_namespace.is_empty();
         if answer == Answer::Forward || may_be_in_namespace {

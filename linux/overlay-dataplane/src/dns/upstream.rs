@@ -74,6 +74,8 @@ impl Upstreams {
             return local;
         }
 
+        // If the external servers have no conclusive answer either, prefer the namespace's NXDOMAIN
+        // to their error.
         let external = ask(&self.external.current(), &self.netns, query, packet, udp).await;
         let code = external.as_ref().and_then(|it| query.code_in(it));
         if code.is_some_and(is_final) {
@@ -119,6 +121,8 @@ async fn ask(
     let mut last_answer = None;
     let _ = timeout(QUERY_TIMEOUT, async {
         loop {
+            // Each round starts one more server. A round ends when the head start is over or an
+            // exchange finishes, so a server that fails does not hold up the next.
             exchanges.extend(unasked.next().map(|it| exchange(it, netns, packet, udp)));
             let exchanged = tokio::select! {
                 exchanged = exchanges.next() => exchanged,

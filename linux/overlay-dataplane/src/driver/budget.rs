@@ -37,6 +37,8 @@ impl Budget {
 
     /// Charges a completed pass to the budget.
     pub(crate) fn spend(&mut self, now: Instant, pass: Duration) {
+        // A pass is paid off after `divisor` times its own duration. Capping the debt keeps the
+        // delay after one very slow pass within `max_delay`.
         let debt = self.debt(now) + pass * self.divisor;
         let max_debt = self.max_delay.saturating_add(self.burst * self.divisor);
         self.balanced = Some(now + debt.min(max_debt));

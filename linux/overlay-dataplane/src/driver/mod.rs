@@ -243,6 +243,7 @@ pub(crate) async fn run(
         passes: None,
         shared,
     };
+
     driver.start_tasks();
     driver.run().await;
 }
@@ -299,6 +300,8 @@ impl Driver<'_> {
             if cause == Cause::Notification {
                 sleep(DEBOUNCE).await;
             }
+
+            // Take all queued requests first, so that one pass answers every waiting `sync`.
             while let Ok(request) = self.requests.try_recv() {
                 if !self.handle_request(request) {
                     return;
@@ -313,6 +316,7 @@ impl Driver<'_> {
             // Restart panicked tasks only on the timer, so that one that always panics cannot spin.
             if cause == Cause::Timer && self.tasks.take_panics() {
                 self.start_tasks();
+                // The task that panicked may have been a DNS server, so have those checked too.
                 self.dns_version = 0;
             }
             self.update_dns_servers();
@@ -357,7 +361,9 @@ impl Driver<'_> {
 
         let mut clock_checks = interval(CLOCK_CHECK_INTERVAL);
         clock_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // A new interval ticks immediately, which is not wanted after every pass.
         clock_checks.reset();
+
         let now = Instant::now();
         let next_pass = now + self.updates.delay(now.into_std());
 
@@ -440,6 +446,7 @@ impl Driver<'_> {
             return Report::aborted(DataPlaneFailure::of_host(reason));
         }
 
+        // A skipped check still runs as an update, because a `sync` may be waiting for its report.
         if cause == Cause::Timer && self.can_skip_check().await {
             self.next_check = Instant::now() + self.shared.config.check_interval;
             cause = Cause::Update;
@@ -521,6 +528,9 @@ impl Driver<'_> {
         pass: impl FnOnce(&mut Passes, &Shared) -> R + Send + 'static,
     ) -> Result<R, JoinError> {
         let shared = Arc::clone(&self.shared);
+
+        // The caches move to the other thread. If the pass panics they are lost with it, so the
+        // next pass reads the kernel instead of trusting a half-updated cache.
         let passes = self.passes.take();
 
         let running = spawn_blocking(move || {
@@ -593,6 +603,9 @@ impl Passes {
             Cause::Notification => self.reconciler.forget_links(),
             Cause::Timer => self.reconciler.start_check(),
         }
+
+        // Another program may also have changed the host's addresses or MTU, from which the
+        // topology is built.
         if cause != Cause::Update {
             self.built = None;
             self.routers.forget();
@@ -604,6 +617,7 @@ impl Passes {
         };
         let topology = Arc::clone(&desired.topology);
 
+        // Work out what is leaving now, because `sync` replaces the applied state.
         let departures = Departures::between(self.reconciler.applied(), &desired);
 
         self.routers.release_unused(&topology);
@@ -617,6 +631,9 @@ impl Passes {
         self.routers.sync(&desired, &mut report);
         path_mtu::add_failures(&mut report, &topology);
         report.find_gateway_conflicts(&topology);
+
+        // Wake the subscribers only if the topology differs, since most passes change only
+        // endpoints.
         shared.topology.send_if_modified(|published| {
             published.replace(Arc::clone(&topology)) != Some(topology)
         });

@@ -90,8 +90,11 @@ impl Reconciler {
             return false;
         };
 
-        let has_few_peers = |last: &LastPass| last.desired.topology.peers.len() <= FEW_PEERS;
-        let is_cheap = self.namespaces.are_few() && self.last.as_ref().is_none_or(has_few_peers);
+        let peers = self
+            .last
+            .as_ref()
+            .map_or(0, |last| last.desired.topology.peers.len());
+        let is_cheap = self.namespaces.are_few() && peers <= FEW_PEERS;
 
         !is_cheap && self.rules.are_unchanged() && self.namespaces.are_unchanged(netlink)
     }
@@ -124,6 +127,7 @@ impl Reconciler {
         let mut report = match outcome {
             Ok(report) => report,
             Err(error) => {
+                // The pass stopped halfway, so the caches may no longer match the kernel.
                 self.rules.forget();
                 self.namespaces.forget_links();
                 return Report::aborted(DataPlaneFailure::of_host(error));
@@ -143,6 +147,7 @@ impl Reconciler {
         if has_recovered {
             self.stale_flows.forget();
         }
+
         let applied = self.reserved_ports.conflicts().apply(&desired);
         self.stale_flows
             .record(applied, self.rules.take_has_repaired_ports());
@@ -191,6 +196,7 @@ impl Reconciler {
         }
 
         report.changes += self.rules.update_elements(&changed_ports, desired)?;
+
         for port in changed_ports {
             if desired.tables.ports.get(port).is_none() {
                 self.reserved_ports.release(*port);

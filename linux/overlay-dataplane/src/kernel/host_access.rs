@@ -177,7 +177,7 @@ fn destinations(
     destinations
 }
 
-/// A network of the host that overlaps with `dest`.
+/// A network of the host that overlaps with `dest`, and that a route to `dest` would shadow.
 fn hidden_network(topology: &Topology, dest: IpNet) -> Option<IpNet> {
     let mut networks = topology.underlay.networks.iter().copied();
     networks.find(|net| net.contains(&dest) || dest.contains(net))

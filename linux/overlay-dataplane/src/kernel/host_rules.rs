@@ -83,6 +83,7 @@ impl HostRules {
             ports: state.tables.ports.clone(),
             destinations: routing_mesh::destinations(&state.topology),
         };
+
         let outcome = match self.update(&desired) {
             Some(changes) => Ok(changes),
             None => self.reconcile(&desired),
@@ -197,6 +198,8 @@ impl HostRules {
         // The sysctl exists only after the first rule has loaded conntrack.
         namespace::shorten_time_wait_timeout();
 
+        // Our own tables are in place even if this fails, so remember the failure and report it
+        // with every pass instead of failing this one.
         self.firewall_failure = None;
         match nft.accept_forwarding(&[GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE]) {
             Ok(accepted) => changes += accepted.ops.len(),

@@ -26,6 +26,9 @@ fn chain(ip: IpFields) -> Chain {
         .when_any_bit(Field::CtStatus, Field::DNAT)
         .when_in_network(ip.source, ip.loopback())
         .unless(Field::OifName, "lo");
+
+    // IPv6 has no `route_localnet`, so replies to `::1` have to be diverted to `lo`. A fixed source
+    // address lets the routing mesh recognise them.
     let snat = match ip.version {
         IpVersion::V4 => Statement::Masquerade,
         IpVersion::V6 => Statement::SourceNat(NatTarget::address(LOOPBACK_CLIENT)),

@@ -190,6 +190,8 @@ impl Namespaces {
             let usable = self.without_failed_newcomers(namespace, &failed);
             self.sync_one(usable.as_ref().unwrap_or(namespace), desired, report);
 
+            // Near the open-file limit, only the first namespaces keep their sockets. The others
+            // are closed in small batches, which bounds both the open descriptors and the waiting.
             if position >= kept_sockets {
                 let rules = self.applied.get_mut(inode).and_then(|it| it.rules.as_mut());
                 closing.extend(rules.and_then(WorkloadRules::take_socket));
@@ -279,6 +281,8 @@ impl AppliedNamespace {
         let outcome = match workload_routes::sync(topology, &self.inputs.namespace) {
             Ok(synced) => {
                 report.changes += synced.changes;
+
+                // The rules for published ports are generated from these addresses.
                 if self.default_sources != synced.default_sources {
                     self.default_sources = synced.default_sources;
                     self.forget_rules();

@@ -55,6 +55,9 @@ impl ReservedPorts {
             self.is_dual_stack = state.topology.gateway.ipv6;
             self.free.clear();
         }
+
+        // Release the ports that are no longer published. What then remains in `published` is
+        // either new or was in conflict last time, and has to be bound.
         self.free.retain(|port, _| published.contains(port));
         published.retain(|port| !self.free.contains_key(port));
 
@@ -192,7 +195,10 @@ fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
         return Ok(socket);
     }
 
-    socket.set_reuse_address(true)?; // ignores closed connections, but not listeners
+    // With `SO_REUSEADDR`, connections in `TIME_WAIT` are not a conflict, but a listener still is.
+    socket.set_reuse_address(true)?;
+
+    // The filter drops every SYN, so that no handshake completes with a socket that nobody serves.
     socket.attach_filter(&[SockFilter::new(BPF_RETURN, 0, 0, 0)])?;
     socket.bind(&address.into())?;
     socket.listen(1)?;

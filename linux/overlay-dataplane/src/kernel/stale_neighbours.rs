@@ -95,6 +95,8 @@ impl History {
             }
         }
 
+        // A pair that has left does no harm until its IP address comes back with another MAC
+        // address. Cleaning removes all stale entries, so the history can then start over.
         let is_reused = changed
             .iter()
             .any(|&(ip, _)| has_ip(&self.former, ip) && self.present.has_ip(ip));

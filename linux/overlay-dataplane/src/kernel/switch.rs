@@ -47,6 +47,8 @@ pub(crate) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
             continue;
         }
 
+        // If the destination is not a local workload's MAC address, the lookup fails and evaluation
+        // continues with the rule for broadcast and multicast.
         let port = Expression::concat([Expression::from(vni), Field::EtherDestination.into()]);
         let to_group =
             Rule::new().when_between(Field::PacketType, Field::BROADCAST, Field::MULTICAST);
@@ -80,6 +82,7 @@ pub(crate) fn add_chains(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
             let mac = link.interface.mac;
             ports = ports.entry(Value::concat([vni.into(), mac.into()]), index);
 
+            // Flooding copies the frame to every local workload except its sender.
             let from_other = Rule::new().unless(Field::EtherSource, mac);
             flood
                 .rules

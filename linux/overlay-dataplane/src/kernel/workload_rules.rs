@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use overlay_lb::swarm::{ServicePolicy, VirtualIp};
 use overlay_linux::{
+    link::LinkName,
     netns::NetNs,
     nft::{
         BaseChain, Chain, ChainKind, Field, Hook, NatTarget, Nft, NftError, Reject, Rule, Ruleset,
@@ -105,9 +106,8 @@ impl WorkloadRules {
         namespace: &LocalNamespace,
         default_sources: &[IpAddr],
     ) -> Result<(), NftError> {
-        let is_missing = |link| !matches!(link_index(&link), Ok(Some(_)));
         let mut interfaces = namespace.protected_interfaces();
-        if !interfaces.any(|it| is_missing(overlay_link_name(&namespace.netns, it.interface))) {
+        if !interfaces.any(|it| is_missing(&overlay_link_name(&namespace.netns, it.interface))) {
             return Ok(());
         }
 
@@ -115,10 +115,11 @@ impl WorkloadRules {
         let mut rules = ruleset(&state.topology, namespace, &elements, default_sources);
 
         // A netdev chain needs its device, so it has to wait until the link exists.
-        if is_missing(gateway_link_name(&namespace.netns)) {
+        if is_missing(&gateway_link_name(&namespace.netns)) {
             rules.tables.remove(&TableKey::netdev(GATEWAY_TABLE));
         }
 
+        // These rules may be incomplete, so the `sync` that follows has to compare all of them.
         self.applied = None;
         self.socket(&namespace.netns)?.reconcile(&rules).map(drop)
     }
@@ -126,6 +127,7 @@ impl WorkloadRules {
     /// Updates only the elements that differ. Returns the number of changes, or `None` if a full
     /// comparison is needed instead.
     fn update(&mut self, namespace: &LocalNamespace, desired: &Elements) -> Option<usize> {
+        // Taking the cache means that any failure from here on leads to a full comparison.
         let applied = self.applied.take()?;
         if applied.vips.len() != desired.vips.len() {
             return None;
@@ -141,6 +143,8 @@ impl WorkloadRules {
             return None;
         }
 
+        // Build two partial rulesets with only the changed entries, so that the cost depends on the
+        // size of the change rather than on the number of services.
         let mut from = entries(&applied.vips, &changed);
         let mut to = entries(&desired.vips, &changed);
         let members = applied.members.iter().zip(&desired.members);
@@ -166,6 +170,11 @@ impl WorkloadRules {
             closed => Ok(closed.insert(Nft::open_in(netns)?)),
         }
     }
+}
+
+/// Whether the host lacks this link. A failed lookup counts as missing.
+fn is_missing(link: &LinkName) -> bool {
+    !matches!(link_index(link), Ok(Some(_)))
 }
 
 /// All rules of a namespace.
@@ -202,6 +211,7 @@ fn ruleset(
             }
         }
     }
+
     boundary::add_namespace_tables(&mut rules, topology, namespace);
     for (interface, members) in namespace.protected_interfaces().zip(&elements.members) {
         boundary::add_client_elements(&mut rules, interface, members, &Members::default());

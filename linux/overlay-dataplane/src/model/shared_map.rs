@@ -50,6 +50,7 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
 
     /// Adds, replaces or, with `None`, removes an entry.
     pub(crate) fn set(&mut self, key: K, value: Option<V>) {
+        // Writing an unchanged value would still copy its chunk, which would end the sharing.
         if self.get(&key) == value.as_ref() {
             return;
         }
@@ -64,6 +65,7 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
             return;
         };
 
+        // The range holds the old entry or is empty, so one splice inserts, replaces or removes.
         let start = chunk.partition_point(|(other, _)| *other < key);
         let end = chunk.partition_point(|(other, _)| *other <= key);
         chunk.splice(start..end, value.map(|value| (key, value)));

@@ -148,6 +148,8 @@ impl State {
         let network = self.networks.get_mut(&key.network)?;
         let endpoint = network.endpoints.remove(&key.workload)?;
 
+        // Only note the affected ports and VIPs here. `finish_update` recomputes each of them once,
+        // however many endpoints the update has changed.
         if let Some(backend) = network.view.remove(key.workload.as_str()) {
             self.changed_ports.extend(port_keys(&backend));
             network.changed_vips.extend(backend.vips);

@@ -158,6 +158,8 @@ impl State {
         let (bridge_addr, mut workloads) = match self.namespaces.get_mut(&inode) {
             Some(present) => (present.bridge_addr, mem::take(&mut present.workloads)),
             None => {
+                // Keep the source address that a previous data plane gave the namespace, so that
+                // its outbound connections survive, unless another namespace has it now.
                 let inherited = inventory.source_addr;
                 let free =
                     inherited.filter(|it| !self.bridge_addresses_outside(inode).contains(it));
@@ -165,6 +167,7 @@ impl State {
             }
         };
 
+        // The workload may have moved here from another namespace.
         if let Some(former) = self.workloads.insert(id.clone(), attached)
             && former.netns.inode() != inode
         {

@@ -90,6 +90,7 @@ impl Replacement {
     fn remove_missing(&mut self, description: &Description) {
         let state = &mut self.state;
 
+        // Remove objects before those that they refer to.
         let mut endpoints = Vec::new();
         for (id, endpoint) in state.endpoints() {
             let network = &endpoint.interface.network;
@@ -117,6 +118,8 @@ impl Replacement {
     }
 
     fn set_all(&mut self, description: Description) {
+        // Endpoints and workloads are checked against hosts, services and networks, so those go
+        // first.
         self.state.set_vxlan_port(description.vxlan_port);
         self.state.set_control_ports(description.control_ports);
         for (id, host) in description.hosts {

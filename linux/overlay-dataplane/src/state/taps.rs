@@ -23,10 +23,12 @@ impl State {
         netns: Option<&Arc<NetNs>>,
     ) -> Result<(Arc<NetNs>, LocalTap), UpdateError> {
         let jail = netns.filter(|netns| **netns != self.host_netns);
-        let is_same_device = |tap: &&LocalTap| tap.device == *device && tap.jail_netns() == jail;
 
         for (other_id, other) in &self.workloads {
-            if other.tap.iter().any(|tap| is_same_device(&tap)) && other_id != id {
+            if other_id != id
+                && let Some(tap) = &other.tap
+                && is_same_device(tap, device, jail)
+            {
                 return Err(UpdateError::TapInUse {
                     device: device.clone(),
                     workload: other_id.clone(),
@@ -38,8 +40,10 @@ impl State {
             return Err(UpdateError::TapHostAccess);
         }
 
+        // A guest that stays on its device keeps its router, and with it its connections.
         if let Some(present) = self.workloads.get(id)
-            && let Some(tap) = present.tap.as_ref().filter(is_same_device)
+            && let Some(tap) = &present.tap
+            && is_same_device(tap, device, jail)
         {
             return Ok((Arc::clone(&present.netns), tap.clone()));
         }
@@ -104,6 +108,11 @@ impl State {
     }
 }
 
+/// Names are unique only within a namespace, so the namespace has to match too.
+fn is_same_device(tap: &LocalTap, device: &LinkName, jail: Option<&Arc<NetNs>>) -> bool {
+    tap.device == *device && tap.jail_netns() == jail
+}
+
 fn check_device(tap: &Interface) -> Result<(), UpdateError> {
     let device = tap.name.clone();
 
@@ -111,9 +120,12 @@ fn check_device(tap: &Interface) -> Result<(), UpdateError> {
     if tap.kind != "tun" || tap.mac.is_none() {
         return Err(UpdateError::NotATap { device });
     }
+
+    // In an nftables rule, a trailing `*` would also match other devices.
     if device.as_str().ends_with('*') {
         return Err(UpdateError::TapName { device });
     }
+
     if let Some(master) = tap.master.clone() {
         return Err(UpdateError::TapHasMaster { device, master });
     }

@@ -93,6 +93,8 @@ impl State {
             }
         };
 
+        // The namespace may not be empty: a previous data plane may have connected it, or another
+        // program may have links in it. Names and addresses are chosen to fit what is there.
         let inode = netns.inode();
         let inventory =
             Inventory::read(&netns, self.gateway.subnet()).map_err(UpdateError::namespace)?;
@@ -106,6 +108,7 @@ impl State {
             prepare(&netns, &inventory).map_err(UpdateError::namespace)?;
         }
 
+        // Nothing below can fail, so a rejected workload leaves the state unchanged.
         let owner = ObjectId::Workload(id.clone());
         if let Some(previous) = self.workloads.get(&id) {
             self.claims
@@ -128,9 +131,12 @@ impl State {
     /// Rejects a workload while a few descriptors are still free. If it took the very last ones, its
     /// DNS server might not start, and repairs of other workloads would fail too.
     fn check_spare_descriptors(&self) -> Result<(), UpdateError> {
-        let copies = (0..SPARE_DESCRIPTORS).map(|_| self.host_netns.try_clone());
-        let copies: io::Result<Vec<NetNs>> = copies.collect();
-        copies.map(drop).map_err(UpdateError::namespace)
+        // Hold all copies at the same time, which proves that this many descriptors are free.
+        (0..SPARE_DESCRIPTORS)
+            .map(|_| self.host_netns.try_clone())
+            .collect::<io::Result<Vec<NetNs>>>()
+            .map(drop)
+            .map_err(UpdateError::namespace)
     }
 
     fn check_workload(&self, workload: &Workload) -> Result<(), UpdateError> {

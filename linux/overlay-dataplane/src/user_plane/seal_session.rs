@@ -122,6 +122,7 @@ fn save(path: &Path, session: Session) -> io::Result<()> {
         .create(true)
         .truncate(false)
         .open(path)?;
+    // Pad to the width of the largest `u64`, so that the file's length never changes.
     file.write_all_at(format!("{:20}\n", session.get()).as_bytes(), 0)?;
     file.sync_all()?;
 

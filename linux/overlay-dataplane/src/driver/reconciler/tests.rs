@@ -162,13 +162,6 @@ fn conntrack_is_searched_only_after_a_change_that_can_make_entries_stale() {
         host.sync();
         host.reconciler.stale_flows.take_has_suspects()
     };
-    let set_replica = |state: &mut State, phase| {
-        for interface in example_interfaces(3) {
-            let mut endpoint = Endpoint::new("3", interface).member_of("web");
-            endpoint.phase = phase;
-            state.set_endpoint("web-3", endpoint).unwrap();
-        }
-    };
 
     assert!(!is_searched_after(&|state| state.set_host("3", peer(3))));
     assert!(!is_searched_after(&|state| set_replica(
@@ -200,17 +193,31 @@ fn conntrack_is_searched_when_a_failure_has_ended() {
 fn a_new_host_changes_as_much_in_the_kernel_among_200_hosts_as_among_20() {
     let mut host = TestHost::new();
 
-    let [small, large] = [20, 200].map(|count| {
-        for number in 3..count {
-            host.state.set_host(number.to_string(), peer(number));
-        }
-        host.sync();
+    let small = changes_for_last_host(&mut host, 20);
+    let large = changes_for_last_host(&mut host, 200);
 
-        host.state.set_host(count.to_string(), peer(count));
-        host.sync().changes
-    });
     assert!(small > 0);
     assert_eq!(large, small);
+}
+
+/// Grows the cluster to `count` hosts, and returns how many changes the last one caused.
+fn changes_for_last_host(host: &mut TestHost, count: u8) -> usize {
+    for number in 3..count {
+        host.state.set_host(number.to_string(), peer(number));
+    }
+    host.sync();
+
+    host.state.set_host(count.to_string(), peer(count));
+    host.sync().changes
+}
+
+/// Puts a replica of the example's service on host 3.
+fn set_replica(state: &mut State, phase: Phase) {
+    for interface in example_interfaces(3) {
+        let mut endpoint = Endpoint::new("3", interface).member_of("web");
+        endpoint.phase = phase;
+        state.set_endpoint("web-3", endpoint).unwrap();
+    }
 }
 
 fn peer(number: u8) -> Host {

@@ -234,7 +234,8 @@ fn to_containers(topology: &Topology) -> Rule {
     rule
 }
 
-/// Links change one bit of their group just before they are deleted.
+/// The link's group, without the bit that flips just before a link is deleted, so that a link on
+/// its way out still matches our rules.
 fn own_group(field: Field) -> Expression {
     let deleted = netlink::ownership().group().for_deletion();
     Expression::from(field).masked(!(u32::from(deleted) ^ group()))
@@ -253,8 +254,11 @@ pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
     table.set(VNIS, vnis);
 
     // A host that has been replaced may still be listed with the address that this one has now.
-    let vteps = topology.peers.values().map(|peer| peer.vtep);
-    let vteps = vteps.filter(|vtep| *vtep != topology.underlay.addr);
+    let vteps = topology
+        .peers
+        .values()
+        .map(|peer| peer.vtep)
+        .filter(|vtep| *vtep != topology.underlay.addr);
     table.set(VTEPS, IpFields::of(topology.underlay.addr).set_of(vteps));
 
     let next_port = PortKey::new(Protocol::Udp, probe_rules::socket_addr(topology).port());

@@ -18,6 +18,7 @@ use crate::model::{
 pub(super) fn chain(namespace: &LocalNamespace) -> Option<Chain> {
     namespace.interfaces().nth(1)?;
 
+    // Only overlay interfaces are checked. Packets from any other device pass right away.
     let names = namespace.interfaces().map(|it| it.name.as_str());
     let mut from_elsewhere = Rule::new();
     for name in names {
@@ -31,10 +32,13 @@ pub(super) fn chain(namespace: &LocalNamespace) -> Option<Chain> {
         let on_other_interface = Rule::new().unless(Field::IifName, name);
 
         for subnet in interface.subnets() {
+            // If the networks overlap, an address does not tell which of them a packet belongs to.
             if is_shared(namespace, interface, subnet) {
                 continue;
             }
 
+            // On the other interfaces, drop packets that claim to come from this subnet, and
+            // packets for the workload's own address in it.
             let ip = IpFields::of(subnet.addr());
             chain.rules.push(deny(
                 on_other_interface

@@ -69,6 +69,7 @@ struct Guard {
 
 impl SourceGuards {
     pub(crate) fn new(topology: &Topology, indexes: &LinkIndexes) -> Self {
+        // Only the user-space data plane reads this port, so nothing from it may reach the kernel.
         let mut guards = BTreeMap::from([(name(INGRESS_PORT), None)]);
 
         for workload in topology.workloads.values() {
@@ -91,12 +92,16 @@ impl SourceGuards {
                 guards.insert(overlay_link_name(&workload.netns, link.interface), guard);
             }
         }
+
         for namespace in topology.namespaces.values() {
             let guard = Guard::on_gateway_bridge(topology, namespace);
             guards.insert(gateway_link_name(&namespace.netns), Some(guard));
         }
 
-        // The checkpoints do not know these sources as workloads, so they accept only replies.
+        // The host can have routes into an overlay network through a workload, so replies from that
+        // network arrive on the gateway link with overlay sources. This opens no way into the host:
+        // the checkpoints do not know these sources as workloads, and accept only replies from
+        // them.
         for (dest, route) in host_access::routes(topology) {
             let ip = IpFields::of(dest.addr());
             let reply = Rule::new()
@@ -131,8 +136,9 @@ impl Guard {
     fn on_gateway_bridge(topology: &Topology, namespace: &LocalNamespace) -> Self {
         let mac = MacAddr::from_ipv4(namespace.bridge_addr);
 
-        // The host at the other end of the mesh passes an ICMP error to whichever client it quotes,
-        // even one of another service. That matters if outsiders cannot simply connect to this one.
+        // An ICMP error sent as a mesh reply is passed by the entry host to whichever client it
+        // quotes, even a client of another service. Block such errors if the workload is confined
+        // and its port is not open to everyone anyway.
         let mut workloads = namespace.workloads.iter();
         let mut allowed = Rule::new();
         if workloads.any(|it| it.is_confined() && it.access.publish_from.is_some()) {
@@ -190,6 +196,8 @@ impl Guard {
             rules.push(reply.clone().verdict(Verdict::Accept));
         }
 
+        // What is left has a source that is not the workload's own. A router's frames get a second
+        // check, which passes them unless the address belongs to another endpoint.
         rules.push(match self.may_route_in {
             Some(vni) => Rule::new().goto(routed_chain_name(vni)),
             None => deny(Rule::new()),
@@ -210,6 +218,8 @@ impl Guard {
             for_other = for_other.unless(Field::NeighbourTarget, addr);
         }
 
+        // No workload may send redirects. Only a router may advertise itself as one, or answer for
+        // addresses other than its own.
         let mut rules = vec![deny(Rule::new().when(Field::Icmp6Type, REDIRECT))];
         match self.may_route_in {
             Some(vni) => rules.push(for_other.jump(targets_chain_name(vni))),
@@ -251,7 +261,8 @@ impl RemoteAddresses {
         for (vni, endpoints) in &self.0 {
             let known = except.and_then(|it| it.0.get(vni)).unwrap_or(&none);
 
-            // Two endpoints share an element while one replaces the other.
+            // Two endpoints have the same address while one replaces the other, so keep an element
+            // for as long as any endpoint has its address.
             let changed = endpoints.changed_keys(known).into_iter();
             for addr in changed.map(|it| it.ip).collect::<BTreeSet<_>>() {
                 if tables::remote_with_ip(endpoints, addr).next().is_some() {

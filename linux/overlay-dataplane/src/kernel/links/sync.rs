@@ -69,6 +69,9 @@ impl HostLinks {
         };
         let links = super::desired(&state.topology);
 
+        // Try the difference from the cache first, and compare everything with the kernel if that
+        // is impossible or fails. Earlier failures carry over only in the first case, because a
+        // full comparison retries them.
         let mut sync = LinkSync::Updated;
         let mut failures = Vec::new();
         let updated = applied.and_then(|applied| {
@@ -149,6 +152,8 @@ fn update(
     state: &DesiredState,
     links: &Desired,
 ) -> Option<link::Report> {
+    // Each side gets only the remote endpoints that the other lacks, so that the plan does not grow
+    // with the size of the cluster.
     let mut from = applied.links;
     add_remote_endpoints(&mut from, &applied.state, Some(state));
 
@@ -234,6 +239,8 @@ fn affected_workloads(namespace: &LocalNamespace, op: &Op, link: &str) -> Vec<Fa
         }
     }
 
+    // The link is no single workload's interface. If the namespace shares it, all workloads there
+    // are affected.
     let shared_links = [gateway_link_name(netns), guest_link_name(netns)];
     if !is_inside && shared_links.iter().all(|it| it.as_str() != link) {
         return Vec::new();

@@ -33,6 +33,8 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
             continue;
         };
 
+        // Each endpoint needs both directions: a chain that requests for its MAC address jump to,
+        // and rules on the workload's link that send its replies back into the tunnel.
         let mut from_workload = ingress_chain(link.as_str());
         for endpoint in namespace.mesh_endpoints() {
             let Some(ingress_device) = ingress_device else {
@@ -49,6 +51,8 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
         table.chain(format!("from-{link}"), from_workload);
     }
 
+    // Requests from the tunnel are dispatched by MAC address, because the mesh address that they
+    // are sent to differs for each entry host.
     if topology.ingress.is_some() && ingress_device.is_some() {
         let to_workload = Rule::new().then(Statement::VerdictMap {
             key: Field::EtherDestination.into(),

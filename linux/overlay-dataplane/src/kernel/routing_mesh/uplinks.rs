@@ -31,11 +31,13 @@ pub(crate) fn find(
         .iter()
         .filter(|it| devices.contains(it.name.as_str()))
     {
-        // Indexes stay the same while a device exists, so connections keep their uplink when the
-        // data plane restarts. Hosts that create 16 million devices start again at 0.
+        // Derive the mark from the interface index, which is stable for as long as the device
+        // exists, so that connections keep their uplink when the data plane restarts. The mark has
+        // room for 24 bits of the index.
         let mark = uplink_mark(interface.index);
         let routes = routes_for_replies(interface, &routes, mark);
 
+        // Only an interface with a default route counts as an uplink.
         if routes.iter().any(|route| route.dest.prefix_len() == 0) {
             uplinks.insert(interface.name.to_string(), Uplink { mark, routes });
         }

@@ -93,10 +93,15 @@ impl StaleFlows {
                 (pending.state.clone(), mem::take(&mut pending.suspects))
             };
             again.extend(&fresh);
-            let Some(state) = state.filter(|_| !again.is_empty()) else {
-                // Defer failed searches to the next pass, so that a persistent error does not spin.
-                self.pending().suspects.extend(&failed);
-                return;
+
+            let state = match state {
+                Some(state) if !again.is_empty() => state,
+                Some(_) | None => {
+                    // Defer failed searches to the next pass, so that a persistent error does not
+                    // spin.
+                    self.pending().suspects.extend(&failed);
+                    return;
+                }
             };
 
             let start = Instant::now();
@@ -110,14 +115,18 @@ impl StaleFlows {
                 Err(Ok(panic)) => resume_unwind(panic),
                 Err(Err(_)) => return, // the runtime is shutting down
             };
+
             for error in errors {
                 failed.extend(&again);
                 tracing::warn!(error, "cannot delete stale conntrack entries");
             }
 
+            // The suspects that were new in this round still need their second search. The older
+            // ones are done, unless a connection was spared and has to be looked at again.
             if !search.awaits_replies() {
                 again = fresh;
             }
+
             // Search less often when a large table or an overloaded host makes it slow.
             sleep((start.elapsed() * 4).clamp(SEARCH_INTERVAL, MAX_SEARCH_INTERVAL)).await;
         }

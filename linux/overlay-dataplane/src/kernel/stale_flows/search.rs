@@ -39,12 +39,12 @@ pub(crate) fn delete_all() -> Result<(), ConntrackError> {
 /// Deletes the expired entries of all namespaces, unless the host and its workloads have only a few.
 pub(super) fn delete_expired(topology: &Topology) -> Result<(), ConntrackError> {
     let host = Conntrack::open()?;
-    let has_few = |table: &Conntrack| table.count().is_ok_and(|count| count < FEW_ENTRIES);
 
     let mut namespaces = topology.namespaces.values();
     let is_quiet = namespaces.len() <= MAX_COUNTED_NAMESPACES
-        && has_few(&host)
-        && namespaces.all(|it| Conntrack::open_in(&it.netns).is_ok_and(|table| has_few(&table)));
+        && has_few_entries(&host)
+        && namespaces
+            .all(|it| Conntrack::open_in(&it.netns).is_ok_and(|table| has_few_entries(&table)));
 
     if is_quiet {
         return Ok(());
@@ -114,8 +114,10 @@ impl Search {
         // Let the kernel filter by port where that pays off: copying an entry to user space costs
         // ten times as much as skipping it.
         let table = Conntrack::open()?;
-        let has_few = table.count().is_ok_and(|count| count < FEW_ENTRIES);
-        if has_few || suspects.any_port || suspects.ports.len() > MAX_FILTERED_SEARCHES {
+        if has_few_entries(&table)
+            || suspects.any_port
+            || suspects.ports.len() > MAX_FILTERED_SEARCHES
+        {
             return table.delete_matching(must_delete).map(drop);
         }
         for &(PortKey { protocol, port, .. }, version) in &suspects.ports {
@@ -163,6 +165,8 @@ impl Search {
             return is_stale();
         }
 
+        // What remains is TCP to a host that is up. An established connection is left to close by
+        // itself, and an unanswered one has until the next search to receive its reply.
         if entry.status & Field::SEEN_REPLY == 0 && is_stale() {
             self.unanswered.insert(*entry);
         }
@@ -181,6 +185,8 @@ fn is_stale_in_host(entry: &Entry, topology: &Topology, targets: &PortTargets<'_
     let version = IpVersion::of(addr);
     let targets = targets.of(port, version);
 
+    // NAT is decided on a connection's first packet, so a flow that began before the port was
+    // served stays without DNAT. Only flows to this host's own addresses should have had one.
     let Some(to) = entry.translated_destination() else {
         let is_local = addr.is_loopback() || topology.underlay.has_address(addr);
         return is_local && !targets.is_empty() && !topology.kept_ports.contains(&(port, addr));
@@ -204,6 +210,10 @@ fn is_stale_in_namespace(entry: &Entry, state: &DesiredState, namespace: &LocalN
         Some(to) => !vip.backends.contains(&to.ip()),
         None => !vip.backends.is_empty(),
     }
+}
+
+fn has_few_entries(table: &Conntrack) -> bool {
+    table.count().is_ok_and(|count| count < FEW_ENTRIES)
 }
 
 /// Tolerates a kernel without ctnetlink, where stale entries simply have to time out.

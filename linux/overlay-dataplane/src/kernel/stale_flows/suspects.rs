@@ -8,12 +8,15 @@
 //!
 //! Other changes, such as adding a host or another replica, make no entries stale.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use overlay_linux::link::IpVersion;
 
 use super::targets::{PortTargets, endpoints_on_down_hosts};
-use crate::{NetworkId, PortKey, model::topology::DesiredState};
+use crate::{
+    NetworkId, PortKey,
+    model::{tables::VirtualIps, topology::DesiredState},
+};
 
 /// The places that may have stale entries.
 #[derive(Debug, Default, Eq, PartialEq)]
@@ -62,7 +65,8 @@ impl Suspects {
     fn add_changed_ports(&mut self, before: &DesiredState, after: &DesiredState) {
         // An entry without DNAT is stale only at an address that we serve, so recheck when those
         // change.
-        let (old, new) = (&before.topology, &after.topology);
+        let old = &before.topology;
+        let new = &after.topology;
         if old.kept_ports != new.kept_ports || old.underlay.addresses != new.underlay.addresses {
             self.add_published_ports(after);
         }
@@ -73,14 +77,18 @@ impl Suspects {
         }
 
         // Targets also depend on the hosts and on the local workloads.
-        let (former, present) = (PortTargets::new(before), PortTargets::new(after));
+        let old_targets = PortTargets::new(before);
+        let new_targets = PortTargets::new(after);
         if old != new {
-            ports.extend(former.ports().chain(present.ports()));
+            ports.extend(old_targets.ports().chain(new_targets.ports()));
         }
 
         for &port in ports {
             for version in [IpVersion::V4, IpVersion::V6] {
-                if makes_stale(&former.of(port, version), &present.of(port, version)) {
+                if makes_stale(
+                    &old_targets.of(port, version),
+                    &new_targets.of(port, version),
+                ) {
                     self.ports.insert((port, version));
                 }
             }
@@ -110,18 +118,21 @@ fn makes_stale<T: Ord>(before: &BTreeSet<T>, after: &BTreeSet<T>) -> bool {
 }
 
 fn has_stale_vips(before: &DesiredState, after: &DesiredState, network: &NetworkId) -> bool {
-    let [former, present] = [before, after].map(|state| {
-        let vips = state.tables.vips.get(network);
-        vips.cloned().unwrap_or_default()
-    });
+    let empty = VirtualIps::default();
+    let old = before.tables.vips.get(network).unwrap_or(&empty);
+    let new = after.tables.vips.get(network).unwrap_or(&empty);
 
-    present.changed_keys(&former).into_iter().any(|addr| {
-        let [before, after] = [&former, &present].map(|vips| {
-            let backends = vips.get(addr).into_iter().flat_map(|vip| &vip.backends);
-            backends.collect::<BTreeSet<_>>()
-        });
-        makes_stale(&before, &after)
-    })
+    new.changed_keys(old)
+        .into_iter()
+        .any(|vip| makes_stale(&backends(old, vip), &backends(new, vip)))
+}
+
+fn backends(vips: &VirtualIps, addr: &IpAddr) -> BTreeSet<IpAddr> {
+    vips.get(addr)
+        .into_iter()
+        .flat_map(|vip| &vip.backends)
+        .copied()
+        .collect()
 }
 
 /// Whether a host with endpoints has gone down.
@@ -130,7 +141,7 @@ fn has_lost_endpoints(before: &DesiredState, after: &DesiredState) -> bool {
         return false;
     }
 
-    let [before, after] =
-        [before, after].map(|state| endpoints_on_down_hosts(state, state.tables.remote.values()));
-    !after.is_subset(&before)
+    let lost_before = endpoints_on_down_hosts(before, before.tables.remote.values());
+    let lost_after = endpoints_on_down_hosts(after, after.tables.remote.values());
+    !lost_after.is_subset(&lost_before)
 }

@@ -122,6 +122,8 @@ impl Routers {
         };
         let members = state.tables.members.get(&link.interface.network);
         let senders = LinkSenders::new(&workload.access, members);
+
+        // If any input has changed, forget the cached router and configure it from the start.
         let known = known.filter(|it| {
             it.workload == *workload && it.network == *link.network && it.senders == senders
         });
@@ -204,6 +206,7 @@ fn configure(
     let addresses = guest.addresses.iter().map(IpNet::addr).collect();
     changes += netlink.set_proxied_addresses(guest.overlay_link, &addresses)?;
 
+    // The router relays multicast without joining any group itself.
     netlink.receive_all_multicast(&guest_link)?;
     netlink.receive_all_multicast(guest.overlay_link)?;
     Ok(changes)

@@ -31,7 +31,10 @@ pub(super) struct LinkSenders(BTreeMap<Option<PortRange>, BTreeSet<MacAddr>>);
 impl LinkSenders {
     /// Returns `None` if the policy lets everyone through.
     pub(super) fn new(policy: &AccessPolicy, members: Option<&Members>) -> Option<Self> {
-        let clients = policy.allow_from.as_ref().filter(|_| !policy.is_audit)?;
+        if policy.is_audit {
+            return None;
+        }
+        let clients = policy.allow_from.as_ref()?;
 
         let mut senders: BTreeMap<_, BTreeSet<MacAddr>> = BTreeMap::new();
         for ((_, mac), member) in members.into_iter().flat_map(Members::iter) {
@@ -66,6 +69,8 @@ pub(super) fn ruleset(
 ) -> Ruleset {
     let mut rules = Ruleset::default();
 
+    // The guest cannot reach a loopback address of the router, so it sends its DNS queries to the
+    // router's own address, from where they are redirected to our server.
     let mut queries = Chain::base(BaseChain::nat(Hook::Prerouting, -120));
     let to_server = from_guest().when(Field::IpDestination, IpAddr::V4(ROUTER_IPV4));
     queries
@@ -84,6 +89,7 @@ pub(super) fn ruleset(
         .table(TableKey::inet(TABLE))
         .chain("forward", forward_only_for_guest());
 
+    // Without a policy, a single rule with no conditions admits every sender.
     let allowed = senders.map_or_else(|| vec![Rule::new()], LinkSenders::matches);
     let mut from_overlay = ingress_chain(guest.overlay_link.as_str());
     from_overlay
