@@ -34,21 +34,6 @@ pub fn other_owner(device: &str, addr: Ipv4Addr) -> io::Result<Option<MacAddr>> 
     let (link, _) = found.ok_or(io::ErrorKind::NotFound)?;
     let mac = link.addr().ok_or(io::ErrorKind::NotFound)?;
 
-    // In classic BPF: accept ARP whose sender has this address.
-    let filter = [
-        (0x28, 0, 12),
-        (0x15, 3, 0x0806),
-        (0x20, 0, 28),
-        (0x15, 1, addr.to_bits()),
-        (0x06, 0, 64),
-        (0x06, 0, 0),
-    ];
-    let filter = filter.map(|(code, if_false, operand)| FilterInstruction {
-        code,
-        if_true: 0,
-        if_false,
-        operand,
-    });
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let fd = socket(
         AddressFamily::Packet,
@@ -56,20 +41,10 @@ pub fn other_owner(device: &str, addr: Ipv4Addr) -> io::Result<Option<MacAddr>> 
         flags,
         SockProtocol::EthAll,
     )?;
-    attach_filter(fd.as_fd(), &filter)?;
+    attach_filter(fd.as_fd(), &arp_filter(addr))?;
     bind(fd.as_raw_fd(), link)?;
 
-    // The sender's IP address is zero, so that the probe changes no ARP table.
-    let probe: [&[u8]; 7] = [
-        &[0xff; 6],
-        &mac,
-        &ARP_PREFIX,
-        &[0, 1],
-        &mac,
-        &[0; 10],
-        &addr.octets(),
-    ];
-    send(fd.as_raw_fd(), &probe.concat(), MsgFlags::empty())?;
+    send(fd.as_raw_fd(), &probe(mac, addr), MsgFlags::empty())?;
     thread::sleep(Duration::from_millis(200));
 
     for _ in 0..MAX_FRAMES {
@@ -78,16 +53,52 @@ pub fn other_owner(device: &str, addr: Ipv4Addr) -> io::Result<Option<MacAddr>> 
             break;
         }
 
-        // This host's other interfaces on the same link reply too.
+        // The frame is cut off after the sender's MAC and IP addresses.
         let [.., a, b, c, d, e, f, _, _, _, _] = frame;
         let owner = [a, b, c, d, e, f];
+
+        // Frames that arrived before the filter was attached can be anything, so check again.
         let is_claim =
             frame.get(12..20) == Some(&ARP_PREFIX[..]) && frame.ends_with(&addr.octets());
+
+        // This host's other interfaces on the same link reply too, which is not a conflict.
         if is_claim && links.iter().all(|it| it.0.addr() != Some(owner)) {
             return Ok(Some(owner.into()));
         }
     }
     Ok(None)
+}
+
+/// A classic BPF program that accepts only ARP packets whose sender has the address `addr`.
+fn arp_filter(addr: Ipv4Addr) -> [FilterInstruction; 6] {
+    let program = [
+        (0x28, 0, 12),             // load the EtherType
+        (0x15, 3, 0x0806),         // unless it is ARP, jump to the last instruction
+        (0x20, 0, 28),             // load the sender's IP address
+        (0x15, 1, addr.to_bits()), // unless it is `addr`, jump to the last instruction
+        (0x06, 0, 64),             // accept the first 64 bytes
+        (0x06, 0, 0),              // drop
+    ];
+    program.map(|(code, if_false, operand)| FilterInstruction {
+        code,
+        if_true: 0,
+        if_false,
+        operand,
+    })
+}
+
+/// An ARP request for `addr`. Its sender's IP address is zero, so that it changes no ARP table.
+fn probe(mac: [u8; 6], addr: Ipv4Addr) -> Vec<u8> {
+    let fields: [&[u8]; 7] = [
+        &[0xff; 6],     // destination: broadcast
+        &mac,           // source
+        &ARP_PREFIX,    // EtherType and address formats
+        &[0, 1],        // operation: request
+        &mac,           // sender's MAC address
+        &[0; 10],       // sender's IP address and target's MAC address
+        &addr.octets(), // target's IP address
+    ];
+    fields.concat()
 }
 
 /// The EtherType of ARP, followed by the types and lengths of Ethernet and IPv4 addresses.

@@ -13,9 +13,11 @@ impl DropCounters {
     /// Reads the counters of the calling thread's namespace, omitting any that the kernel lacks.
     #[must_use]
     pub fn read() -> Self {
-        let [snmp, netstat, snmp6] =
-            ["snmp", "netstat", "snmp6"].map(|name| read(name).unwrap_or_default());
+        let snmp = read("snmp").unwrap_or_default();
+        let netstat = read("netstat").unwrap_or_default();
+        let snmp6 = read("snmp6").unwrap_or_default();
 
+        // `snmp` and `netstat` have the same format, so they are parsed as one text.
         let mut counters = Self::parse(&(snmp + netstat.as_str()), &snmp6);
         if let Some(count) = table_counter("nf_conntrack", "drop") {
             counters.0.insert("ConntrackDrops".to_owned(), count);

@@ -270,8 +270,8 @@ fn set_cloexec_on_range() -> nix::Result<()> {
 /// `RLIMIT_NOFILE` can take minutes. `readdir(3)` is not an option, since it allocates.
 fn set_cloexec_on_each() -> nix::Result<()> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-    let dir = open(c"/proc/self/fd", flags, Mode::empty())?;
-    let dir = dir.as_raw_fd();
+    let owned_dir = open(c"/proc/self/fd", flags, Mode::empty())?;
+    let dir = owned_dir.as_raw_fd();
 
     let mut buffer = [0_u8; 2048];
     loop {
@@ -300,6 +300,8 @@ fn set_cloexec_on_each() -> nix::Result<()> {
 
 /// Returns the name in the first `struct linux_dirent64`, and the entries that follow.
 fn split_directory_entry(entries: &[u8]) -> Option<(&str, &[u8])> {
+    // The name follows the inode (8 bytes), the offset (8), the entry's length (2) and its type
+    // (1).
     let ([.., len_0, len_1, _file_type], name) = entries.split_first_chunk::<19>()?;
     let len = u16::from_ne_bytes([*len_0, *len_1]);
     let name = CStr::from_bytes_until_nul(name).ok()?.to_str().ok()?;
@@ -324,17 +326,6 @@ mod tests {
         // These are more than the fallback lists with one system call.
         let null = fs::File::open("/dev/null").unwrap();
         let _inheritable: Vec<_> = (0..150).map(|_| nix::unistd::dup(&null).unwrap()).collect();
-        let count_in_child = |prepare: fn(&mut Command)| {
-            let mut command = Command::new("ls");
-            prepare(command.arg("/proc/self/fd"));
-            command
-                .output()
-                .unwrap()
-                .stdout
-                .split(|&it| it == b'\n')
-                .count()
-                - 1
-        };
 
         assert!(count_in_child(|_| {}) > 150);
 
@@ -353,5 +344,14 @@ mod tests {
         let stat = format!("7 (a) b (c)) {}", fields.join(" "));
         assert_eq!(start_time(&stat), Some(22));
         assert_eq!(start_time("7 (a"), None);
+    }
+
+    /// The number of descriptors that are open in a child process.
+    fn count_in_child(prepare: fn(&mut Command)) -> usize {
+        let mut command = Command::new("ls");
+        prepare(command.arg("/proc/self/fd"));
+
+        let listing = command.output().unwrap().stdout;
+        listing.split(|&it| it == b'\n').count() - 1
     }
 }

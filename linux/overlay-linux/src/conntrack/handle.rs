@@ -160,10 +160,10 @@ impl Conntrack {
         port: u16,
         mut is_stale: impl FnMut(&Entry) -> bool,
     ) -> Result<usize, ConntrackError> {
-        let filter = port_filter(protocol, port);
-        let filter = filter.finish().unwrap_or_default();
+        let attributes = port_filter(protocol, port);
+        let filter = attributes.finish().unwrap_or_default();
 
-        // Older kernels ignore the filter.
+        // Older kernels ignore the filter, so apply it here as well.
         self.sockets()
             .delete_matching(family(ip_version), filter, |entry| {
                 let is_selected =

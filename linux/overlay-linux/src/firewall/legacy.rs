@@ -129,7 +129,8 @@ pub(super) fn parse_table(
     let layout = Layout::of(version);
     let entries = layout.split_entries(bytes)?;
 
-    // The names of the chains, by the offsets of their first rules.
+    // Find the chains' names, by the offsets of their first rules. A user-defined chain begins with
+    // a dummy entry whose `ERROR` target holds the name.
     let mut starts = BTreeMap::new();
     for (entry, next) in entries.iter().zip(entries.iter().skip(1)) {
         if entry.target.name == "ERROR" {
@@ -137,6 +138,8 @@ pub(super) fn parse_table(
         }
     }
 
+    // `struct ipt_getinfo` has a bitmap of the table's hooks, then for each hook the offset of its
+    // first rule, then for each hook the offset of its policy.
     let mut base_chains = Vec::new();
     let mut policies = Vec::new();
     for (hook, chain) in (0..).zip(BASE_CHAINS) {
@@ -270,7 +273,8 @@ impl Layout {
             len,
         };
 
-        // Two addresses, their masks, two device names, their masks.
+        // An entry begins with two addresses, their masks, two device names and their masks. Each
+        // row has a field, its offset and length, and the `IPT_INV_*` bit that negates it.
         let fields = [
             (source, 0, len, 0x08),
             (destination, len, len, 0x10),

@@ -100,6 +100,7 @@ impl Table {
             return Outcome::Accepted;
         }
 
+        // Set after an uncertain `return`, because the packet may then never reach a later `drop`.
         let mut may_have_returned = false;
         for rule in self.chains.get(chain).into_iter().flatten() {
             let applies = rule.applies_to(packet);

@@ -298,6 +298,7 @@ impl Sockets {
         let entries = queue::read_all(former)?;
         self.queue.append(&entries)?;
 
+        // Inherited entries keep their ids, so new ids have to start above them.
         for entry in entries {
             self.next_id = self.next_id.max(entry.id);
             self.wanted.insert(entry.id);

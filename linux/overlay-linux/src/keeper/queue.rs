@@ -82,6 +82,8 @@ impl Queue {
         let mut batch = Vec::new();
         let mut read_messages = 0;
 
+        // Replacements are appended behind the existing messages, so read exactly as many as there
+        // are now. Taking each id out of `missing` also drops duplicates.
         rewind(self.as_fd())?;
         for remaining in (0..self.messages).rev() {
             let entries = peek(self.as_fd())?.unwrap_or_default();
@@ -225,6 +227,8 @@ fn peek_message(queue: BorrowedFd<'_>, text: &mut [u8]) -> nix::Result<(usize, V
         }
     }
 
+    // Check this only after taking ownership of the descriptors that did arrive, so that they are
+    // closed.
     if message.msg_flags & libc::MSG_CTRUNC != 0 {
         return Err(Errno::EMFILE);
     }

@@ -16,6 +16,7 @@ use super::route::{Route, Rule};
 pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
     match (&observed.kind, &desired.kind) {
         (_, LinkKind::Existing) | (ObservedKind::Bridge { .. }, LinkKind::Bridge) => true,
+        // We set these options only when creating the device, and always with UDP checksums.
         (ObservedKind::Vxlan(observed), LinkKind::Vxlan(desired)) => {
             observed.vni == Some(desired.vni)
                 && observed.local == Some(desired.local)

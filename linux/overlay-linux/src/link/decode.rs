@@ -108,6 +108,7 @@ pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
     })
 }
 
+/// Whether a bridge has STP, multicast snooping and the `br_netfilter` calls all turned off.
 fn is_plain(options: &[InfoBridge]) -> bool {
     !options.iter().any(|option| {
         if let InfoBridge::StpState(state) = option {
@@ -248,6 +249,7 @@ pub(super) fn route(message: &RouteMessage) -> Option<RawRoute> {
             .unwrap_or_default(),
         route: Route {
             mtu: first!(metrics, RouteMetric::Mtu(mtu) => Some(*mtu)),
+            // The header's field has only 8 bits, so the attribute takes precedence.
             table: first!(attributes, RouteAttribute::Table(table) => Some(*table))
                 .unwrap_or_else(|| header.table.into()),
             dest: IpNet::new(dest, header.destination_prefix_length).ok()?,

@@ -58,6 +58,7 @@ impl Netlink {
             names.push(name);
         }
 
+        // Start all deletions before waiting for any, so that their waits overlap.
         let mut started = Vec::new();
         for ((_, group), (other, names)) in &batches {
             let netlink = other.as_deref().unwrap_or(self);
@@ -102,6 +103,8 @@ impl Netlink {
             _ => self.move_to_group(&indexes, group.for_deletion())?,
         };
 
+        // The thread opens its own socket, because ours is needed for polling while the request
+        // blocks.
         let netns = self.netns().try_clone()?;
         let (sender, answer) = mpsc::channel();
         let thread = thread::Builder::new().name("delete-link".to_owned());

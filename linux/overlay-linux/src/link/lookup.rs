@@ -140,6 +140,8 @@ impl Netlink {
             return Ok(false);
         }
 
+        // Route a reply as the filter does. It comes from the packet's destination only if that is
+        // one of this host's addresses.
         let reply = RouteQuery {
             source: (decision == RouteDecision::Local).then_some(query.destination),
             destination: source,

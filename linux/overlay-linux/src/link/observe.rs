@@ -112,6 +112,9 @@ impl Netlink {
                 dev: link.name.clone(),
                 ip: neighbour.ip,
             };
+
+            // On another owner's link, see only the entries that we want, so that the plan never
+            // deletes the others.
             if link.group == group || desired.neighbours.contains_key(&key) {
                 neighbours.insert(key, neighbour.mac);
             }
@@ -159,6 +162,8 @@ impl Netlink {
             .map(|route| (route.table, route.dest.trunc()))
             .collect();
 
+        // In our own tables every route is ours. Elsewhere, the protocol number alone is not proof,
+        // because all owners share it.
         Ok(table.owned_routes(self.raw_routes()?, |raw, link| {
             let has_our_protocol = raw.protocol == RouteProtocol::from(Ownership::PROTOCOL);
             let is_desired = desired_dests.contains(&(raw.route.table, raw.route.dest));

@@ -33,6 +33,9 @@ use crate::netns::NetNs;
 pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Vec<Op> {
     let mut plan = Plan::new(ownership);
     let deleted = plan.delete_conflicting_links(observed, desired);
+
+    // Plan the rest against what those deletions leave behind, so that the entries and routes that
+    // vanish with a link are added again.
     let observed = without_links(observed, &deleted);
 
     for (name, link) in &desired.links {
@@ -356,6 +359,8 @@ impl Plan {
             return;
         }
 
+        // A new link is created with its MAC address and MTU, so it needs no steps for those. If
+        // the link belongs to another owner, its other addresses are not ours to delete.
         let after = Settings::desired(desired);
         let before = match observed {
             Some(observed) => Settings::observed(observed),
@@ -510,11 +515,13 @@ impl Plan {
         before: &BTreeSet<IpNet>,
         after: &BTreeSet<IpNet>,
     ) {
+        // The kernel assigns IPv6 link-local addresses itself, so they are never surplus.
         let deleted: Vec<IpNet> = before
             .difference(after)
             .filter(|address| !is_link_local(address))
             .copied()
             .collect();
+
         for address in &deleted {
             let change = Change::DeleteAddress {
                 dev: name.clone(),
@@ -600,6 +607,8 @@ impl Plan {
                 .push(route);
         }
 
+        // Each desired route takes its destination out of `observed`. Whatever is left at the end
+        // leads to a destination that is no longer wanted.
         let mut surplus = Vec::new();
         for route in after {
             let same_dest = observed

@@ -43,6 +43,7 @@ impl<'a> Steps<'a> {
                 .map_err(|error| LinkError::new(op.to_string(), None, error));
         }
 
+        // Forget the cached index, because a later step may recreate the link under the same name.
         if let Change::DeleteLink { name, group } = &op.change {
             self.indexes.remove(name);
             let result = self.netlink.delete(name, *group);
@@ -129,6 +130,7 @@ impl<'a> Steps<'a> {
             Change::SetMaster { name, master } => {
                 let index = match master {
                     Some(master) => self.index(op, master)?,
+                    // Index 0 takes the link out of its bridge.
                     None => 0,
                 };
                 set_attribute(name, LinkAttribute::Controller(index))
@@ -319,6 +321,7 @@ fn flags(change: &Change) -> u16 {
     match change {
         // Without `NLM_F_EXCL` the kernel would change an existing link, whoever owns it.
         Change::CreateLink { .. } | Change::AddRule { .. } => NLM_F_CREATE | NLM_F_EXCL,
+        // A flood entry has one destination per VTEP, so a new one is added to the others.
         Change::SetFdb { entry } if !has_one_endpoint(entry.mac) => NLM_F_CREATE | NLM_F_APPEND,
         Change::AddAddress { .. }
         | Change::SetNeighbour { .. }

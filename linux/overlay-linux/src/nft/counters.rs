@@ -62,12 +62,6 @@ impl Nft {
             .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)
             .put_str(NFTA_SET_ELEM_LIST_SET, set);
 
-        let read = |element: &[u8]| {
-            let key = find(find(element, NFTA_SET_ELEM_KEY)?, NFTA_DATA_VALUE)?;
-            let counter = find(find(element, NFTA_SET_ELEM_EXPR)?, NFTA_EXPR_DATA)?;
-            decode(key).zip(find_u64(counter, number))
-        };
-
         let mut counters = BTreeMap::new();
         self.list(
             "read counters",
@@ -76,9 +70,20 @@ impl Nft {
             &filter,
             |_, message| {
                 let elements = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-                counters.extend(attributes(elements).filter_map(|(_, it)| read(it)));
+                for (_, element) in attributes(elements) {
+                    if let Some((key, counter)) = key_and_counter(element) {
+                        counters.extend(decode(key).zip(find_u64(counter, number)));
+                    }
+                }
             },
         )?;
         Ok(counters)
     }
+}
+
+/// An element's encoded key and the attributes of its counter. `None` if it has no counter.
+fn key_and_counter(element: &[u8]) -> Option<(&[u8], &[u8])> {
+    let key = find(find(element, NFTA_SET_ELEM_KEY)?, NFTA_DATA_VALUE)?;
+    let counter = find(find(element, NFTA_SET_ELEM_EXPR)?, NFTA_EXPR_DATA)?;
+    Some((key, counter))
 }

@@ -58,6 +58,8 @@ impl Nft {
             // call, they must stay marked as unverified.
             self.known_generation = if is_unchanged { generation } else { None };
 
+            // `Busy` means that the ruleset changed while we were planning, so the rule handles may
+            // be outdated. Only that is worth another attempt.
             let is_busy = errors
                 .iter()
                 .any(|error| matches!(error, NftError::Busy { .. }));
@@ -86,6 +88,8 @@ impl Nft {
             let mut ops = Vec::new();
             for (chain, rules) in &table.chains {
                 let default = defaults.get(chain.as_str());
+                // A chain without a dropping default gets no rules, and loses any that we added
+                // earlier.
                 let programs = match default {
                     Some(_) => accepting_rules(&key, chain, devices)?,
                     None => Vec::new(),
@@ -183,8 +187,12 @@ fn plan_chain(
 ) -> Vec<Action> {
     let ours: Vec<&ForeignRule> = rules.iter().filter(|rule| rule.is_ours()).collect();
 
-    let preceding = rules.iter().take_while(|rule| Some(rule.handle) != before);
-    let preceding: Vec<Effect> = preceding.map(|rule| rule.effect.clone()).collect();
+    // Comparing the counts as well detects stray copies of our rules elsewhere in the chain.
+    let preceding: Vec<Effect> = rules
+        .iter()
+        .take_while(|rule| Some(rule.handle) != before)
+        .map(|rule| rule.effect.clone())
+        .collect();
     let desired: Vec<Effect> = programs
         .iter()
         .map(|program| Effect::Ours(Some(program.fingerprint)))

@@ -130,7 +130,8 @@ impl Nft {
                     errno: Errno::EOPNOTSUPP | Errno::EINVAL,
                     ..
                 }) if self.protect => {
-                    self.protect = false; // this kernel may not support it
+                    // Older kernels reject the table flags that protection needs, so retry without.
+                    self.protect = false;
                 }
                 Err(error) => return Err(error),
             }
@@ -156,6 +157,7 @@ impl Nft {
             generation: self.known_generation,
         };
 
+        // The kernel checks the generation too, but only if we know one and have something to send.
         if !self.is_unchanged()? {
             return Err(NftError::Busy {
                 operation: APPLY.to_owned(),
@@ -407,6 +409,7 @@ impl Nft {
             }
         }
 
+        // Elements can only be dumped one set at a time.
         for (table, set) in observed.named_sets() {
             let mut filter = Attributes::default();
             filter

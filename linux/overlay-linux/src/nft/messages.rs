@@ -45,6 +45,7 @@ impl Op {
                 let attributes = self.chain_attributes(chain, base.as_ref());
                 vec![self.request(NFT_MSG_NEWCHAIN, NLM_F_CREATE | NLM_F_EXCL, attributes)]
             }
+            // Without `NLM_F_EXCL`, a `NEW` message updates the existing object.
             Action::SetPolicy { chain, policy } => {
                 let mut a = self.with_table(NFTA_CHAIN_TABLE);
                 a.put_str(NFTA_CHAIN_NAME, chain)
@@ -56,6 +57,7 @@ impl Op {
                 a.put_str(NFTA_CHAIN_NAME, chain);
                 vec![self.request(NFT_MSG_DELCHAIN, 0, a)]
             }
+            // A deletion without a rule handle removes all rules of the chain.
             Action::FlushChain { chain } => {
                 let mut a = self.with_table(NFTA_RULE_TABLE);
                 a.put_str(NFTA_RULE_CHAIN, chain);

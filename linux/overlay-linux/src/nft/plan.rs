@@ -72,6 +72,8 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
             stages.tables.push(Op::new(key, action));
         }
 
+        // Another program may have disabled the table by making it dormant. A protected table also
+        // has to be claimed again once the socket that owned it has closed.
         let current = observed.tables.get(key).unwrap_or(&absent);
         let has_lost_protection = current.persistent && !current.has_socket;
         if current.dormant || has_lost_protection {
@@ -217,6 +219,7 @@ struct TablePlan<'a> {
 
 impl TablePlan<'_> {
     fn run(mut self) -> Result<(), PlanError> {
+        // Plan the sets first, because the chains need to know which of them are recreated.
         let mut replaced = BTreeSet::new();
         for (name, set) in &self.table.sets {
             check_name(name)?;
@@ -486,6 +489,7 @@ impl TablePlan<'_> {
             }
         }
 
+        // The new rules go in front of the unchanged suffix, or at the end if there is none.
         let before = current
             .rules
             .get(current.rules.len() - tail)

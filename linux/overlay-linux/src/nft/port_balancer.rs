@@ -84,8 +84,10 @@ impl PortBalancer<'_> {
             table.chain(self.chain(hash, count), chain);
         }
 
-        // More than half of the slots are filled, so all attempts fail for at most one connection in
-        // 16. The last rule sends it to the first half, which has no empty slot.
+        // A chain for every larger count would be too many, so those ports share the chain of the
+        // next power of two, and hash again if they hit an empty slot. More than half of the slots
+        // are filled, so all attempts fail for at most one connection in 16. The last rule sends it
+        // to the first half, which has no empty slot.
         let hash = SlotHash::ClientSocket;
         for exponent in MAX_EXACT_SLOTS.ilog2() + 1..=MAX_SLOTS.ilog2() {
             let count = 1 << exponent;

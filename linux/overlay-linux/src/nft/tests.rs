@@ -116,6 +116,7 @@ fn invalid_rules_are_rejected_with_a_reason() {
             "a statement needs more than 64 bytes of registers",
         ),
     ];
+
     for (rule, reason) in cases {
         assert_eq!(compile_ip(&rule, &sets).unwrap_err().to_string(), reason);
     }
@@ -203,11 +204,13 @@ fn any_ruleset() -> impl Strategy<Value = Ruleset> {
     let chains = proptest::collection::btree_map(0..3_u8, chain, 0..3);
     let elements = proptest::collection::btree_map(0..6_u16, 0..3_u8, 0..5);
     let table = (chains, elements, 0..3_u8);
+
     proptest::collection::btree_map(0..2_u8, table, 0..3).prop_map(|tables| {
         let mut ruleset = Ruleset::default();
         for (name, (chains, elements, variant)) in tables {
             let table = ruleset.table(TableKey::ip(format!("t{name}")));
             table.chain("leaf", Chain::regular());
+
             let mut map = Set::verdicts([Type::Port]);
             map.size = (variant == 2).then_some(99);
             for (port, chain) in &elements {
@@ -220,9 +223,11 @@ fn any_ruleset() -> impl Strategy<Value = Ruleset> {
                 map = map.verdict(*port, Verdict::Jump(target));
             }
             table.set("services", map);
+
             let mut flows = Set::map([Type::Ipv4], [Type::Mark]);
             flows.size = Some(10 + u32::from(variant));
             table.set("flows", flows);
+
             for (chain, (base, rules)) in chains {
                 let mut built = Chain::regular();
                 built.base = base.map(|drop| BaseChain {
@@ -366,10 +371,12 @@ impl Kernel {
                         .all(|set| table.sets.contains_key(set)),
                     "{op}: no such set"
                 );
+
                 let rules = &mut table.chains.get_mut(chain).unwrap().rules;
                 self.handles += 1;
                 self.sets_of_rules
                     .insert(self.handles, program.named_sets.clone());
+
                 let position = match before {
                     Some(handle) => rules
                         .iter()
@@ -378,6 +385,7 @@ impl Kernel {
                     None => rules.len(),
                 };
                 assert_eq!(position, *index, "{op}: at {position}");
+
                 let fingerprint = Some(program.fingerprint);
                 rules.insert(
                     position,
@@ -450,6 +458,7 @@ impl Kernel {
         let Some(table) = self.observed.tables.values_mut().next() else {
             return;
         };
+
         match kind % 5 {
             0 => {
                 for chain in table.chains.values_mut() {

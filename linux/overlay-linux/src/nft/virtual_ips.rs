@@ -138,6 +138,8 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
     let (VipServers::RoundRobin(mut servers) | VipServers::ByClientAddress(mut servers)) = servers;
     servers.retain(|server| server.is_ipv4() == vip.is_ipv4());
 
+    // Round robin rounds the number of slots up. That number is part of a rule, and replacing the
+    // rule restarts its counter, so it should not change with every server.
     let slots = if is_hashed {
         servers.len().max(1)
     } else {
@@ -154,6 +156,8 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
         }
     };
 
+    // Each VIP has a chain of its own, so that it has its own counter. The chain passes the slot to
+    // the DNAT rule in the conntrack mark.
     let counter = Chain::regular().rule(Rule::new().set(WritableField::CtMark, next_slot));
     let counter_name = format!("next-{vip}").replace(':', "-");
     let jump = ElementData::Verdict(Verdict::Jump(counter_name.clone()));

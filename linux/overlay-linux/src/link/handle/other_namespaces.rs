@@ -119,6 +119,8 @@ impl<'n> OtherNamespaces<'n> {
             desired_links.extend(nsid.map(|nsid| (nsid, &link.name)));
         }
 
+        // An orphan may be in a namespace that we no longer have a handle to, so go through every
+        // namespace that has an nsid here, and reuse those that we have already read.
         let read: BTreeMap<_, _> = self
             .namespaces
             .values()

@@ -136,6 +136,7 @@ impl Netlink {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
 
+        // `None` means that notifications were lost, so any namespace may have changed.
         match watch.changes.drain() {
             Some(changed) if changed.is_empty() => {}
             changed => {

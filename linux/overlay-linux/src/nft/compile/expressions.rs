@@ -25,6 +25,8 @@ impl ProgramBuilder<'_> {
             });
         }
 
+        // A field is only an offset into the packet, so the protocol checks have to come before the
+        // load. Otherwise the rule would match unrelated bytes of other protocols.
         self.require_protocols(expression)?;
         let dest = self.allocate(types)?;
         self.load(expression, types, dest)?;
@@ -108,6 +110,7 @@ impl ProgramBuilder<'_> {
             let (component, after) = rest.split_at_checked(len).ok_or(CompileError::Registers)?;
             self.push(instruction::immediate(register, component));
 
+            // Skip the padding that aligns the next component to a 4-byte register.
             rest = after
                 .get(len.next_multiple_of(4) - len..)
                 .unwrap_or_default();

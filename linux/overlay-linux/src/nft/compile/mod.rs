@@ -56,6 +56,9 @@ pub(super) fn compile(
         named_sets,
         ..
     } = builder;
+
+    // The fingerprint is stored with the rule, which lets a later plan recognise an unchanged rule
+    // without decompiling the kernel's bytecode.
     let comment = rule.comment.as_deref();
     let fingerprint = rule_fingerprint(
         &instructions,
