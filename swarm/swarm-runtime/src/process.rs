@@ -399,9 +399,9 @@ impl TaskRuntime for ProcessRuntime {
     fn adopt(&self) -> BoxFuture<'_, Result<Vec<AdoptedTask>, RuntimeError>> {
         let root = self.root.clone();
         async move {
-            let found: io::Result<Vec<_>> =
+            let scanned: io::Result<Vec<_>> =
                 blocking(move || TaskDir::list(&root)?.iter().map(find_running).collect()).await;
-            let found = found.map_err(system_error("cannot find the running tasks"))?;
+            let found = scanned.map_err(system_error("cannot find the running tasks"))?;
 
             let mut adopted = Vec::new();
             for (task, processes) in found.into_iter().flatten() {

@@ -51,6 +51,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
             run_until_exit(&dir, child, log)
         }
         Err(error) => {
+            // 127 is what a shell returns for a command that it cannot find.
             let _ = dir.save_exit(TaskExit::new(127));
             report(&Report::Failed {
                 reason: error.to_string(),
@@ -63,7 +64,8 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
 fn start(dir: &TaskDir, args: &[OsString]) -> io::Result<(Child, Processes, LogWriter)> {
     let log = LogWriter::open(dir.log())?;
 
-    // This fails if we are already a process group leader, which is good enough.
+    // Leave the daemon's session, so that signals to its process group do not reach the task. This
+    // fails if we are already a process group leader, which is good enough.
     let _ = nix::unistd::setsid();
     setns(io::stdin().as_fd(), CloneFlags::CLONE_NEWNET)?;
 

@@ -164,14 +164,19 @@ impl Request<'_> {
         }
         let request = request.body(Full::new(self.body)).map_err(protocol_error)?;
 
-        let socket = UnixStream::connect(&self.client.socket).await;
-        let socket = TokioIo::new(socket.map_err(ApiError::Connect)?);
-        let handshake = hyper::client::conn::http1::handshake(socket).await;
+        let socket = UnixStream::connect(&self.client.socket)
+            .await
+            .map_err(ApiError::Connect)?;
+        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await;
         let (mut sender, connection) = handshake.map_err(protocol_error)?;
         let mut connection = Connection(connection.map(drop).boxed().fuse());
 
-        let response = connection.drive(sender.send_request(request)).await;
-        let response = response.map_err(protocol_error)?;
+        // hyper does no I/O unless the connection is polled. We poll it alongside the response
+        // rather than spawning it, so that dropping the request closes the socket.
+        let response = connection
+            .drive(sender.send_request(request))
+            .await
+            .map_err(protocol_error)?;
         let status = response.status();
         let body = BodyReader {
             body: response.into_body(),

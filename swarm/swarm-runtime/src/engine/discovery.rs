@@ -122,6 +122,9 @@ impl Engine {
             );
             return Some(Self::failed(socket, &reason));
         };
+
+        // Use the newest version that both sides know. If the engine has dropped all of ours, try
+        // its oldest rather than giving up.
         let oldest = ApiVersion::parse(&answer.min_api_version).unwrap_or(OLDEST_VERSION);
         client.version = Some(newest.min(NEWEST_VERSION).max(oldest));
 

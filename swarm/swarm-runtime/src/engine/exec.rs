@@ -57,6 +57,7 @@ pub(super) async fn exec(
         *lock(&task.stuck_exec) = Some(id);
     }
 
+    // Replacing invalid UTF-8 can make the text longer than the bytes were.
     let mut output = String::from_utf8_lossy(&output).into_owned();
     while output.len() > ExecOutput::MAX_LEN {
         output.pop();

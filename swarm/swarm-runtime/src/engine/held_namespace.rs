@@ -97,6 +97,8 @@ impl HeldNamespace {
                 keeps_netns: true,
                 ..Instructions::default()
             };
+
+            // The entrypoint is the program, its subcommand, and the instructions as JSON.
             if let Some(argument) = body.pointer_mut("/Entrypoint/2") {
                 *argument = json!(instructions).to_string().into();
             }
@@ -130,8 +132,9 @@ impl HeldNamespace {
     /// Fails if the engine does, or if the container does not exist.
     pub async fn start(&self, engine: &Path) -> Result<(), RuntimeError> {
         let engine = connect(engine).await?;
-        let netns = blocking(NetNs::create).await;
-        let netns = netns.map_err(system_error("network namespace"))?;
+        let netns = blocking(NetNs::create)
+            .await
+            .map_err(system_error("network namespace"))?;
 
         self.reset_files().await?;
         let memory = self.memory().await;
@@ -188,7 +191,8 @@ impl HeldNamespace {
 
     /// Removes the pause container's files. Call this after it has stopped.
     pub async fn release(&self) {
-        let (pin, memory) = (self.pin(), self.memory().await);
+        let pin = self.pin();
+        let memory = self.memory().await;
         blocking(move || {
             let _ = NetNs::unpin(&pin);
             let _ = swarm_io::files::sync::remove(&pin);

@@ -87,12 +87,16 @@ impl Images {
         let local = inspect(client, image)
             .await
             .map_err(engine_error(INSPECT))?;
+
+        // A digest or an id always names the same content, and a locally built image has no
+        // registry to ask. Only a tag from a registry can be out of date.
         let local = match local {
             Some(local) if reference.digest.is_some() || reference.is_id() => return Ok(local),
             Some(local) if !local.is_from_registry() => return Ok(local),
             local => local,
         };
 
+        // If the pull fails, a possibly outdated local copy is better than no task.
         let is_optional = local.is_some() || request.has_stand_in;
         if let Err(reason) = self.pull(request, is_optional).await {
             let image = image.to_owned();

@@ -76,8 +76,9 @@ async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, Ru
     cleanup.memory.remove();
     cleanup.memory.create(&[]).map_err(system_error(PROBE))?;
 
-    let body = pause::probe_request(shared, engine, &key).await;
-    let body = body.map_err(system_error(PROBE))?;
+    let body = pause::probe_request(shared, engine, &key)
+        .await
+        .map_err(system_error(PROBE))?;
 
     // Podman adds this name automatically, but Docker has to be asked. A dockerd without a default
     // bridge rejects `host-gateway`, so we retry without it.
@@ -118,9 +119,8 @@ async fn run(shared: &Shared, engine: &Engine, key: &str, body: &Value) -> Resul
 }
 
 fn read_copies(memory: &MemoryDir) -> io::Result<NameDefaults> {
-    let read = |name| fs::read(memory.path().join(name));
-    let resolv_conf = read("resolv.conf")?;
-    let hosts = read("hosts")?;
+    let resolv_conf = fs::read(memory.path().join("resolv.conf"))?;
+    let hosts = fs::read(memory.path().join("hosts"))?;
 
     Ok(NameDefaults {
         host_gateway: gateway_addresses(&String::from_utf8_lossy(&hosts)),
@@ -143,6 +143,7 @@ fn parse_resolv_conf(text: &str) -> NameDefaults {
         }
     }
 
+    // An empty list means "use the host's" to our callers, so write "no search domains" as `.`.
     if parsed.search.is_empty() {
         parsed.search.push(".".to_owned());
     }

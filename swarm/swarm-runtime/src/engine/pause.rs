@@ -69,6 +69,7 @@ pub(super) async fn run(
     id: &str,
     netns: &NetNs,
 ) -> Result<bool, RuntimeError> {
+    // Listen before starting the container, whose process connects as soon as it runs.
     let path = memory.path().join(process::HANDOVER_SOCKET);
     let listener =
         UnixListener::bind(path).map_err(system_error("socket for the pause container"))?;
@@ -161,6 +162,8 @@ pub(super) async fn create(
         result => return result,
     }
 
+    // Tasks that start together all find the image missing. The first one imports it, and the
+    // others see it when they check again under the lock.
     let one_at_a_time = shared.pause_image.lock().await;
     let image = client.get(&format!("/images/{IMAGE}/json"));
     if image.find::<Value>().await?.is_none() {
@@ -202,7 +205,9 @@ pub(super) async fn create_request(
     launch: &LaunchSpec,
     api_socket: Option<&Path>,
 ) -> io::Result<Value> {
-    let (shared, engine, launch) = (Arc::clone(shared), engine.clone(), launch.clone());
+    let shared = Arc::clone(shared);
+    let engine = engine.clone();
+    let launch = launch.clone();
     let api_socket = api_socket.map(Path::to_owned);
     blocking(move || request_body(&shared, &engine, &launch, api_socket.as_deref())).await
 }

@@ -91,6 +91,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
     }
     drop(daemon);
 
+    // From now on, just hold the namespace, and hand it back to any daemon that asks.
     loop {
         let _ = send_netns(&accept(&listener), &netns);
     }
@@ -189,6 +190,8 @@ pub(super) fn receive_netns(socket: &UnixStream) -> io::Result<NetNs> {
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut control), flags)?;
 
+    // Reopening the descriptor through /proc checks that it is a network namespace, and yields an
+    // owned handle without `unsafe`.
     let mut netns = Err(io::Error::other("no network namespace received"));
     if let Some(ControlMessageOwned::ScmRights(descriptors)) = message.cmsgs()?.next() {
         for descriptor in descriptors {

@@ -81,6 +81,8 @@ impl Pull {
         patience: Option<Duration>,
         progress: &(dyn Fn(String) + Sync),
     ) -> Result<(), String> {
+        // No task is spawned for a pull: every waiter polls the shared future, so the pull stops
+        // when the last one gives up. The result arrives through `state`.
         let work = self.work.clone().then(|()| std::future::pending());
         tokio::select! {
             result = self.follow(patience, progress) => result,
@@ -162,6 +164,9 @@ impl Puller {
             let Some(message) = next.map_err(|error| error.to_string())? else {
                 return Ok(());
             };
+
+            // The engine has already sent a successful status, so a later failure arrives in the
+            // stream.
             if let Some(error) = message.error_detail {
                 return Err(error.message);
             }
@@ -185,6 +190,7 @@ impl Layers {
         if message.status == "Downloading" && self.0.len() < MAX_LAYERS {
             self.0.insert(message.id, amount);
         } else if let Some(layer) = self.0.get_mut(&message.id) {
+            // Any later status, such as "Extracting", means that the download is complete.
             layer.current = layer.total;
         }
     }

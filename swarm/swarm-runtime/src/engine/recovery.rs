@@ -40,8 +40,12 @@ pub(super) async fn recover(shared: &Arc<Shared>, spawner: &Spawner) -> Result<(
         tasks.push(Arc::new(task));
     }
 
-    let running = tasks.iter().filter(|task| task.exit().is_none());
-    let running: Vec<String> = running.map(|task| task.id.clone()).collect();
+    // The in-memory directories hold secrets, so keep only those of tasks that may still run.
+    let running: Vec<String> = tasks
+        .iter()
+        .filter(|task| task.exit().is_none())
+        .map(|task| task.id.clone())
+        .collect();
     let node = shared.node();
     blocking(move || MemoryDir::remove_others(&node, &running)).await;
 
@@ -168,6 +172,7 @@ async fn find_netns(task: &Task) -> io::Result<Option<NetNs>> {
         return of_pause;
     }
 
+    // The task can outlive its pause container, in which case its own process holds the namespace.
     match task.process() {
         Some(process) if process.has_ended() => Ok(None),
         Some(process) => unless_ended(NetNs::of_process(process.pid)),

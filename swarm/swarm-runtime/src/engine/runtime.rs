@@ -249,6 +249,9 @@ impl TaskRuntime for EngineRuntime {
         netns: &'a NetNs,
     ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
         let is_prepared = lock(&self.prepared).remove(&launch.task).is_some();
+
+        // For an image with a stand-in, `prepare` has already decided: only a successful pull
+        // leaves an entry in `prepared`.
         if is_prepared || self.place(launch) == Place::Engine {
             async move {
                 self.recover().await?;

@@ -163,17 +163,7 @@ impl Starter {
 
     async fn start(&mut self) -> Result<RunningTask, RuntimeError> {
         let shared = Arc::clone(&self.shared);
-        let (data_dir, socket) = (
-            shared.config.data_dir.clone(),
-            self.engine.status.socket.clone(),
-        );
-        let (task, launch) = (Arc::clone(&self.task), self.launch.clone());
-        let created = self.task.dir.access(move |_| {
-            save_socket(&data_dir, &socket);
-            create_files(&task, &launch)
-        });
-        created.await?;
-        save_labels(&shared.config.data_dir, &self.engine.status.labels).await;
+        self.save_files().await?;
 
         let _permit = shared.start_permits.acquire().await;
 
@@ -187,6 +177,8 @@ impl Starter {
             created = self.create() => created?,
         };
 
+        // If the request times out or the connection breaks, the engine may still start the
+        // container, so only a definite failure lets `run` skip killing it.
         let client = &self.engine.client;
         let request = client.post(&format!("/containers/{id}/start"));
         if let Err(error) = request.timeout(LONG_TIMEOUT).send().await {
@@ -197,25 +189,51 @@ impl Starter {
 
         let inspection = client.get(&format!("/containers/{id}/json")).parse().await;
         let Inspection { state, config } = inspection.map_err(engine_error(START))?;
+
+        let process = if pause.is_visible {
+            Process::find_in(&self.netns, state.pid)
+        } else {
+            None
+        };
         let container = Container {
             id,
             pid: state.pid,
-            process: Process::find_in(&self.netns, state.pid).filter(|_| pause.is_visible),
+            process,
             stop_signal: config.stop_signal.unwrap_or_default(),
             has_tty: self.options.container.tty,
         };
 
+        // Save the record before reporting success, because a restarted daemon kills any container
+        // that has none.
         let stored = container.clone();
         let saved = self
             .task
             .dir
             .access(move |dir| dir.save(CONTAINER_FILE, &stored));
         saved.await.map_err(system_error("task directory"))?;
+
         let running = container.running_task();
         self.task
             .state
             .send_modify(|state| state.container = Some(container));
         Ok(running)
+    }
+
+    /// Writes the task's files, and records which engine runs it. This has to happen before any
+    /// container is created, because recovery discards a directory without `launch.json`.
+    async fn save_files(&self) -> Result<(), RuntimeError> {
+        let data_dir = self.shared.config.data_dir.clone();
+        let socket = self.engine.status.socket.clone();
+        let task = Arc::clone(&self.task);
+        let launch = self.launch.clone();
+        let created = self.task.dir.access(move |_| {
+            save_socket(&data_dir, &socket);
+            create_files(&task, &launch)
+        });
+        created.await?;
+
+        save_labels(&self.shared.config.data_dir, &self.engine.status.labels).await;
+        Ok(())
     }
 
     /// Returns the running pause container, and the id of the task's container.
@@ -256,9 +274,12 @@ impl Starter {
             pause = Some(pause::start(shared, engine, &launch, &self.netns, api_socket).await?);
         }
         body.set_network_of(&pause::name(&launch.task));
-        let id = pause::create_container(&engine.client, &self.task.name, &body.into()).await;
-        let id = id.map_err(engine_error("create the container"))?;
+        let id = pause::create_container(&engine.client, &self.task.name, &body.into())
+            .await
+            .map_err(engine_error("create the container"))?;
 
+        // The default hostname is the container's short id, which was unknown when we wrote the
+        // files in `/etc`.
         let hostname = fixed_hostname(&launch).map_or_else(|| format!("{id:.12}"), str::to_owned);
         let provisional = std::mem::replace(&mut launch.hostname, hostname.clone());
         let container = id.clone();

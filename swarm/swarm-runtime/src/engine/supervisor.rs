@@ -84,6 +84,8 @@ pub(super) async fn stop(shared: &Shared, task: &Task, signal: &str, grace: Dura
         () = graceful => {}
     }
 
+    // `kill` has the supervisor ask the engine. Signal the process directly as well, because the
+    // engine may not be responding.
     task.kill(ExitCause::StopTimeout);
     if let Some(process) = task.process() {
         process.signal(Signal::SIGKILL);
@@ -209,6 +211,7 @@ async fn watch_process(shared: &Shared, task: &Task) -> TaskExit {
     }
 }
 
+/// The exit code after `SIGKILL`: 128 plus the signal's number.
 const KILLED_CODE: i32 = 137;
 
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);

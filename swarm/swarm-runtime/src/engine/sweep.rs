@@ -76,6 +76,7 @@ pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), ApiErr
         .into_iter()
         .partition(|container| container.labels.contains_key(ROLE_LABEL));
 
+    // Carry on after a failure, so that one stuck container does not keep all the others.
     let mut result = Ok(());
     for group in [programs, pauses] {
         let mut results = stream::iter(group)

@@ -155,6 +155,7 @@ impl Cursor {
             parts.push_front(Part { file, offset, end });
         }
 
+        // Whole blocks were counted, so the oldest one may begin before the tail.
         let skip = options.tail.map_or(0, |tail| selected.saturating_sub(tail));
         Ok(Self {
             path,
@@ -186,7 +187,9 @@ impl Cursor {
                 continue;
             }
 
-            // The file may have grown just before it was rotated, so it is read once more.
+            // We are following and have reached the end, so check whether the log was rotated. The
+            // current file stays at the front of `parts`, because it may have grown just before
+            // that.
             let newer = newer_files(&self.path, &part.file)?;
             if newer.is_empty() {
                 return Ok(None);

@@ -54,6 +54,13 @@ impl CreateRequest<'_> {
         let spec = launch.spec.container_spec.as_ref();
         let grace = spec.map(|spec| spec.stop_grace_period().duration().as_secs());
 
+        // Docker uses the pause container's hostname and rejects one given here.
+        let hostname = if self.engine.is_podman() {
+            fixed_hostname(launch)
+        } else {
+            None
+        };
+
         fields(json!({
             "Image": launch.image,
             "Entrypoint": non_empty(&launch.command),
@@ -61,8 +68,7 @@ impl CreateRequest<'_> {
             "Env": launch.env,
             "WorkingDir": launch.dir,
             "User": launch.user,
-            // Docker uses the pause container's hostname and rejects one given here.
-            "Hostname": fixed_hostname(launch).filter(|_| self.engine.is_podman()),
+            "Hostname": hostname,
             "Labels": labels,
             "Tty": container.tty,
             "OpenStdin": container.open_stdin,

@@ -99,8 +99,11 @@ impl HostMounts {
         mount: &Mount,
     ) -> Result<(), RuntimeError> {
         let engine = request.engine;
+
         match mount.kind() {
             Some(MountKind::Bind) => {
+                // The daemon recreates its socket on restart, which would break a bind mount of it.
+                // The task gets the pause container's proxy socket instead.
                 if mount.is_api_socket() && request.shared.config.api_socket.is_some() {
                     let source = request.task.memory.path().join(API_SOCKET);
                     self.add_own_file(engine, &source, mount.target.as_ref(), mount.read_only);
@@ -367,7 +370,6 @@ mod tests {
 
     #[test]
     fn only_the_options_of_local_volumes_must_agree() {
-        let size = |value: &str| BTreeMap::from([("size".to_owned(), value.to_owned())]);
         let mut of_podman = size("5");
         of_podman.insert("SIZE".to_owned(), "5".to_owned());
 
@@ -392,5 +394,9 @@ mod tests {
             let checked = existing.check("data", &wanted);
             assert_eq!(checked.is_ok(), is_usable, "{driver}: {checked:?}");
         }
+    }
+
+    fn size(value: &str) -> BTreeMap<String, String> {
+        BTreeMap::from([("size".to_owned(), value.to_owned())])
     }
 }
