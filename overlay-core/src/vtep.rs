@@ -209,6 +209,8 @@ impl Vtep {
         };
 
         let frame = payload.get_mut(VxlanHeader::LEN..).unwrap_or_default();
+
+        // An encrypted network must not accept plain VXLAN, or anyone could inject frames into it.
         let verdict = match forwarder {
             Ok(forwarder) if forwarder.tables.encrypted => Err(DropReason::NotEncrypted),
             Ok(forwarder) => forwarder.forward_datagram(from, ecn, frame),

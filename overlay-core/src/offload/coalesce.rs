@@ -181,6 +181,7 @@ impl Coalescer {
     fn start(&mut self, buffer: u32, offset: usize, frame: &[u8]) -> PushOutcome {
         self.payload.clear();
 
+        // A frame that we cannot merge is still queued, on its own, to keep the frames in order.
         let Some(packet) = Packet::parse(frame) else {
             self.payload.push(BufferRange {
                 buffer,
@@ -338,6 +339,8 @@ impl Joined {
         } = self.layout;
         let len = self.packet_len - (transport - IP_HEADER);
 
+        // Update the IP length, which for a single packet is already right. In IPv4 the total
+        // length is at offset 2 and the header checksum at 10; in IPv6 the payload length is at 4.
         if count > 1 {
             if version == IpVersion::V4 {
                 // BIG TCP writes 0 if the length does not fit into the field.
@@ -351,6 +354,8 @@ impl Joined {
             }
         }
 
+        // UDP has its own length field at offset 4. TCP has none, but its flags at offset 13 have
+        // to include those of all merged segments.
         let (offset, kind) = match (protocol, version) {
             (protocol::UDP, _) => {
                 put(headers, transport + 4, to_u16(len).to_be_bytes());
@@ -462,6 +467,8 @@ impl Packet {
             return joins_udp;
         }
 
+        // `PSH` asks for prompt delivery, so such a packet does not wait for more. Reserved bits
+        // may belong to an extension whose meaning merging would break.
         self.flags.contains(TcpFlags::ACK)
             && !self.flags.intersects(UNJOINABLE | TcpFlags::PSH)
             && self.reserved == 0

@@ -294,6 +294,8 @@ fn segment_super_frame(
         }
     };
 
+    // The offload header comes from the sender and may not match the frame, so check everything
+    // that the offsets in `Template` rely on.
     if layout.fragmentation != Fragmentation::None {
         return Err(SegmentError::Fragment);
     }
@@ -313,6 +315,7 @@ fn segment_super_frame(
             len: layout.payload,
         });
     }
+
     let size = usize::from(segmentation.size);
     if size == 0 {
         return Err(SegmentError::ZeroSize);
@@ -359,6 +362,7 @@ impl Template {
             [0..4, 0..0, 0..0, 0..0]
         };
         let transport_fields = fixed.map(|part| transport + part.start..transport + part.end);
+        // The IPv4 header without its length, identification and checksum.
         let ip_fields = [
             IP_HEADER..IP_HEADER + 2,
             IP_HEADER + 6..IP_HEADER + 10,
@@ -403,6 +407,7 @@ impl Template {
             }
         }
 
+        // Write the transport fields that vary, and add them to the sum of the constant ones.
         let pseudo_sum = self.pseudo_sum.add_u16(len);
         let header_sum = match &self.tcp {
             Some(tcp) => {

@@ -192,6 +192,9 @@ impl Sender {
         datagram: Datagram<'p>,
     ) -> Result<&'p mut [u8], OpenError> {
         let session = datagram.header.session;
+
+        // The sender has started a new session. `begin` authenticates the datagram before we
+        // switch, so a forged session number cannot lock the sender out.
         if session > self.current.session {
             let (next, frame) = ReceivedSession::begin(key, Window::new(), datagram)?;
             self.previous = Some(std::mem::replace(&mut self.current, next));
@@ -250,6 +253,8 @@ impl ReceivedSession {
                 .open(&header_bytes, counter, body)
                 .ok_or(OpenError::NotAuthentic)?
         } else {
+            // The counter is in another epoch. Cache that epoch's key only if the datagram is
+            // authentic, so that forgeries cannot evict the keys in use.
             let new_key = key()?.derive(sender, &header);
             let frame = new_key
                 .open(&header_bytes, counter, body)

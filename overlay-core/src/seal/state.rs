@@ -121,6 +121,7 @@ impl Seal {
                 .or_insert_with(|| PreparedKey::new(key));
         }
 
+        // The cached datagram key was derived from the previously active key.
         if network.active != Some(active) || removed.contains(&active) {
             network.active = Some(active);
             network.datagram_key = None;

@@ -82,6 +82,7 @@ impl EventLoop {
         mut frames: mpsc::Receiver<(PortId, Vec<u8>)>,
     ) {
         let mut buffer = vec![0; MAX_DATAGRAM_LEN];
+
         loop {
             select! {
                 received = self.io.socket.recv_from(&mut buffer) => {

@@ -46,6 +46,7 @@ impl<'a> Forwarder<'a, '_> {
         offload: Offload,
         frame: &'a mut [u8],
     ) -> Result<Verdict<'a>, DropReason> {
+        // A port may send only from a MAC address that is configured for it.
         let ethernet = parse(frame)?;
         if self.tables.configured(ethernet.header.source) != Some(&Location::Port(sender.port)) {
             return Err(DropReason::SpoofedMac);
@@ -172,6 +173,9 @@ impl<'a> Forwarder<'a, '_> {
             source,
             ..
         } = parse(frame)?.header;
+
+        // Configured locations always win: another node can neither claim the MAC address of a
+        // local port, nor move a static entry by sending from it.
         match self.tables.configured(source) {
             Some(Location::Port(_)) => return Err(DropReason::SpoofedMac),
             Some(Location::Vtep(_)) => {}

@@ -85,6 +85,7 @@ impl LearnedTable {
         self.entries = other.entries;
         self.sweep_at = other.sweep_at;
         self.entries.retain(|mac, entry| keep(*mac, entry.vtep));
+
         // If the limit was lowered, relearn everything. Picking entries to keep would depend on
         // hash order and make the result non-deterministic.
         if self.entries.len() > self.config.max_entries {

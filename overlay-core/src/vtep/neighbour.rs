@@ -61,6 +61,7 @@ fn reply_to_solicitation(
         return Ok(false);
     };
 
+    // With checksum offload the field is not filled in yet, so it cannot be verified.
     let parsed = if offload.checksum.is_some() {
         NeighbourSolicitation::parse_without_checksum(&packet)
     } else {

@@ -199,6 +199,7 @@ fn permits_error_v4(packet: &Ipv4Packet<'_>) -> bool {
 /// Whether [RFC 4443 §2.4](https://www.rfc-editor.org/rfc/rfc4443#section-2.4) (e) allows an ICMPv6
 /// error about this packet.
 fn permits_error_v6(packet: &Ipv6Packet<'_>, icmp_type: Option<u8>) -> bool {
+    // ICMPv6 types below 128 are errors, and the others are informational.
     let is_icmp_error = icmp_type.is_some_and(|icmp_type| icmp_type < 128);
     !is_icmp_error && is_host_v6(packet.header.source) && is_host_v6(packet.header.destination)
 }

@@ -27,6 +27,7 @@ impl Checksum {
     /// Adds bytes. An odd number of bytes is padded with a zero.
     #[inline]
     pub fn add_bytes(self, bytes: &[u8]) -> Self {
+        // Wider words fold to the same sum, so take the bytes in the largest pieces that fit.
         let (blocks, rest) = bytes.as_chunks::<64>();
         let (words, rest) = rest.as_chunks::<4>();
         let (pairs, last) = rest.as_chunks::<2>();
