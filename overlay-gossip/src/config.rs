@@ -210,6 +210,7 @@ impl Config {
     pub fn new(name: NodeName, profile: Profile) -> Self {
         let lan = Self::lan(name);
         let ms = Duration::from_millis;
+
         match profile {
             Profile::Lan => lan,
             Profile::Wan => Self {

@@ -148,6 +148,8 @@ impl Membership {
             return;
         }
 
+        // Only the request is answered with buckets, or the two sides would answer each other
+        // forever.
         if let Some(seq) = reply_to {
             let digest = Some(self.members.digest());
             let ack = Message::Ack(Ack {
@@ -282,6 +284,7 @@ fn current_state(member: &Arc<Member>, local_name: &NodeName) -> Bytes {
         },
         MemberState::Left => MemberUpdate::Dead {
             incarnation,
+            // On the wire, a leave is a dead message from the member itself.
             by: member.name.clone(),
         },
     };

@@ -141,6 +141,7 @@ impl Membership {
                 Ok(())
             }
             (DialPurpose::Reconnect { to }, StreamMessage::Message(Message::Ack(_))) => {
+                // The dead member has answered, so exchange states, which lets it refute its death.
                 if let Some(name) = self.members.by_addr(to).cloned() {
                     self.push_pull_with(&name);
                 }

@@ -28,6 +28,8 @@ impl Membership {
         });
 
         for name in targets {
+            // Take messages for each target separately, because every datagram counts as one of a
+            // message's transmissions.
             let messages = self.take_gossip(self.compound_room());
             if messages.is_empty() {
                 return;

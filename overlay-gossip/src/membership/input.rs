@@ -69,6 +69,8 @@ impl Membership {
                 }
             };
 
+            // The datagram has passed the label and key checks, so it is a sign of life from its
+            // sender.
             if is_first {
                 is_first = false;
                 self.on_received(now, from);

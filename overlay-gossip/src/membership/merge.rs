@@ -104,6 +104,8 @@ impl Membership {
         let Some(by) = self.shared_name(report.from) else {
             return;
         };
+
+        // The suspicion is about us. Refute it, unless we are leaving anyway.
         if member.name == self.config.name {
             if self.leave_state == LeaveState::Member {
                 self.refute(now, report.incarnation, &by);
@@ -158,6 +160,9 @@ impl Membership {
             name: name.clone(),
             by,
         });
+
+        // Check for ourselves, so that confirmations arrive sooner than regular probes would bring
+        // them.
         if !is_own {
             self.verify_suspicion(now, name, report.refused);
         }
@@ -219,6 +224,7 @@ impl Membership {
         };
 
         let name = member.name.clone();
+
         // A node that is still a member refutes its own death. A leaving node accepts it.
         let is_local = name == self.config.name;
         if is_local
@@ -268,6 +274,7 @@ impl Membership {
                 evidence,
             });
         }
+
         // The member may have restarted at another address.
         self.transfer_name(now, &name);
     }
@@ -316,6 +323,8 @@ impl Membership {
                 addr,
             });
         }
+
+        // `MemberUp` already makes the application read the member, so it needs no `MemberUpdated`.
         match old_state {
             None | Some(MemberState::Dead | MemberState::Left) => {
                 self.event(Event::MemberUp { name, addr });

@@ -115,7 +115,9 @@ impl Membership {
             monitor: true,
             ..Ping::new(0, name.as_str(), Source::default())
         });
-        // The member closes the connection after `CONNECTION_TIME`.
+
+        // The member closes the connection after `CONNECTION_TIME`, so our timeout only matters if
+        // its host has vanished.
         let timeout = CONNECTION_TIME * 2;
         let id = self.dial(to, &ping.to_vec(), DialPurpose::Monitor, timeout);
 

@@ -51,6 +51,9 @@ impl Membership {
     /// Gives the name of a dead member to the node that has claimed it, if any.
     pub(super) fn transfer_name(&mut self, now: Instant, name: &NodeName) {
         self.name_claims.remove_expired(now);
+
+        // With a reclaim time, the name is not free yet, and the claimant has to announce itself
+        // again later.
         if !self.config.dead_reclaim_time.is_zero() {
             return;
         }

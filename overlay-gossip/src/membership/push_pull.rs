@@ -140,6 +140,7 @@ impl Membership {
                     self.on_alive(now, &alive);
                 }
                 MemberState::Left => {
+                    // A member that reports its own death has left.
                     let report = FailureReport::new(incarnation, name, name);
                     self.on_dead(now, &report);
                 }

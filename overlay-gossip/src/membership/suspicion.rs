@@ -158,6 +158,7 @@ impl Suspicion {
         report: &FailureReport<'_>,
         quorums: &Quorums,
     ) -> bool {
+        // Each kind of evidence must be recorded, so these calls cannot be chained with `||`.
         let refused = report.refused && self.add_refusal(now, by, quorums);
         // A refused connection also counts as a ping without a reply.
         let unanswered = (report.probed || refused) && self.add_probe_failure(now, by, quorums);

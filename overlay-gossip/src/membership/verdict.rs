@@ -84,6 +84,8 @@ impl Membership {
 
     /// The quorums in a cluster of the current size.
     pub(super) fn quorums(&self) -> Quorums {
+        // A small cluster could never reach the configured quorums, so cap them at the number of
+        // members that can report, which is everyone but the suspect.
         let other_members = self.members.up().saturating_sub(1);
         Quorums {
             refusals: self.config.refusal_quorum.min(other_members).max(1),

@@ -29,6 +29,8 @@ pub(super) struct OwnerGenerations {
 impl OwnerGenerations {
     /// Whether a record of this generation is accepted.
     fn accepts(&self, generation: u64) -> bool {
+        // Without a known generation there is nothing to bound the step by. The owner may
+        // legitimately be far ahead, after overtaking a forgery.
         let max = if self.current == 0 {
             MAX_GENERATION
         } else {

@@ -26,6 +26,7 @@ impl Tables {
             return;
         }
 
+        // Only we may write our records, so a copy from elsewhere is checked but never stored.
         if owner == self.local_name {
             for record in records {
                 self.on_own_record(now, &network, generation, record);
@@ -87,6 +88,8 @@ impl Tables {
             return is_newer || self.breaks(ProtocolRule::ReplaceOnlyOlderRecords);
         }
 
+        // The limit applies only to new keys, so that a full store still accepts updates and
+        // withdrawals.
         if self.store.len() >= self.settings.max_records {
             self.records_refused += 1;
             return false;

@@ -265,6 +265,7 @@ impl Tables {
         }
 
         let key = TableKey::new(table, key);
+
         // A withdrawn record may restart in any phase. It replaces its tombstone, so it does not
         // count against the limit.
         let stored = self.store.get(network, &self.local_name, &key);

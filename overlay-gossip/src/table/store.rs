@@ -205,6 +205,8 @@ impl OwnerRecords {
 
     /// What these records add to the hash of their network.
     fn share_of_network_hash(&self, owner: &NodeName) -> u64 {
+        // An owner with only tombstones must hash like an absent one, because a peer may already
+        // have expired them.
         if self.hash == 0 {
             0
         } else {

@@ -190,6 +190,8 @@ impl Tables {
                 continue;
             }
 
+            // The hash does not say which record differs, so send all of the current generation and
+            // let the receiver keep the newer ones.
             for (key, record) in &local.records {
                 if record.generation == generation {
                     packer.push(network, owner, key, record);
@@ -197,6 +199,8 @@ impl Tables {
             }
         }
 
+        // The loop above sees only owners that we know. If the peer has others, it needs our digest
+        // to send them.
         let lacks_owners = remote_owners
             .values()
             .any(|remote| remote.hash != 0 && self.store.owner(network, &remote.name).is_none());

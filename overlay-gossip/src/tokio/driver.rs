@@ -59,6 +59,8 @@ impl Driver {
         source: IpAddr,
         handles: Handles,
     ) -> Self {
+        // Default to the time, which makes a restarted node's records newer than its old ones
+        // without storing anything.
         if config.generation == 0 {
             let since_1970 = SystemTime::now()
                 .duration_since(SystemTime::UNIX_EPOCH)

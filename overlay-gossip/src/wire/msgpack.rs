@@ -297,14 +297,17 @@ impl<'a> Reader<'a> {
     /// [`WireError::Malformed`] for the byte `0xc1`, which MessagePack does not use.
     pub fn token(&mut self) -> Result<Token<'a>, WireError> {
         Ok(match self.byte()? {
+            // Small values and lengths are stored in the tag itself.
             tag @ 0..=0x7f => Token::Uint(tag.into()),
             tag @ 0xe0..=0xff => Token::Int(i8::from_be_bytes([tag]).into()),
             tag @ 0xa0..=0xbf => Token::Raw(self.take(u32::from(tag & 0x1f))?),
             tag @ 0x80..=0x8f => Token::Map(u64::from(tag & 0x0f)),
             tag @ 0x90..=0x9f => Token::Array(u64::from(tag & 0x0f)),
+
             0xc0 => Token::Nil,
             0xc2 => Token::Bool(false),
             0xc3 => Token::Bool(true),
+
             0xcc => Token::Uint(self.byte()?.into()),
             0xcd => Token::Uint(u16::from_be_bytes(self.take_array()?).into()),
             0xce => Token::Uint(u32::from_be_bytes(self.take_array()?).into()),
@@ -315,13 +318,16 @@ impl<'a> Reader<'a> {
             0xd3 => Token::Int(i64::from_be_bytes(self.take_array()?)),
             0xca => Token::Float(f32::from_be_bytes(self.take_array()?).into()),
             0xcb => Token::Float(f64::from_be_bytes(self.take_array()?)),
+            // The old specification, which memberlist uses, has one type for strings and bytes.
             0xd9 | 0xc4 => Token::Raw(self.prefixed::<1>()?),
             0xda | 0xc5 => Token::Raw(self.prefixed::<2>()?),
             0xdb | 0xc6 => Token::Raw(self.prefixed::<4>()?),
+
             0xdc => Token::Array(u16::from_be_bytes(self.take_array()?).into()),
             0xdd => Token::Array(u32::from_be_bytes(self.take_array()?).into()),
             0xde => Token::Map(u16::from_be_bytes(self.take_array()?).into()),
             0xdf => Token::Map(u32::from_be_bytes(self.take_array()?).into()),
+            // Extensions: first those of 1, 2, 4, 8 or 16 bytes, then those with a length prefix.
             tag @ 0xd4..=0xd8 => self.ext(1u32 << (tag - 0xd4))?,
             0xc7 => {
                 let len = self.byte()?.into();

@@ -306,6 +306,8 @@ impl Membership {
                     self.health.degrade(missing);
                 }
 
+                // If we have heard from nobody since the ping, the fault is more likely ours than
+                // the target's.
                 if !self.is_isolated_since(now, ping.started) {
                     self.suspect(now, &ping.target, SuspicionReason::NoReply { tried_tcp });
                 }
@@ -344,6 +346,8 @@ impl Membership {
             tcp_dial = Some(self.ping_over_tcp(&member, seq, timeout.max(MIN_PROBE_TIMEOUT)));
         }
 
+        // Keep the sequence number, so that a late ack of the direct ping still completes the
+        // probe.
         ping.timeout_at = now + timeout;
         ping.stage = Stage::Indirect {
             scheduled,
