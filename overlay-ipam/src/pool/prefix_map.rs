@@ -312,6 +312,7 @@ impl<K> Default for SortedMap<K> {
     }
 }
 
+/// Packs the address above the prefix length, so that keys sort in the same way as [`V6Key`].
 fn v4_key(net: Ipv4Net) -> u64 {
     u64::from(net.network().to_bits()) << 8 | u64::from(net.prefix_len())
 }

@@ -267,6 +267,8 @@ fn allocate(
         });
     }
 
+    // Claim the explicitly requested addresses first, then choose one for each IP version that is
+    // still missing.
     let mut requested = BTreeMap::new();
     for &addr in &request.addrs {
         let ip_version = addr_bits::ip_version(addr);
@@ -419,6 +421,7 @@ fn allocate_outside(pool: &mut AddrPool, avoid: &[RangeInclusive<IpAddr>]) -> Op
         }
     };
 
+    // The skipped addresses were never handed out, so they go back without quarantine.
     for offset in skipped {
         pool.release_offset(offset, AddressKind::Endpoint, None);
     }

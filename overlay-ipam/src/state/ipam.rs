@@ -98,6 +98,9 @@ impl Ipam {
         // A new leader's clock may be behind, but the quarantine queues only stay sorted if time
         // never moves backwards.
         self.clock.now_ms = self.clock.now_ms.max(at_ms);
+
+        // Subnet quarantines end here. Those of addresses end lazily, when their network next
+        // allocates, so that a command does not have to visit every network.
         while let Some(net) = self.quarantined_subnets.pop(&self.clock) {
             self.subnet_pool.release(net);
         }

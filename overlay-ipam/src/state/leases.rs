@@ -340,6 +340,8 @@ impl Leases {
         let first = self.by_owner.find_mut(hash, |id| {
             self::entry(chunks, *id).is_some_and(|entry| packed_owner(entry) == owner)
         });
+
+        // The new lease becomes the head of its owner's list.
         if let Some(first) = first {
             let second = std::mem::replace(first, id);
             self.set_next(id, second);
@@ -351,6 +353,8 @@ impl Leases {
     }
 
     fn unlink(&mut self, id: u32, entry: &LeaseEntry, owner: PackedOwner) {
+        // The indices point at the first lease of a run, so if that is this one, its successor
+        // takes over.
         let next_in_network = match self.get(entry.next) {
             Some(next) if next.network == entry.network => entry.next,
             Some(_) | None => NO_LEASE,
@@ -410,10 +414,12 @@ impl LeaseEntry {
 
     /// Whether the owner is a gateway or an auxiliary address.
     pub(crate) fn is_fixed(&self) -> bool {
+        // The numbers are those of `Owner::kind`.
         matches!(self.kind & !TEXT_KEY, 0 | 5)
     }
 
     pub(crate) fn address_kind(&self) -> AddressKind {
+        // 1 is the `Owner::kind` of a VIP.
         if self.kind & !TEXT_KEY == 1 {
             AddressKind::Virtual
         } else {

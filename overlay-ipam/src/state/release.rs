@@ -33,6 +33,8 @@ impl Ipam {
         }
         self.free_ids.push(id);
 
+        // A quarantined subnet stays in the pool without a network, so that it cannot be allocated
+        // yet.
         let quarantine = self.subnet_quarantine();
         for net in nets {
             match quarantine {
