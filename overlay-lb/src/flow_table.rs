@@ -223,6 +223,7 @@ impl FlowTable {
                 return None;
             }
 
+            // A flow only spills past full lines, so it cannot be any further on.
             if !self.lines[line].is_full() {
                 return None;
             }
@@ -264,6 +265,8 @@ impl FlowTable {
 
     /// Sweeps the lines that are due for expired flows: at least one, and at most `max_lines`.
     pub(crate) fn sweep(&mut self, now: Seconds, max_lines: usize) {
+        // Each elapsed second makes an equal share of the table due, so that one pass takes
+        // `SWEEP_SECONDS`. What exceeds `max_lines` stays due for the next call.
         if now > self.sweep_time {
             let seconds = ((now.0 - self.sweep_time.0) as usize).min(SWEEP_SECONDS);
             let due = self.due_lines + seconds * self.lines.len().div_ceil(SWEEP_SECONDS);
@@ -286,6 +289,7 @@ impl FlowTable {
             self.evict(hash);
         }
 
+        // Even a table with room may have none within `MAX_DISTANCE` of the home line.
         let (line, distance) = loop {
             match self.line_with_room(hash) {
                 Some(found) => break found,
@@ -374,6 +378,7 @@ impl FlowTable {
         counts.udp_flows -= 1;
         self.udp_len -= 1;
 
+        // Recover the flow's id from its position, because the hash itself is not stored.
         let lines = self.lines.len();
         let id = FlowId {
             home: (position.line + lines - entry.distance as usize) % lines,

@@ -143,6 +143,7 @@ impl HealthRecord {
         self.successes = self.successes.saturating_add(1);
         self.failures = 0;
 
+        // Only a backend that went down needs a run of successes. For any other, one is enough.
         if !self.is_down || self.successes >= config.rise {
             self.state = Health::Healthy;
             self.is_down = false;
@@ -153,6 +154,8 @@ impl HealthRecord {
         self.failures = self.failures.saturating_add(1);
         self.successes = 0;
 
+        // A backend on trial has no credit left. One that has never succeeded stops receiving new
+        // flows at its first failure, but keeps its existing ones until it is down.
         self.is_down |= self.failures >= config.fall || self.state == Health::OnTrial;
         if self.is_down || !self.has_succeeded {
             self.state = Health::Failed;

@@ -186,6 +186,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
             self.members.remove(index);
         }
 
+        // Drop the queued changes, or a new service with this id would be reported before the
+        // removal.
         let queued = Pending::Service(id.clone());
         self.pending.retain(|pending| *pending != queued);
         if self.is_polled {
@@ -257,6 +259,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
         };
 
         known.members.retain(|member| *member != index);
+
+        // The data plane only needs to hear of the removal if it has heard of the backend.
         if self.members[index].reported.is_some() {
             known.removed.push(self.members[index].id.clone());
         }

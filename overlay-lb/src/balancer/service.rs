@@ -153,6 +153,7 @@ impl<B> Service<B> {
         });
         let table = builder.build(owners);
 
+        // Copy the table in runs of 64 slots, each of which is one word of the change bitmap.
         self.slots.resize(table.len(), NO_OWNER);
         self.changed_slots.resize(table.len().div_ceil(64), 0);
         let chunks = self.slots.chunks_mut(64).zip(table.chunks(64));
@@ -285,6 +286,7 @@ impl<S, B> Members<S, B> {
                 self[index] = member;
                 return index;
             }
+            // Try only the oldest index, so that an insert takes constant time.
             self.removed.push_back(index);
         }
 

@@ -76,6 +76,9 @@ impl TableBuilder {
     /// Creates a builder for `len` slots, rounded up to a power of two.
     pub(crate) fn new(len: usize) -> Self {
         let len = len.next_power_of_two();
+
+        // This is the expected time until a random process hits a slot that it has not tried yet,
+        // which grows as fewer remain.
         let schedule = (1..=len).rev().scan(0.0, |time, untried| {
             let now = *time;
             *time += len as f32 / untried as f32;
@@ -102,6 +105,7 @@ impl TableBuilder {
 
         self.claims.clear();
         for owner in owners.filter(|owner| owner.weight > 0) {
+            // Count in 256ths of a slot, so that rounding can be left to `Claim::new`.
             let fair_share = len as u64 * u64::from(owner.weight) * 256 / total;
             let limit = fair_share + fair_share / OVERLOAD;
             self.claims.push(Claim::new(owner, len, heaviest, limit));
@@ -176,6 +180,8 @@ impl TableBuilder {
                 .then(one.slot.cmp(&other.slot))
         });
 
+        // Settle the slots in the order in which they would have been reached. A winner may have
+        // filled up with earlier ones, in which case the contest is held again.
         for contest in &*contests {
             let has_room = claims
                 .get(contest.winner)

@@ -77,10 +77,13 @@ fn service_entry(entry: &str) -> Result<Permission<String>, Mistake<'_>> {
         None => (entry, None),
     };
 
-    let is_valid = |it: char| it.is_ascii_alphanumeric() || it == '-' || it == '_';
-    if !(1..=63).contains(&name.len()) || !name.chars().all(is_valid) {
+    let has_valid_characters = name
+        .chars()
+        .all(|it| it.is_ascii_alphanumeric() || it == '-' || it == '_');
+    if !(1..=63).contains(&name.len()) || !has_valid_characters {
         return Err((name, "is not the name of a service"));
     }
+
     // In `api:80,443`, the user almost certainly meant a second port, not a service named 443.
     if name.chars().all(|it| it.is_ascii_digit()) {
         return Err((name, "is a port without a service; repeat the name"));
@@ -130,8 +133,9 @@ fn port_range(text: &str) -> Result<PortRange, Mistake<'_>> {
         None => (text, Protocol::Tcp),
     };
 
-    let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
-    let (first, last) = (port(first)?, port(last)?);
+    let (from, to) = numbers.split_once('-').unwrap_or((numbers, numbers));
+    let first = port(from)?;
+    let last = port(to)?;
     if first > last {
         return Err((numbers, "ends before it begins"));
     }

@@ -181,6 +181,8 @@ fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answ
         };
     }
 
+    // The name exists from here on, so a lack of addresses is `NoData`. `NxDomain` would tell the
+    // resolver that there are no records of any type.
     let Some(first) = found.into_iter().find(|found| !found.addrs.is_empty()) else {
         return Answer::NoData;
     };
