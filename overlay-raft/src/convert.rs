@@ -36,6 +36,7 @@ pub(crate) fn entry_to_engine(entry: &Entry) -> eraftpb::Entry {
 /// origin.
 pub(crate) fn payload_to_engine(payload: &Payload) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry::default();
+
     match payload {
         Payload::Empty => {}
         Payload::Command(command) => {
@@ -50,6 +51,8 @@ pub(crate) fn payload_to_engine(payload: &Payload) -> eraftpb::Entry {
         }
         Payload::Change(change) => {
             raft.set_entry_type(EntryType::EntryConfChange);
+            // A new member starts as a learner, so that it does not count towards the quorum while
+            // it catches up. A `Promotion` makes it a voter.
             let (kind, id) = match change {
                 MemberChange::Add { id, context } => {
                     raft.context = Bytes::copy_from_slice(context);

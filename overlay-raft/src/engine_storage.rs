@@ -49,6 +49,8 @@ impl EngineStorage {
             .as_ref()
             .map(Position::of_snapshot)
             .unwrap_or_default();
+
+        // The log may overlap the snapshot, but there must be no gap between them.
         let first = entries
             .first()
             .map_or(snapshot_end.index + 1, |entry| entry.index);

@@ -106,6 +106,8 @@ impl ReadQueue {
                 is_leader_lost || now - read.since >= timeout_ticks
             }));
         }
+
+        // Give up a request that nobody waits for, so that newer reads do not queue behind it.
         self.request.take_if(|request| request.reads.is_empty());
 
         expired.into_iter().map(|read| read.id).collect()

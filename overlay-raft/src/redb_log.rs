@@ -264,6 +264,7 @@ fn save_entries(
     let mut buffer = Vec::new();
 
     for persist in batch {
+        // Delete what a snapshot has replaced.
         if persist.first_index > 0 {
             table
                 .retain_in(..persist.first_index, |_, _| false)
@@ -273,6 +274,8 @@ fn save_entries(
             continue;
         };
 
+        // New entries at an existing index come from a new leader, and replace the whole rest of
+        // the log, even if they are fewer.
         let is_overwriting = table
             .last()
             .map_err(io_error)?

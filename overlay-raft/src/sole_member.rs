@@ -121,9 +121,13 @@ impl SoleMember {
         state_machine.restore(&former.data)?;
         let mut index = former.index;
         let mut term = former.term;
+
         // Mark every other id that has ever appeared in the log as removed.
         let mut removed = former.membership.removed;
         removed.extend(former.membership.members.into_keys());
+
+        // Replay the whole log, including entries that are not known to be committed here, because
+        // the lost members may have committed them.
         for entry in state
             .entries
             .into_iter()

@@ -222,6 +222,7 @@ impl Consensus {
             final_role: None,
             stats: Stats::default(),
         };
+
         if let Some(snapshot) = snapshot {
             consensus.membership = snapshot.membership.clone();
             consensus
@@ -510,6 +511,7 @@ impl Consensus {
 
     fn handle_input_after_stop(&mut self, role: Role, input: Input) -> Result<(), InputError> {
         match input {
+            // Writes that were already under way still complete.
             Input::Persisted { id } => self.handle_persisted(id),
             Input::Proposal { id, .. }
             | Input::ChangeMembers { id, .. }
@@ -543,6 +545,7 @@ impl Consensus {
             self.record_write();
         }
 
+        // Writes reach the disk in order, so this one also confirms all earlier ones.
         while let Some(oldest) = self.pending_writes.front()
             && oldest.id <= id
             && let Some(write) = self.pending_writes.pop_front()
@@ -561,6 +564,8 @@ impl Consensus {
             return;
         };
 
+        // A snapshot this large could not be sent to a follower, so keep the log instead, and wait
+        // a full interval before serialising the state again.
         if data.len() > MAX_SNAPSHOT_LEN {
             self.min_snapshot_index = index.saturating_add(self.config.snapshot_every.max(1));
             self.stats.snapshots_too_large += 1;

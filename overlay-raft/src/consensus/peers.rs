@@ -144,6 +144,7 @@ impl Consensus {
             return false;
         }
 
+        // Start the next round, in case the learner took too long for this one.
         peer.target = Some(end);
 
         // Allow for two writes, since the entry may arrive just after a slow write has started.
@@ -165,6 +166,7 @@ impl Consensus {
             .copied()
             .filter(|id| *id != self.config.id)
             .collect();
+
         for id in others {
             let acknowledged = self.acknowledged_by(id);
             let is_reachable = self.is_reachable(id);
@@ -174,6 +176,7 @@ impl Consensus {
             };
             let peer = self.peers.entry(id).or_insert(new);
 
+            // A member that has every committed entry is idle rather than stalled.
             let has_progress = acknowledged > peer.acknowledged || acknowledged >= commit;
             peer.acknowledged = acknowledged;
             if has_progress {

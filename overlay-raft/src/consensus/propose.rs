@@ -56,6 +56,8 @@ impl Consensus {
 
     /// Appends the queued commands to the log, in as few messages as possible.
     pub(crate) fn append_queued_commands(&mut self) {
+        // The engine drops proposals during a leadership transfer, so keep them queued until it
+        // ends.
         if self.is_transferring() {
             return;
         }
@@ -92,6 +94,7 @@ impl Consensus {
 
     pub(crate) fn append_queued_changes(&mut self) {
         while let Some((proposer, change)) = self.queued_changes.front().cloned() {
+            // A leader keeps the change queued until its turn. Any other member rejects it below.
             if self.is_leader() && !self.can_change_members() {
                 return;
             }
@@ -151,6 +154,7 @@ impl Consensus {
     }
 
     fn append(&mut self, batch: Vec<(Proposer, Payload)>) {
+        // The engine does not return the new indexes, but it appends all of the batch or nothing.
         let mut index = self.engine.raft.raft_log.last_index();
         let (proposers, payloads): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let is_accepted = self.append_payloads(&payloads);
@@ -190,6 +194,8 @@ impl Consensus {
 
     fn check_leadership(&self, proposer: Proposer) -> Result<(), ProposeError> {
         let engine = &self.engine.raft;
+        // A forwarded proposal is valid only in the term that it was sent for. Its proposer sends
+        // it again in a later term, so appending this copy too would apply it twice.
         let is_for_this_term = match proposer {
             Proposer::Local(_) => true,
             Proposer::Forwarded { term, .. } => term == engine.term,

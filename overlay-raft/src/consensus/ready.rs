@@ -17,6 +17,8 @@ impl Consensus {
             return;
         }
 
+        // Handling one batch can unblock more work, such as the next membership change or the
+        // proposals that waited for a leader, so repeat until the engine has nothing left.
         loop {
             self.update_leadership();
             self.send_forwards();
@@ -136,6 +138,8 @@ impl Consensus {
             self.hard_state = hard_state;
         }
 
+        // A snapshot from the leader replaces the engine's log right away, but reaches the state
+        // machine only in `finish_write`, once it is durable.
         let restore = match ready.snapshot() {
             snapshot if snapshot.is_empty() => None,
             snapshot => decode_snapshot(snapshot.data.clone()).ok(),
@@ -155,25 +159,7 @@ impl Consensus {
             self.vote_write = PersistId(self.next_persist);
         }
         if must_persist || restore.is_some() || !entries.is_empty() {
-            let len = entries
-                .iter()
-                .map(|entry| entry.data.len() + size_of::<Entry>())
-                .sum();
-            let entries = entries
-                .iter()
-                .filter_map(|entry| entry_from_engine(entry).ok())
-                .collect();
-
-            // A snapshot from the leader replaces the entire stored log.
-            let first_index = if restore.is_some() { u64::MAX } else { 0 };
-            let id = self.persist(restore.clone(), first_index, entries);
-            self.pending_writes.push_back(PendingWrite {
-                id,
-                ready: Some(number),
-                len,
-                messages,
-                restore,
-            });
+            self.persist_ready(number, restore, &entries, messages);
         } else if let Some(last) = self.pending_writes.back_mut() {
             // There is nothing new to write, but the messages may depend on writes still in
             // progress.
@@ -189,6 +175,35 @@ impl Consensus {
             self.engine.advance_apply_to(last.index);
         }
         self.apply_before_write();
+    }
+
+    /// Starts the write for the `Ready` with this number. `messages` are sent once it is durable.
+    fn persist_ready(
+        &mut self,
+        number: u64,
+        restore: Option<Snapshot>,
+        entries: &[eraftpb::Entry],
+        messages: Vec<Message>,
+    ) {
+        let len = entries
+            .iter()
+            .map(|entry| entry.data.len() + size_of::<Entry>())
+            .sum();
+        let entries = entries
+            .iter()
+            .filter_map(|entry| entry_from_engine(entry).ok())
+            .collect();
+
+        // A snapshot from the leader replaces the entire stored log.
+        let first_index = if restore.is_some() { u64::MAX } else { 0 };
+        let id = self.persist(restore.clone(), first_index, entries);
+        self.pending_writes.push_back(PendingWrite {
+            id,
+            ready: Some(number),
+            len,
+            messages,
+            restore,
+        });
     }
 
     /// Applies committed commands before they reach our own disk, which the engine will not do.
@@ -246,6 +261,7 @@ impl Consensus {
         self.membership = snapshot.membership.clone();
         self.pending_snapshot = None;
         self.stats.snapshots_restored += 1;
+        // The snapshot may cover our forwarded proposals, whose entries we will then never see.
         self.fail_sent_forwards();
 
         self.outputs
@@ -256,7 +272,7 @@ impl Consensus {
     fn apply(&mut self, committed: &[eraftpb::Entry]) {
         for entry in committed {
             if entry.index <= self.applied {
-                continue; // it was applied before its write
+                continue; // `apply_before_write` has already applied it
             }
 
             // This cannot fail, because entries were validated on arrival.
@@ -315,8 +331,10 @@ impl Consensus {
     /// agree.
     fn apply_change(&mut self, change: MemberChange) {
         match change {
+            // An id is never reused, so a late request to add a removed member has no effect.
             MemberChange::Add { id, .. } if self.membership.removed.contains(&id) => {}
             MemberChange::Add { id, context } => {
+                // Adding an existing member only updates its context.
                 let is_known = self.membership.members.contains_key(&id);
                 if is_known || self.apply_to_engine(ConfChangeType::AddLearnerNode, id) {
                     self.membership.members.insert(id, context);
@@ -395,6 +413,7 @@ impl Consensus {
         let term = self.engine.raft.term;
         let (_, reported_term) = self.reported_leader;
 
+        // A different term means that we lost the leadership in between, even if we lead again now.
         if self.was_leader && (!is_leader || term != reported_term) {
             self.fail_pending_proposals();
         }

@@ -60,6 +60,7 @@ impl Consensus {
             return Err(InputError::OtherCluster { from });
         }
 
+        // A member that missed its own removal keeps sending, so tell it to stop.
         if self.membership.removed.contains(&from) {
             if let Content::Engine { sender_context, .. } = content {
                 self.notify_removed(from, sender_context);
@@ -115,6 +116,7 @@ impl Consensus {
         let now = self.ticks;
         let peer = self.record_message(from, sender_context);
         peer.delays = delays;
+
         match relay {
             Some(relay) => peer.paths.relayed = Some((relay, now)),
             None if traffic_of(&message) == Traffic::Heartbeat => peer.paths.direct = now,

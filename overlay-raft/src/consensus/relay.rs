@@ -26,6 +26,8 @@ impl Consensus {
         let is_heartbeat = traffic == Traffic::Heartbeat;
         let is_direct = self.has_direct_path(to);
 
+        // The leader drops the relay as soon as the direct path works again. Without either, it
+        // tries a different relay with each heartbeat.
         let mut relay = self.working_relay(to);
         if self.is_leader() && is_direct {
             relay = None;

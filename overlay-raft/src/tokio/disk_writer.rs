@@ -60,6 +60,7 @@ fn write_batches(
         let mut batch = vec![first];
         batch.extend(requests.try_iter());
 
+        // A full disk is the one error that can go away, so report it and keep retrying.
         let mut saved = save(&mut store, &batch);
         while matches!(saved, Err(FatalError::Store(StoreError::Full))) {
             let _ = results.send(Err(StoreError::Full.into()));

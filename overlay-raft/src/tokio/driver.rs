@@ -175,6 +175,7 @@ impl<S: StateMachine> Driver<S> {
             }
             Request::Snapshot { reply } => self.waiting.snapshots.push(reply),
             Request::TransferLeadership { to, reply } => {
+                // Tell the caller how long to wait for the transfer, allowing for a slow disk.
                 let writes = self.consensus.health().write_time * 4;
                 let _ = reply.send(self.consensus.election_timeout() * 2 + writes);
                 self.input(Input::TransferLeadership { to });
@@ -209,6 +210,8 @@ impl<S: StateMachine> Driver<S> {
             }
         }
 
+        // Every entry up to the applied index is now in the applier's queue, so a job queued behind
+        // them serialises exactly the state that this metadata describes.
         for reply in std::mem::take(&mut self.waiting.snapshots) {
             let snapshot = self.consensus.snapshot(Bytes::new());
             self.applier.push(Job::CompleteSnapshot { snapshot, reply });
@@ -297,6 +300,8 @@ impl<S: StateMachine> Driver<S> {
             self.applier.push(Job::Publish(status));
         }
 
+        // Reads go through the applier's queue too, so that they return only after the state
+        // machine has actually applied their index.
         for (index, reply) in self.waiting.take_reads(self.status.applied) {
             self.applier.push(Job::ConfirmRead { index, reply });
         }

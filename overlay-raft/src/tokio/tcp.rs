@@ -154,6 +154,7 @@ fn queue_message(
         is_for_snapshots: *is_snapshot,
     };
 
+    // If the member's address has changed, the insert below replaces its connection.
     if let Some(connection) = connections.get(&route)
         && connection.addr == *context
     {
@@ -169,6 +170,7 @@ fn queue_message(
         return None;
     }
 
+    // Snapshots are large, and a second one in the queue would only repeat the first.
     let capacity = if *is_snapshot { 1 } else { MAX_QUEUED_MESSAGES };
     let (queue, messages) = mpsc::channel(capacity);
     let _ = queue.try_send(message.clone()); // the queue is empty

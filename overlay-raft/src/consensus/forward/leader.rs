@@ -26,6 +26,7 @@ impl Inbox {
     /// Records a proposal and returns whether it should be appended. Dropping one for lack of room
     /// is safe, because the proposer retransmits it.
     fn accept(&mut self, forward: &Forward) -> bool {
+        // Proposals are bound to a term, so those of earlier terms cannot come back as duplicates.
         if self.term != forward.term {
             self.term = forward.term;
             self.runs.clear();
@@ -36,6 +37,7 @@ impl Inbox {
             return false;
         }
 
+        // The proposer has settled everything below `oldest`, so those numbers can be forgotten.
         let accepted = self.runs.entry(run).or_default();
         if forward.oldest > accepted.oldest {
             accepted.oldest = forward.oldest;

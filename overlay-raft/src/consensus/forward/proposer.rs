@@ -105,6 +105,8 @@ impl Consensus {
         let timeout = self.config.proposal_ticks() + self.slow_disk_ticks();
         let now = self.ticks;
 
+        // The errors differ because an unsent proposal has definitely not been applied, whereas a
+        // sent one may still be.
         while let Some(pending) = pop_expired(&mut self.outbox.unsent, now, timeout) {
             self.fail_forward(&pending, ProposeError::NotLeader { leader: None });
         }
