@@ -124,8 +124,11 @@ impl AttachRequest {
     /// Whether `attachment` has all addresses that this request specifies, including the MAC address.
     pub(crate) fn fits_addresses_of(&self, attachment: &Attachment) -> bool {
         let interface = &attachment.interface;
-        let has = |addr: &IpAddr| interface.addresses.iter().any(|it| it.addr() == *addr);
-        self.addresses.iter().all(has) && self.mac.is_none_or(|mac| mac == interface.mac)
+        let has_addresses = self
+            .addresses
+            .iter()
+            .all(|addr| interface.addresses.iter().any(|it| it.addr() == *addr));
+        has_addresses && self.mac.is_none_or(|mac| mac == interface.mac)
     }
 
     /// The name and the aliases.

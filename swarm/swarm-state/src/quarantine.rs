@@ -102,7 +102,8 @@ impl PendingReleases {
             self.networks.retain(|detached| detached.release_seq < end);
         }
 
-        // The node may acknowledge only the releases that it is told about.
+        // The node may acknowledge only the releases that it has been told about, so the sequence comes from
+        // the truncated lists.
         let last_address = self.addresses.last().map(|released| released.release_seq);
         let last_network = self.networks.last().map(|detached| detached.release_seq);
         self.release_seq = last_address.max(last_network).unwrap_or(0);

@@ -154,7 +154,7 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
     pub(crate) fn with(objects: Vec<(I, Arc<T>)>) -> Self {
         let objects: BTreeMap<I, Arc<T>> = objects.into_iter().collect();
 
-        // A `BTreeMap` is built fastest from sorted keys.
+        // Sorting brings equal keys together, and a `BTreeMap` is also built fastest from sorted input.
         let mut keys: Vec<(Key, I)> = Vec::new();
         for (id, object) in &objects {
             keys.extend(object.keys().into_iter().map(|key| (key, *id)));

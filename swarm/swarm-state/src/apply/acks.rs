@@ -185,6 +185,7 @@ impl State {
         {
             return;
         }
+
         let blocking_node = self.ready_nodes().find(|node| self.blocks_releases(*node));
         self.blocking_node = blocking_node;
         if self.blocking_node.is_some() {

@@ -39,6 +39,7 @@ impl State {
             return Err(super::not_found(ObjectKind::Node, node));
         }
 
+        // Detach first, so that an owner who attaches again in the same command can reclaim its addresses.
         for &id in detach {
             if self.attachment_of(node, id).is_some() {
                 self.detach(changes, id);
@@ -123,6 +124,7 @@ impl State {
         node: NodeId,
         request: &AttachRequest,
     ) -> Result<(), RequestError> {
+        // Nodes resend a request until their assignment confirms it, so a repeated one has to succeed.
         let id = request.id;
         let active = self.attachment_of(node, id);
         if active.is_some_and(|it| !request.is_running || request.is_confirmed_by(it)) {
@@ -130,6 +132,9 @@ impl State {
         }
 
         request.check()?;
+
+        // The request reuses addresses that the node already holds. If the workload is already running on
+        // them, record that even when the request is rejected, because they are in use either way.
         if let Some(grant) = active.or_else(|| self.reservation_of(node, id)).cloned() {
             let verdict = self.check_attach(node, request).map(drop);
             if verdict.is_ok() || request.is_running {
@@ -138,10 +143,12 @@ impl State {
             return verdict;
         }
 
+        // From here on, this is a new attachment that needs its own addresses.
         self.check_new_id(node, id)?;
         let checked = self.check_attach(node, request)?;
         self.check_outside_fixed_ranges(&request.addresses, None)?;
         self.recall_requested(checked.network, request)?;
+
         let leases = self
             .allocate_attachment(&checked)
             .map_err(|error| self.explain_shortage(checked.network, error))?;
@@ -238,6 +245,7 @@ impl State {
         node: NodeId,
         request: &AttachRequest,
     ) -> Result<&Network, RequestError> {
+        // Only one rejection can be overridden: that of a host asking for a network that is not attachable.
         let refusal = match self.attachable_network(&request.network) {
             Err(error)
                 if error.kind == RequestErrorKind::PermissionDenied && request.is_for_host() =>
@@ -252,11 +260,12 @@ impl State {
             let text = "the ingress network cannot be exposed; use its published ports";
             return Err(RequestError::new(refusal.kind, text));
         }
-        // An older manager would reject this log entry, and the states would diverge.
+        // An older manager would reject this log entry, and the managers' states would diverge.
         if !self.uses_reservations() {
             let text = "a manager's version cannot expose a network that is not attachable; update it first";
             return Err(RequestError::new(refusal.kind, text));
         }
+
         if self
             .node(node)
             .is_none_or(|it| it.role != NodeRole::Manager)
@@ -313,6 +322,7 @@ impl State {
     fn reclaim(&mut self, network: NetworkId, former: &FormerAttachment, wanted: &mut Vec<IpAddr>) {
         let key = network_key(network);
         for &addr in &former.addresses {
+            // An explicit request for another address of this IP version takes precedence.
             let of_same_version = wanted.iter().find(|it| it.is_ipv4() == addr.is_ipv4());
             if of_same_version.is_some_and(|requested| *requested != addr) {
                 continue;
@@ -325,6 +335,8 @@ impl State {
                 release_seq: former.release_seq,
             });
 
+            // `EndQuarantine` has no effect if the address has had another owner since, so check what became
+            // of it.
             let state = self.ipam.explain(addr).state;
             let is_free = matches!(state, AddressState::Free { network, .. } if network == key);
             let is_reserved = self.check_outside_fixed_ranges(&[addr], None).is_err();
@@ -394,6 +406,7 @@ fn addr_with_mac(network: &Network, mac: MacAddr) -> Option<IpAddr> {
     network.subnets.iter().find_map(|subnet| {
         let addr = match subnet.net.network() {
             IpAddr::V4(_) => IpAddr::from(Ipv4Addr::new(a, b, c, d)),
+            // A MAC address is derived from the IPv6 address only if the network has no IPv4 subnet.
             IpAddr::V6(_) if has_ipv4 => return None,
             IpAddr::V6(prefix) => {
                 let last_bits = u128::from(u32::from_be_bytes([a, b, c, d]));

@@ -34,6 +34,7 @@ impl State {
                 "no subnet is given: name a larger or an additional one",
             ));
         }
+
         let before = network.subnets.clone();
         let mut subnet = subnet_request(config)?;
         if network.is_ingress() && adds_ipv4_subnet(subnet.subnet, &before) {
@@ -63,6 +64,8 @@ impl State {
             IpamReply::Subnets(subnets) => subnets,
             IpamReply::Leases(_) | IpamReply::Done => Vec::new(),
         };
+
+        // The allocator has accepted the request without changing anything, so there is nothing to record.
         if subnets == before {
             return Ok(ReplyValue::Done);
         }
@@ -121,8 +124,8 @@ impl State {
             return None;
         }
 
-        let usage = self.ipam.usage(&network_key(network.id));
-        let usage = usage.iter().find(|it| it.subnet == subnet.net)?;
+        let usages = self.ipam.usage(&network_key(network.id));
+        let usage = usages.iter().find(|it| it.subnet == subnet.net)?;
 
         // The ingress network has an address for each node, and cannot get a second subnet. It has to
         // grow early, before another network takes the addresses next to it.
@@ -133,15 +136,15 @@ impl State {
 
     /// Whether a doubled subnet is inside a pool, and neither a host nor another network uses it.
     fn is_free_around(&self, doubled: IpNet) -> bool {
-        let overlaps = |net: &IpNet| net.contains(&doubled) || doubled.contains(net);
         let mut pools = self.ipam.config().pools.iter();
         let mut routed = self.host_networks.values().flat_map(|it| &it.routed);
         let mut excluded = self.ipam.exclusions().flat_map(|(_, nets)| nets);
 
+        // The only overlapping subnet must be the one that is being doubled.
         self.ipam.overlapping_subnets(doubled).count() == 1
             && pools.any(|pool| pool.base.contains(&doubled))
-            && !routed.any(overlaps)
-            && !excluded.any(overlaps)
+            && !routed.any(|net| overlaps(net, &doubled))
+            && !excluded.any(|net| overlaps(net, &doubled))
     }
 
     /// Sets the prefix length of all addresses in the network to that of their subnet.
@@ -174,6 +177,10 @@ impl State {
             }
         }
     }
+}
+
+fn overlaps(a: &IpNet, b: &IpNet) -> bool {
+    a.contains(b) || b.contains(a)
 }
 
 /// Whether the request is for an IPv4 subnet that enlarges none of the `present` ones.

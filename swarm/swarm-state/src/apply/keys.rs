@@ -73,7 +73,9 @@ impl State {
             return false;
         }
 
-        // Work on a copy: without random bytes the step is skipped and must change nothing.
+        // A key is installed, used and retired in separate steps, so that every node has time to receive it
+        // before anyone encrypts with it. Work on a copy, because without random bytes the step is skipped
+        // and must change nothing.
         let mut keyring = keys.keyring.clone();
         match keys.rotation.step {
             KeyRotationStep::Idle => {}
@@ -108,6 +110,7 @@ impl State {
             return false;
         }
 
+        // Get the new key first, because a step that is skipped must change nothing.
         let mut new_key = None;
         if rotation.installs_next() {
             let Some(bytes) = random.and_then(|random| random.0.first_chunk()) else {

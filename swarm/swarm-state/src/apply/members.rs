@@ -50,10 +50,11 @@ impl State {
         network: &Network,
         own_service: Option<ServiceId>,
     ) -> Result<Vec<String>, RequestError> {
-        let required_aliases = request
-            .aliases
-            .iter()
-            .filter(|_| !request.aliases_are_optional);
+        let required_aliases: &[String] = if request.aliases_are_optional {
+            &[]
+        } else {
+            &request.aliases
+        };
         for name in std::iter::once(&request.name).chain(required_aliases) {
             let mut services = self.services_named(network.id, name);
             if let Some(service) = services.find(|it| Some(it.id) != own_service) {
@@ -64,6 +65,7 @@ impl State {
                 return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
             }
         }
+
         Ok(self.free_names(network.id, request.names()))
     }
 
@@ -103,8 +105,9 @@ impl State {
     /// Tells the user where to find an attachment that is in the way.
     pub(super) fn describe_holder(&self, attachment: &Attachment) -> String {
         let node = self.node(attachment.node_id).map_or("", Node::display_name);
-        let network = self.network(attachment.interface.network_id);
-        let network = network.map_or("", |it| it.spec.name.as_str());
+        let network = self
+            .network(attachment.interface.network_id)
+            .map_or("", |it| it.spec.name.as_str());
         format!("{} (network {network}, node {node})", attachment.name)
     }
 
@@ -149,6 +152,8 @@ impl State {
         if is_member {
             attachment.former_access = None;
         } else if attachment.service_id.is_some() {
+            // A workload that loses its membership keeps the service's policy, rather than becoming open to
+            // everyone.
             let policy = self.access_of(service);
             attachment.former_access = (!policy.is_open()).then(|| Box::new(policy));
         }

@@ -40,6 +40,7 @@ impl State {
     ///
     /// The command is not valid in the current state. No object has been changed.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Reply, RequestError> {
+        // The index and the clock advance first, because a rejected command occupies a log entry too.
         let previous_index = self.index;
         self.index = previous_index.max(index);
         self.now = self.time_at(command.at);
@@ -56,6 +57,8 @@ impl State {
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
         let value = self.dispatch(&mut changes, command)?;
+
+        // These two depend on the allocator as a whole, so they run after every successful command.
         self.recall_where_addresses_are_scarce();
         self.update_release_acks(&command.operation, release_seq_before);
 

@@ -37,8 +37,8 @@ impl State {
             .map(|cipher| keys::new_keys(cipher, random, self.now))
             .transpose()?;
 
-        // Check the subnets, and take the VNIs from a copy of the pool. An error up to here leaves
-        // the state unchanged.
+        // Do everything that can fail before changing the state. The subnets are only checked here, and the
+        // VNIs come from a copy of the pool.
         let mut subnets = subnet_requests(spec)?;
         self.select_subnets(&mut subnets);
         if spec.ingress {
@@ -59,7 +59,8 @@ impl State {
             return Err(vnis_exhausted(&vni_pool));
         };
 
-        // A new ingress network needs an address for each node, which can still fail.
+        // A new ingress network needs an address for each node, which can still fail after the network
+        // exists. Keep a copy of the whole state to roll back to.
         let backup = if spec.ingress {
             Some(self.clone())
         } else {
@@ -123,6 +124,7 @@ impl State {
         self.check_unused(network)?;
         let name = network.spec.name.clone();
         let vnis = network.vnis.clone();
+
         self.release_reservations(&Key::Network(id));
 
         // The VNIs get the same quarantine as the subnets. Until a node has deleted its VXLAN
@@ -150,7 +152,7 @@ impl State {
                 .update(&node, |node| node.attachments.remove(&id));
         }
 
-        // Tasks that are stopping can still be attached.
+        // Tasks that are still stopping do not prevent the removal, so take the network away from them.
         let tasks: Vec<TaskId> = self
             .tasks
             .find(&Key::Network(id))
@@ -188,7 +190,8 @@ impl State {
     }
 
     fn check_ingress(&self, spec: &NetworkSpec) -> Result<(), RequestError> {
-        // The routing mesh numbers nodes and tasks by the host part of their IPv4 address.
+        // The routing mesh numbers nodes and tasks by the host part of their IPv4 address, which would be
+        // ambiguous with two subnets.
         let ipv4_subnets = spec
             .subnets()
             .iter()
@@ -371,7 +374,8 @@ pub(super) fn check_ingress_subnets(requests: &[SubnetRequest]) -> Result<(), Re
         return Err(invalid_argument("the ingress network needs an IPv4 subnet"));
     }
 
-    // The prefix length 0 is a request for which the pools have no subnet.
+    // A prefix length of 0 is not a real subnet. It marks a request that the pools could not satisfy, which
+    // the allocator reports later.
     for subnet in requests.iter().filter_map(|request| request.subnet) {
         if subnet.addr().is_ipv4() && (1..8).contains(&subnet.prefix_len()) {
             return Err(invalid_argument(format!(

@@ -16,6 +16,7 @@ impl State {
     /// Whether the operation should wait, because it would only be rejected for a promotion or demotion
     /// that is still in progress.
     pub fn awaits_role_change(&self, operation: &Operation) -> bool {
+        // A demoted node can be removed as soon as it has left the Raft group.
         if let Operation::RemoveNode { id, .. } = operation {
             let node = self.nodes.get(id);
             return node.is_some_and(|it| it.spec.role == NodeRole::Worker && it.manager.is_some());
@@ -41,9 +42,12 @@ impl State {
             let text = format!("node {} was removed from the swarm", node.id);
             return Err(RequestError::rpc(RequestErrorKind::PermissionDenied, text));
         }
+
+        // The id is derived from the join request, so this is a retry after a lost reply.
         if self.nodes.contains_key(&node.id) {
             return Ok(ReplyValue::Done);
         }
+
         self.check_new_host(&node.networks)?;
         self.check_own_address(node)?;
 
@@ -103,7 +107,8 @@ impl State {
                 continue;
             }
 
-            // A host that has just left and joins again is still ready, but has the same addresses.
+            // A host that has just left and is joining again is still listed as ready. We recognise it by its
+            // local addresses, which are the same apart from additions or removals.
             let known = self
                 .host_networks(node.id)
                 .map_or(&[][..], |it| &it.addresses);
@@ -159,7 +164,8 @@ impl State {
                 continue;
             }
 
-            // Keep the marker, because only registering confirms a node.
+            // Keep the `UNCONFIRMED` marker when the node goes down, because only a registration may clear
+            // it.
             let message = if node.is_unconfirmed() && update.state == NodeState::Down {
                 NodeStatus::UNCONFIRMED
             } else {
@@ -184,6 +190,7 @@ impl State {
             .get(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         check_version(version, node.meta)?;
+
         let is_demoted = node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker;
         if is_demoted && !self.has_other_manager(id) {
             let text = "attempting to demote the last manager of the swarm";
@@ -296,7 +303,8 @@ impl State {
         }
         self.begin_epoch(changes, epoch, addr);
 
-        // The address in a backup may belong to a host that still runs with the same identity.
+        // Overwrite the node's address, because the one in a backup may belong to a host that still runs with
+        // the same identity.
         if let Some(node) = self.nodes.get_mut(&id) {
             node.status.addr = Some(addr.ip());
         }
@@ -336,6 +344,8 @@ impl State {
             cluster.epoch = epoch;
         }
 
+        // What we know about the nodes may be as old as a backup, so each has to register again before it
+        // counts as ready.
         for node in self.nodes.values_mut() {
             if node.status.state == NodeState::Ready {
                 changes.push(set_state(

@@ -76,7 +76,8 @@ impl State {
             && placement.is_none_or(|it| it.constraints.is_empty());
 
         for port in &spec.endpoint().ports {
-            let (protocol, number) = (port.protocol(), port.published_port);
+            let protocol = port.protocol();
+            let number = port.published_port;
             if number == 0 || (port.mode() == PublishMode::Host && !runs_everywhere) {
                 continue;
             }
@@ -153,8 +154,9 @@ impl State {
             if needs_dynamic_port(port) {
                 let pool = port_pool(&mut pools, port.protocol());
                 let protocol = port.protocol();
-                let is_host_port = |number| self.host_port_user(protocol, number).is_some();
-                port.published_port = select_port(pool, port, before, is_host_port)?;
+                port.published_port = select_port(pool, port, before, |number| {
+                    self.host_port_user(protocol, number).is_some()
+                })?;
             }
         }
 

@@ -87,6 +87,9 @@ impl State {
         if !self.nodes.contains_key(&node) {
             return Err(super::not_found(ObjectKind::Node, node));
         }
+
+        // Older managers cannot apply this command, so from here on all managers are known to support
+        // reservations.
         self.format = self.format.max(RESERVATIONS_FORMAT);
 
         for &id in dormant {
@@ -317,11 +320,13 @@ impl State {
 
         let reservations = self.reservations.find(&Key::Network(network));
         let holders = reservations.filter_map(|it| self.node(it.node_id));
+        // Prefer naming a node that is running, because the caller then only has to wait.
         let Some(holder) = holders.max_by_key(|node| node.may_be_running()) else {
             return error;
         };
 
-        let (cause, node) = (&error.message, holder.display_name());
+        let cause = &error.message;
+        let node = holder.display_name();
         if holder.may_be_running() {
             let text = format!("{cause}; node {node} is releasing the addresses that it reserves");
             return RequestError::new(RequestErrorKind::Unavailable, text);
@@ -340,9 +345,11 @@ impl State {
         let mut recalled = Vec::new();
         for network in self.networks.keys() {
             let mut reservations = self.reservations.find(&Key::Network(*network)).peekable();
-            let shortage = reservations
-                .peek()
-                .map_or(0, |_| self.shortage(*network, 0));
+            if reservations.peek().is_none() {
+                continue;
+            }
+
+            let shortage = self.shortage(*network, 0);
             if shortage == 0 {
                 continue;
             }
@@ -366,7 +373,8 @@ impl State {
     }
 
     fn recall(&mut self, id: TaskId) {
-        // Each change of the table makes the leader compare all assignments.
+        // `get_mut` counts as a change of the table, which makes the leader compare all assignments, so avoid
+        // it if the reservation has been recalled already.
         let before = self.reservations.get(&id).and_then(|it| it.reservation);
         if before != Some(Reservation::Recalled)
             && let Some(reserved) = self.reservations.get_mut(&id)
@@ -382,9 +390,11 @@ impl State {
         let (ipv4, ipv6): (Vec<&Usage>, Vec<&Usage>) =
             usages.iter().partition(|it| it.subnet.addr().is_ipv4());
 
+        // An attachment needs an address of each IP version, so the scarcer version decides.
         let mut shortage: u128 = 0;
         for subnets in [ipv4, ipv6].iter().filter(|it| !it.is_empty()) {
-            let (mut free, mut in_use) = (0_u128, 0_u128);
+            let mut free: u128 = 0;
+            let mut in_use: u128 = 0;
             for usage in subnets {
                 free = free.saturating_add(usage.available.saturating_add(usage.quarantined));
                 in_use = in_use.saturating_add(usage.in_use);

@@ -95,6 +95,8 @@ impl State {
     /// Picks a subnet for each request that asks for any free one. If the pools have none, the request
     /// is left for the allocator to reject with an explanation.
     pub(super) fn select_subnets(&self, requests: &mut [SubnetRequest]) {
+        // The allocator does not know about subnets picked earlier in this loop, so they are avoided
+        // explicitly.
         let mut planned = Vec::new();
         for request in requests {
             let Some(requested) = request.subnet else {
@@ -202,6 +204,8 @@ impl State {
     pub(super) fn set_host_networks(&mut self, node: NodeId, host: &HostNetworks) {
         let mut prefixes: Vec<IpNet> = host.attached.iter().map(IpNet::trunc).collect();
         prefixes.extend(host.gateway);
+
+        // An address outside the attached networks, as on a point-to-point link, is excluded on its own.
         for addr in &host.addresses {
             if !prefixes
                 .iter()

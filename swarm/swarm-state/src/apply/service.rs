@@ -206,6 +206,7 @@ impl State {
             let text = "service needs ingress network, but no ingress network is present";
             return Err(failed_precondition(text));
         }
+
         service.spec = self.with_network_ids(spec)?;
         self.check_names_are_free(&service)?;
         self.check_fixed_addresses(&service)?;
@@ -236,6 +237,7 @@ impl State {
         };
         self.update_members(&service, &leases);
 
+        // Attachments are affected by the names that the service had as well as by those that it has now.
         let id = service.id;
         let before = self.services.share(&id);
         self.services.insert(id, service);
@@ -250,6 +252,8 @@ impl State {
     /// allocator is unchanged.
     fn acquire_for_service(&mut self, service: &Service) -> Result<Vec<Lease>, IpamError> {
         let fixed = service.spec.fixed_addresses();
+
+        // `prepare_fixed_vips` changes the allocator before the request can fail, so keep a copy to restore.
         let ipam_before = (!fixed.virtual_ips.is_empty()).then(|| self.ipam.clone());
 
         let mut requests = Vec::new();
@@ -278,7 +282,7 @@ impl State {
     fn touch_policies_naming(&mut self, name: &str) {
         let servers = self.services.find(&Key::Client(name.to_owned()));
         for id in servers.map(|it| it.id).collect::<Vec<_>>() {
-            self.services.get_mut(&id);
+            self.services.get_mut(&id); // marks the service as changed
         }
     }
 

@@ -37,6 +37,8 @@ impl State {
         let Some(task) = self.tasks.get(&update.task) else {
             return false;
         };
+
+        // A node may only report on its own tasks.
         if task.node_id != Some(node) {
             return false;
         }
@@ -82,6 +84,8 @@ impl State {
         let Some(service) = self.services.share(&create.service) else {
             return false;
         };
+
+        // The plan was made from an older state, so check that the step still applies.
         if service.spec_version != create.spec_version || self.tasks.contains_key(&create.task) {
             return false;
         }
@@ -166,6 +170,7 @@ impl State {
             task.status = status(now, TaskState::Assigned, "scheduler assigned task to node");
         });
 
+        // A host name template can refer to the node, so it can only be expanded now.
         let hostname = self.tasks.get(&id).and_then(|it| self.fill_hostname(it));
         if hostname.is_some() {
             self.tasks.update(&id, |it| it.filled_hostname = hostname);
@@ -357,6 +362,7 @@ impl State {
     fn release_addresses(&mut self, changes: &mut Vec<Change>, id: TaskId) {
         self.release_all(task_owner(id));
         let node = self.tasks.update(&id, |task| {
+            // Keep the addresses for display, but out of `networks`, from which assignments are built.
             task.former_networks.append(&mut task.networks);
             task.node_id
         });
@@ -394,6 +400,8 @@ impl State {
 
     /// The task shares its specification with the other tasks of its service.
     fn new_task(&self, service: &Service, create: &CreateTask) -> Task {
+        // Reuse another task's `Arc`s, so that a service with many replicas holds its specification in memory
+        // only once.
         let mut others = self.tasks.find(&Key::Service(service.id));
         let (spec, endpoint_spec) =
             match others.find(|other| other.spec_version == service.spec_version) {

@@ -64,6 +64,7 @@ impl AssignmentChanges {
 impl Assignment {
     /// Applies changes that were computed for this assignment.
     pub fn update(&mut self, changes: AssignmentChanges) {
+        // The new settings come with empty lists, so carry ours over.
         if let Some(settings) = changes.settings {
             let mut before = std::mem::replace(self, *settings);
             self.take_lists(&mut before);
@@ -99,6 +100,7 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
 
     /// The difference between two lists.
     pub(super) fn between(former: &[T], next: &[T]) -> Self {
+        // Both lists are sorted by id, so one pass over them finds all differences.
         let mut changes = Self::default();
         let mut former = former.iter().peekable();
         for item in next {

@@ -118,8 +118,8 @@ impl Assignment {
         manager.is_some_and(|manager| manager.raft_id == raft_id)
     }
 
-    /// Whether the assignment was made for a node at this address. If a saved one was not, this host
-    /// may be a clone, and the original may still be using it.
+    /// Whether the assignment was made for a node at this address. If a saved one was not, this host may be a
+    /// clone, and the original may still be using the assignment.
     pub fn is_for(&self, addr: IpAddr) -> bool {
         let own = self.nodes.iter().find(|node| node.id == self.node);
         own.and_then(|node| node.addr).is_none_or(|it| it == addr)
@@ -407,7 +407,7 @@ fn without_nodes(state: &State, node: NodeId, shared: &mut SharedParts) -> Optio
     Some(assignment)
 }
 
-/// The assignment without its lists, its managers and released addresses.
+/// Builds the assignment's scalar fields. The lists are left empty for the caller to fill in.
 fn settings(state: &State, node: NodeId) -> Option<Assignment> {
     let cluster = state.cluster()?;
     let target = state.node(node)?;
@@ -460,6 +460,9 @@ fn tasks(state: &State, node: NodeId) -> Vec<AssignedTask> {
         }
 
         let mut assigned = assigned_task(state, task);
+
+        // The rollout depends on the service's other tasks. Leaving it out once this task is running means
+        // that their changes do not cause it to be sent again.
         if task.status.state < TaskState::Running {
             assigned.rollout = *rollouts
                 .entry(task.service_id)

@@ -65,6 +65,8 @@ impl SentAssignment {
         shared: &mut SharedParts,
         with_releases: bool,
     ) -> Option<AssignmentChanges> {
+        // Nothing can have changed unless the log has advanced, either since the last update or, if releases
+        // are requested, since they were last included.
         let with_releases = with_releases && self.releases_index != state.index;
         if with_releases {
             self.releases_index = state.index;
@@ -209,6 +211,7 @@ impl Versions {
     fn of(state: &State) -> Self {
         Self {
             networks: state.networks.version(),
+            // Both versions only ever grow, so their sum changes whenever either does.
             attachments: state.attachments.version() + state.reservations.version(),
             secrets: state.secrets.version(),
             configs: state.configs.version(),

@@ -50,26 +50,33 @@ impl SharedParts {
         networks: &BTreeSet<NetworkId>,
     ) -> Option<Arc<AssignedService>> {
         self.forget_changed(state);
-        state.service(id)?;
+        state.service(id)?; // a removed service must not get a cache entry
 
         let views = self.services.entry(id).or_default();
         let all = views.networks.get_or_insert_with(|| networks_of(state, id));
-        let view = views.present.entry(&*all & networks);
-        let view = view.or_insert_with_key(|common| {
-            let next = assigned_service(state, id, common);
-            let unchanged = views.former.remove(common).filter(|it| *it == next);
-            unchanged.unwrap_or(next)
-        });
+
+        // Nodes that share the same subset of the service's networks also share its view.
+        let view = views
+            .present
+            .entry(&*all & networks)
+            .or_insert_with_key(|common| {
+                let next = assigned_service(state, id, common);
+                let unchanged = views.former.remove(common).filter(|it| *it == next);
+                unchanged.unwrap_or(next)
+            });
         view.clone()
     }
 
     pub(super) fn nodes(&mut self, state: &State) -> &NodeParts {
         self.forget_changed(state);
+
         let version = state.nodes.version();
         let known = self.nodes.take();
         let parts = match known {
             Some(known) if known.version == version => known,
             _ => {
+                // The node table also changes in ways that assignments do not show. Keep the old `Arc` in
+                // that case, so that sessions still find it unchanged.
                 let all: Arc<[AssignedNode]> = nodes(state).into();
                 let unchanged = known.map(|it| it.all).filter(|it| *it == all);
                 NodeParts {
@@ -90,6 +97,8 @@ impl SharedParts {
 
         let changed = state.recent_changes.after(self.index);
         self.index = state.index;
+
+        // If the list of recent changes no longer reaches back to our index, anything may have changed.
         let Some(changed) = changed else {
             self.services.clear();
             self.nodes = None;
@@ -102,6 +111,8 @@ impl SharedParts {
             } else if let Some(views) = self.services.get_mut(&id)
                 && views.networks.take().is_some()
             {
+                // Only the first change since the views were built gets here. A second one would replace
+                // `former` with an empty map.
                 views.former = std::mem::take(&mut views.present);
             }
         }
@@ -110,8 +121,10 @@ impl SharedParts {
 
 /// During an update, old tasks can be in networks that the service has left.
 fn networks_of(state: &State, id: ServiceId) -> BTreeSet<NetworkId> {
-    let targets = state.service(id).into_iter();
-    let targets = targets.flat_map(|it| it.spec.task_networks());
+    let targets = state
+        .service(id)
+        .into_iter()
+        .flat_map(|it| it.spec.task_networks());
     let of_service = targets.filter_map(|it| it.target.parse().ok());
     let of_tasks = state.tasks_of(id).flat_map(|it| &it.networks);
     of_service.chain(of_tasks.map(|it| it.network_id)).collect()

@@ -66,11 +66,13 @@ impl Leader {
         let holder = self.holders.get_mut(&claim.node);
 
         let admission = match (holder, last_message, state.node(claim.node)) {
+            // The node has a live session, so the two hosts compete for it.
             (Some(holder), Some(last_message), _) if is_connected => {
                 holder.contest(now, claim, last_message)
             }
             (_, _, Some(node)) if node.may_be_running() && !claim.continues(node) => {
-                // The holder may be about to connect again.
+                // The claim comes from an unknown address while the node has no session. The holder may be
+                // about to reconnect, so give it time before handing over its identity.
                 let returns_until = match last_message {
                     Some(last_message) if last_message >= self.since => {
                         last_message + RECONNECT_TIME
@@ -103,7 +105,7 @@ impl Leader {
 impl Claim {
     /// Whether the claim comes from the host on record for this node.
     fn continues(&self, node: &Node) -> bool {
-        // The Raft group has checked the address of a manager already.
+        // A manager's address is trusted too, because the Raft group has already checked it.
         let manager = node.manager.as_ref();
         let manager_addr = manager.and_then(|it| it.addr.parse::<SocketAddr>().ok());
 

@@ -153,7 +153,8 @@ impl Leader {
     pub fn lead(&mut self, now: Instant, term: u64) {
         if term != self.term {
             self.term = term;
-            // Sessions of earlier terms say nothing about their nodes.
+            // A session that closed in an earlier term says nothing about its node, which may have been
+            // connected to another leader since.
             self.sessions.retain(|_, session| session.is_connected);
             self.since = now;
         }
@@ -299,7 +300,7 @@ impl Leader {
             return Some(Output::Propose(Operation::Tick {}));
         }
 
-        // What does not fit into one entry is part of the next plan.
+        // Steps that do not fit into one log entry are dropped, and come up again in the next plan.
         let mut plan = reconcile::plan(state, date, ids);
         plan.truncate(plan_len(&plan));
         let steps = self.skipped_steps.hold_back(now, state, plan);
@@ -307,6 +308,8 @@ impl Leader {
             return Some(Output::Propose(Operation::Plan { steps }));
         }
 
+        // There is nothing to do now, so sleep until the next deadline. The lower bound keeps a deadline that
+        // has already passed from causing a busy loop.
         let pause =
             reconcile::next_deadline(state, date).map_or(POLL_INTERVAL, |next| next.since(date));
         self.next_plan = now + pause.clamp(Duration::from_millis(1), POLL_INTERVAL);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::Leader;
-use crate::assignment::SentAssignment;
+use crate::assignment::{SentAssignment, SharedParts};
 use crate::spec::NodeState;
 use crate::worker::{HEARTBEAT_INTERVAL, batch_interval};
 use crate::{Assignment, AssignmentChanges, NodeId, State};
@@ -82,6 +82,33 @@ impl Session {
         self.is_connected = false;
         self.sent = None;
     }
+
+    /// Returns what has changed since the last message, or `None` if there is nothing to send.
+    fn next_changes(
+        &mut self,
+        now: Instant,
+        state: &State,
+        shared: &mut SharedParts,
+        is_heartbeat_due: bool,
+    ) -> Option<AssignmentChanges> {
+        let sent = self.sent.as_mut()?;
+
+        // Addresses in quarantine change often and are not urgent, so they wait for the next heartbeat.
+        let mut changes = sent.update(state, shared, is_heartbeat_due)?;
+
+        // Every node has to update its rules for a newcomer, so consecutive joins are batched. Changed
+        // workloads flush the batch, because they may be running on one of the new nodes.
+        let interval = batch_interval(state.nodes().len()) * NODE_BATCH_FACTOR;
+        let needs_nodes = !changes.services.is_empty() || !changes.attachments.is_empty();
+        if needs_nodes || now + interval >= self.nodes_quiet_at {
+            changes.nodes = sent.update_nodes(state, shared);
+        }
+        if !needs_nodes && !changes.nodes.is_empty() {
+            self.nodes_quiet_at = self.nodes_quiet_at.max(now) + interval;
+        }
+
+        (!changes.is_empty()).then_some(changes)
+    }
 }
 
 impl Leader {
@@ -125,34 +152,16 @@ impl Leader {
             session.next_heartbeat = now + HEARTBEAT_INTERVAL;
         }
 
-        let assignment = match &mut session.sent {
-            // Addresses in quarantine change often and are not urgent: they are sent with the next
-            // heartbeat.
-            Some(sent) => sent
-                .update(state, shared, heartbeat)
-                .and_then(|mut changes| {
-                    // Every node has to update its rules for a newcomer, so consecutive joins are
-                    // batched. Changed workloads flush the batch, because they may be running on one of
-                    // the new nodes.
-                    let interval = batch_interval(state.nodes().len()) * NODE_BATCH_FACTOR;
-                    let needs_nodes =
-                        !changes.services.is_empty() || !changes.attachments.is_empty();
-                    if needs_nodes || now + interval >= session.nodes_quiet_at {
-                        changes.nodes = sent.update_nodes(state, shared);
-                    }
-                    if !needs_nodes && !changes.nodes.is_empty() {
-                        session.nodes_quiet_at = session.nodes_quiet_at.max(now) + interval;
-                    }
-
-                    (!changes.is_empty()).then(|| AssignmentUpdate::Changes(Box::new(changes)))
-                }),
-            None => {
-                session.sent = SentAssignment::new(state, id.node, shared);
-                session
-                    .sent
-                    .as_ref()
-                    .map(|sent| AssignmentUpdate::Complete(Box::new(sent.to_assignment())))
-            }
+        let assignment = if session.sent.is_some() {
+            session
+                .next_changes(now, state, shared, heartbeat)
+                .map(|changes| AssignmentUpdate::Changes(Box::new(changes)))
+        } else {
+            session.sent = SentAssignment::new(state, id.node, shared);
+            session
+                .sent
+                .as_ref()
+                .map(|sent| AssignmentUpdate::Complete(Box::new(sent.to_assignment())))
         };
 
         SessionOutput::Send {

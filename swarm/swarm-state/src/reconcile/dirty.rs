@@ -29,7 +29,8 @@ pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
         return true;
     }
 
-    // Only the placement can differ now.
+    // Only the placement can differ now, which matters only if the task's node no longer meets the
+    // constraints.
     let placement = task.spec.placement.clone().unwrap_or_default();
     if placement == template.placement.clone().unwrap_or_default() {
         return false;

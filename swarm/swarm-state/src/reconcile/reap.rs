@@ -19,7 +19,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
         let mut surplus = limit.map_or(0, |limit| tasks.len().saturating_sub(limit));
         let needed = needed_history(service, tasks);
 
-        // The oldest tasks come first.
+        // A slot lists its oldest tasks first, so those are the ones that the history limit removes.
         for task in tasks.iter().filter(|task| !task.should_run()) {
             // A job's progress is derived from its completed tasks, so those have to stay.
             let is_job_result =

@@ -40,7 +40,7 @@ pub(super) fn leaving_task<'a>(
     service: &Service,
     tasks: &[&'a Task],
 ) -> Option<&'a Task> {
-    // Tasks of global services cannot move, and those of jobs serve nobody.
+    // The tasks of a global service cannot move, and a job has no clients that would notice a gap.
     if service.move_order() != UpdateOrder::StartFirst || service.spec.replicas().is_none() {
         return None;
     }

@@ -38,7 +38,7 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     let count = u64::try_from(filled_slots.len()).unwrap_or(u64::MAX);
     if count <= replicas {
         let missing = usize::try_from(replicas - count).unwrap_or(usize::MAX);
-        // `filled_slots` is sorted, because it comes from a `BTreeMap`.
+        // A binary search works because `filled_slots` comes from a `BTreeMap`, and so is sorted.
         let empty_slots = (1..=replicas).filter(|slot| filled_slots.binary_search(slot).is_err());
         for slot in empty_slots.take(missing.min(MAX_SLOTS_PER_PLAN)) {
             plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
@@ -113,6 +113,7 @@ fn run_job(
     let max_concurrent = mode.max_concurrent.unwrap_or(1);
     let total_completions = mode.total_completions.unwrap_or(max_concurrent);
 
+    // A job has one slot per required completion, numbered from 0.
     let slots = service_tasks.task_slots.values();
     let running = slots
         .filter(|tasks| tasks.iter().any(|task| task.is_live()))

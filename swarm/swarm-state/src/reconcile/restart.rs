@@ -13,6 +13,7 @@ use crate::{State, Timestamp};
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     let service = service_tasks.service;
     for (task_slot, tasks) in &service_tasks.task_slots {
+        // A task that is waiting for its successor to come up is handled by `relocate`.
         let leaving = leaving_task(plan.state, service, tasks).map(|task| task.id);
         for task in tasks.iter().filter(|task| task.should_run()) {
             if Some(task.id) == leaving {
@@ -34,28 +35,38 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
                 }
             }
 
-            if has_substitute(plan.state, service, tasks, task) {
-                continue;
-            }
-
-            // During an update with `start-first`, the old task of the slot is still running.
-            let mut earlier = tasks.iter().take_while(|earlier| earlier.id != task.id);
-            let runs_alongside = earlier.find(|old| old.is_live()).map(|old| old.id);
-
-            // The restart policy only applies to tasks that exited on their own. A task that lost its
-            // node is always replaced.
-            let is_interrupted = !task.has_ended() || task.status.state == TaskState::Orphaned;
-            if must_move && is_interrupted {
-                plan.create_successor(service, *task_slot, TaskState::Ready, runs_alongside);
-            } else if should_restart(service, tasks, task, plan.now) {
-                let delay = if must_move {
-                    Duration::ZERO
-                } else {
-                    task.spec.restart_policy().delay().duration()
-                };
-                plan.create_task(service, *task_slot, plan.now.plus(delay), runs_alongside);
+            if !has_substitute(plan.state, service, tasks, task) {
+                create_replacement(plan, service, *task_slot, tasks, task, must_move);
             }
         }
+    }
+}
+
+/// Creates the next task of a slot in place of `task`, unless the restart policy forbids that.
+fn create_replacement(
+    plan: &mut PlanBuilder<'_>,
+    service: &Service,
+    task_slot: TaskSlot,
+    tasks: &[&Task],
+    task: &Task,
+    must_move: bool,
+) {
+    // During an update with `start-first`, the old task of the slot is still running.
+    let mut earlier = tasks.iter().take_while(|earlier| earlier.id != task.id);
+    let runs_alongside = earlier.find(|old| old.is_live()).map(|old| old.id);
+
+    // The restart policy only applies to tasks that exited on their own. A task that lost its
+    // node is always replaced.
+    let is_interrupted = !task.has_ended() || task.status.state == TaskState::Orphaned;
+    if must_move && is_interrupted {
+        plan.create_successor(service, task_slot, TaskState::Ready, runs_alongside);
+    } else if should_restart(service, tasks, task, plan.now) {
+        let delay = if must_move {
+            Duration::ZERO
+        } else {
+            task.spec.restart_policy().delay().duration()
+        };
+        plan.create_task(service, task_slot, plan.now.plus(delay), runs_alongside);
     }
 }
 

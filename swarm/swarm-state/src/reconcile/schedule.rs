@@ -26,6 +26,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
 
     let mut last_candidates: Option<Candidates<'_>> = None;
     for task in tasks {
+        // A task stays `New` until it has its addresses, and is only assigned to a node in a later plan.
         if task.status.state == TaskState::New {
             if can_allocate(state, task, plan.now) {
                 plan.schedule(task, PlanStep::Allocate { task: task.id });
@@ -62,7 +63,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
                 message: "pending task scheduling".to_owned(),
                 err,
             },
-            // The task's status contains this reason already.
+            // The task's status already shows this reason.
             Err(_) => continue,
         };
         plan.schedule(task, step);
@@ -203,6 +204,7 @@ impl<'a> Candidates<'a> {
             // Tasks on unsuitable nodes count for their branch, too.
             let service_tasks = demand.load_on(loads, node).of(task.service_id);
             add_tasks(&mut branch_tasks, &branches, service_tasks);
+
             if unfit_reason(state, loads, &demand, node).is_none() {
                 groups
                     .entry(branches)
@@ -223,6 +225,8 @@ impl<'a> Candidates<'a> {
         }
     }
 
+    /// Whether this ranking can be reused for another task. It cannot if either task has a predecessor, because
+    /// that changes how loaded the predecessor's node appears.
     fn are_for(&self, demand: &Demand<'_>) -> bool {
         let first = self.demand.task;
         first.service_id == demand.task.service_id
@@ -246,6 +250,7 @@ impl<'a> Candidates<'a> {
                 continue;
             }
 
+            // Put the node back with its new rank, so that the next task of the series sees the added load.
             loads.add(node.id, task);
             add_tasks(&mut self.branch_tasks, &group.branches, 1);
             group.nodes.insert(Rank::new(loads, &demand, node));
@@ -410,6 +415,7 @@ fn explanation(state: &State, loads: &Loads, demand: &Demand<'_>) -> String {
             *unfit_nodes.entry(reason).or_default() += 1;
         }
     }
+
     let mut reasons: Vec<(&UnfitReason, &usize)> = unfit_nodes.iter().collect();
     reasons.sort_by_key(|(reason, count)| (Reverse(*count), *reason));
 

@@ -28,6 +28,8 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     }
 
     let config = service.update_config();
+
+    // Look for a failure first, so that a failing update replaces no further tasks.
     if service.is_updating()
         && let Some(reason) = failure(service_tasks, &config, plan.now)
         && let Some(step) = reaction(service, &config, &reason)
@@ -41,10 +43,12 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     for task in slots.iter().flat_map(SlotState::superseded) {
         plan.set_desired(task, TaskState::Shutdown);
     }
+
     if service.is_paused() {
         return;
     }
 
+    // With nothing left to replace, the update only has to wait out the monitor period of its last tasks.
     let has_outdated_slots = slots.iter().any(SlotState::is_outdated);
     let is_replacing = service.is_updating() && slots.iter().any(SlotState::is_replaced);
     if !has_outdated_slots && !is_replacing {
@@ -228,6 +232,8 @@ fn slot_states<'a>(
 
 /// Sets the number of each slot's old tasks that a later task replaces.
 fn count_superseded(state: &State, service: &Service, slots: &mut [SlotState<'_>], now: Timestamp) {
+    // With `start-first`, one new task in any slot has to survive the monitor period before the first old
+    // task is stopped.
     let mut new_tasks = slots.iter().flat_map(|slot| &slot.new);
     let is_proven = service.update_config().order() == UpdateOrder::StopFirst
         || new_tasks.any(|task| has_lasted(state, service, task, now));
@@ -237,7 +243,8 @@ fn count_superseded(state: &State, service: &Service, slots: &mut [SlotState<'_>
             is_predecessor_due(state, task) || (is_proven && can_take_over(state, service, task))
         });
 
-        // The successor is outdated, too, if another update has followed.
+        // If another update has followed, the successor is itself outdated and is listed in `old`. It then
+        // supersedes the tasks before it, once it has lasted.
         slot.superseded = if has_successor {
             slot.old.len()
         } else {
@@ -406,9 +413,9 @@ fn failed_task<'a>(
     }
 }
 
-/// Whether the slot already had the specification when the update started. This happens if a
-/// finished update continues on a node that was paused. Failures in the other slots are not caused
-/// by it.
+/// Whether the slot already had the current specification when the update started. This happens when a
+/// finished update resumes for a node that was paused, and failures in the other slots must not be blamed on
+/// it.
 fn was_updated_before(service: &Service, tasks: &[&Task]) -> bool {
     let Some(started_at) = service.update_started_at() else {
         return false;

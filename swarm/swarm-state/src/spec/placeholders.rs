@@ -117,11 +117,9 @@ impl<'a> Placeholders<'a> {
     ///
     /// The template is invalid or too expensive. The error does not contain the template.
     pub fn render(&self, template: &str, data: &TemplateData) -> Result<String, PlaceholderError> {
-        let (env, secrets, configs) = (
-            shared(&data.env),
-            shared(&data.secrets),
-            shared(&data.configs),
-        );
+        let env = shared(&data.env);
+        let secrets = shared(&data.secrets);
+        let configs = shared(&data.configs);
 
         let evaluator = Evaluator::new(self.context(), BUDGET)
             .with_lookup("env", move |name| {

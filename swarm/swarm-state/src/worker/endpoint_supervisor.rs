@@ -105,14 +105,14 @@ enum Stage {
     Starting,
     Discoverable,
 
-    // Other nodes may use the published ports only when the workload listens and the rules of this
-    // node are in place: earlier connections would be refused or lost.
+    // Other nodes may use the published ports only once the workload listens and this node's rules are in
+    // place, because earlier connections would be refused or lost.
     AwaitingListener,
     AwaitingIngressRecord,
     AwaitingIngressRules,
     Serving,
 
-    // At the end of these stages, no node sends it new connections.
+    // The steps of a drain. Once they are complete, no node sends the workload new connections.
     AwaitingDataPlane,
     AwaitingPeers,
     AwaitingDrainRecord,
@@ -228,6 +228,8 @@ impl EndpointSupervisor {
             self.wait(now, Stage::AwaitingDataPlane);
         }
 
+        // Withdraw the endpoints from networks that the workload has left, since `publish` only covers the
+        // current ones.
         let mut left = std::mem::replace(&mut self.endpoints, endpoints).networks;
         left.retain(|network| !self.endpoints.networks.contains(network));
         self.publish_in(EndpointPhase::Gone, left);
@@ -334,6 +336,7 @@ impl EndpointSupervisor {
             }
 
             Stage::AwaitingDataPlane => {
+                // Set the stage before publishing, because it determines the phase that is published.
                 self.stage = Stage::AwaitingPeers;
                 self.publish();
 

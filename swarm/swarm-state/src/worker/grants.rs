@@ -113,6 +113,8 @@ impl Grants {
         self.usable(assignment, request, is_in_use)
             .filter(|grant| is_spare(grant) || has_same_role(grant, request))
             .max_by_key(|grant| {
+                // The criteria, in order of importance. Preferring an unused spare keeps the others free for
+                // the workloads that last ran on them.
                 let user = self.spare_users.get(&grant.id);
                 (
                     is_for_same_request(grant, request),
@@ -208,6 +210,7 @@ impl Grants {
             };
 
             if !is_wanted || !may_reserve || self.void.contains(grant) {
+                // A released grant can never be used again, so every future version of it is void too.
                 self.void.insert(grant.id, u64::MAX);
                 changes.push(GrantChange::Release(grant.id));
                 continue;
@@ -224,6 +227,8 @@ impl Grants {
             }
         }
 
+        // Top up the spares, but only in networks where the node already holds a grant. The managers would
+        // not give it any elsewhere.
         for (network, count) in spares {
             let missing = Reservation::SPARES_PER_NETWORK.saturating_sub(count);
             let mut own = assignment.own_attachments();
@@ -271,14 +276,18 @@ impl VoidGrants {
         }
     }
 
-    /// The assignment on disk lags behind, so an entry stays long after its grant has disappeared.
+    /// Limits the entries for grants that no longer exist. They cannot be dropped right away, because the
+    /// assignment on disk lags behind and may still list them.
     fn forget_oldest(&mut self, assignment: &Assignment) {
-        let is_gone = |id: TaskId| assignment.attachment(id).is_none();
-        let gone = self.0.iter().filter(|it| is_gone(it.0)).count();
+        let gone = self
+            .0
+            .iter()
+            .filter(|(id, _)| assignment.attachment(*id).is_none())
+            .count();
 
         let mut excess = gone.saturating_sub(REMEMBERED_RELEASES);
-        self.0.retain(|it| {
-            let is_forgotten = excess > 0 && is_gone(it.0);
+        self.0.retain(|(id, _)| {
+            let is_forgotten = excess > 0 && assignment.attachment(*id).is_none();
             excess -= usize::from(is_forgotten);
             !is_forgotten
         });

@@ -137,6 +137,7 @@ impl Liveness {
         let members: BTreeMap<NodeId, &Member> = members.iter().map(|it| (it.node, it)).collect();
         let mut former = std::mem::take(&mut self.peers);
 
+        // Only managers exchange reports, so the list stays empty on a worker.
         let managers = assignment.managers.iter().map(|(id, _)| *id);
         self.managers = managers.collect();
         if !self.managers.contains(&assignment.node) {
@@ -154,6 +155,7 @@ impl Liveness {
                 Some(_) => continue,
             };
 
+            // Keep the results of earlier checks for as long as the daemon stays absent.
             let known = former.remove(&node.id);
             let mut peer = known.unwrap_or_else(|| Peer::new(now, daemon));
             peer.daemon = daemon;
@@ -194,6 +196,8 @@ impl Liveness {
         }
 
         peer.reported.take_if(|at| *at + REPORT_LIFETIME <= now);
+
+        // Tell the other managers that the host is alive, in case the leader is the one that cannot reach it.
         if !peer.is_silent {
             for &to in self.managers.iter().filter(|id| **id != node) {
                 self.reports.push_back(HostReport { to, reached: node });
@@ -234,6 +238,7 @@ impl Liveness {
             let has_failed = peer.is_silent || peer.is_down;
             let is_cut_off = peer.reported.is_some() && !peer.is_down;
             let nodes = match peer.daemon {
+                // A suspect still counts as up. Its host is only checked so that the result is ready in time.
                 Daemon::Suspected => continue,
                 Daemon::Left => &mut absent.left,
                 Daemon::Dead if has_failed && !is_cut_off => &mut absent.dead,
@@ -253,12 +258,11 @@ impl Liveness {
 
         // Checking a suspect early is only an optimisation. Many suspects at once indicate overload,
         // which checks from every node would make worse.
-        let is_suspect = |peer: &Peer| peer.daemon == Daemon::Suspected;
-        let suspects = self.peers.values().filter(|peer| is_suspect(peer)).count();
+        let suspects = self.peers.values().filter(|peer| peer.is_suspect()).count();
 
         self.peers
             .iter()
-            .filter(|(_, peer)| suspects <= MAX_CHECKED_SUSPECTS || !is_suspect(peer))
+            .filter(|(_, peer)| suspects <= MAX_CHECKED_SUSPECTS || !peer.is_suspect())
             .filter(|(node, peer)| peer.needs_checks() && !self.checking.contains(node))
             .map(|(node, peer)| (peer.next_check, *node))
             .min()
@@ -286,6 +290,10 @@ impl Peer {
 
     fn needs_checks(&self) -> bool {
         !self.is_down && self.daemon != Daemon::Left
+    }
+
+    fn is_suspect(&self) -> bool {
+        self.daemon == Daemon::Suspected
     }
 }
 

@@ -63,6 +63,8 @@ impl Listeners {
         };
         let alone_end = since + UNUSED_PORT_TIMEOUT;
 
+        // The next three cases are the rows of the table in the module documentation. If no earlier task has
+        // used any published port, all of them are awaited, but only briefly.
         let mut verdict = Verdict::default();
         let closed = published.difference(&self.ports);
         if !published.is_disjoint(expected) {

@@ -178,6 +178,8 @@ impl WorkerSession {
             return;
         }
 
+        // A manager that has only changed its address is not considered lost, and will be dialled at the new
+        // one.
         let manager = connection.route.manager;
         let present = connection.node.and_then(|node| self.gossip_addr(node));
         if present.is_some_and(|ip| ip != manager.ip()) {
@@ -291,7 +293,8 @@ impl WorkerSession {
             return Some(Report::Register(session.routes.clone()));
         }
 
-        // One message per call, the most urgent one first. Task states decide about restarts.
+        // Each call returns one message, in order of urgency. Task states come first, because restarts depend
+        // on them.
         let changed = reports
             .tasks
             .iter()
@@ -363,6 +366,8 @@ impl WorkerSession {
         let route = connection.route;
         let session = connection.established.as_ref();
 
+        // If the leader that a follower sent us to never answered, we may be cut off from it while the
+        // follower is not. Ask the follower to relay the session.
         if let Some(follower) = route.named_by {
             self.disconnect(now, Some(Route::through(follower)));
         } else if session.is_some_and(|session| session.is_manager_silent(now)) {
@@ -394,6 +399,9 @@ impl WorkerSession {
         if leader == from.manager {
             return None;
         }
+
+        // We have just lost contact with this leader, but the follower still has it, so go through the
+        // follower.
         if self.lost_manager == Some(leader) && !from.is_relayed {
             return Some(Route::through(from.manager));
         }
@@ -457,6 +465,7 @@ impl WorkerSession {
             others.remove(&manager.ip());
         }
 
+        // Continue after the node that was tried last, wrapping around at the end.
         let after_last = others.iter().find(|addr| Some(**addr) > self.last_searched);
         let next = *after_last.or(others.first())?;
         self.last_searched = Some(next);
@@ -532,7 +541,8 @@ impl Route {
 }
 
 impl Established {
-    /// An overdue heartbeat shows that this process was paused, which explains the silence.
+    /// Whether the manager is to blame for the read timeout. If our own heartbeat is long overdue, this
+    /// process was paused, which explains the silence.
     fn is_manager_silent(&self, now: Instant) -> bool {
         self.read_deadline <= now && now < self.next_heartbeat + HEARTBEAT_INTERVAL
     }

@@ -229,11 +229,13 @@ mod tests {
     fn run(published: &[u16], is_adopted: bool, steps: &[Step<'_>]) {
         let start = Instant::now();
         let mut member = SocketReadiness::new(start, is_adopted);
-        let published = published.iter().map(|&target_port| PortConfig {
-            target_port,
-            ..PortConfig::default()
-        });
-        let published: Vec<PortConfig> = published.collect();
+        let published: Vec<PortConfig> = published
+            .iter()
+            .map(|&target_port| PortConfig {
+                target_port,
+                ..PortConfig::default()
+            })
+            .collect();
 
         for &(second, open, others, serves) in steps {
             let now = start + Duration::from_secs(second);

@@ -27,8 +27,8 @@ use crate::{AssignedTask, NetworkId};
 /// Brings one task to its desired state.
 #[derive(Debug)]
 pub struct TaskSupervisor {
-    /// The last version in which the task should run. The managers remove the networks of a task
-    /// that has ended, but its endpoints must still be withdrawn from them.
+    /// The last version of the task in which it should run. Later versions are ignored, because the managers
+    /// remove the networks of a task that has ended, and its endpoints must still be withdrawn from them.
     assigned: Option<AssignedTask>,
     desired_state: TaskState,
     /// Whether the task has ever been missing from an assignment.
@@ -37,7 +37,7 @@ pub struct TaskSupervisor {
     endpoints: EndpointSupervisor,
     container: Option<ContainerStatus>,
     listeners: Listeners,
-    /// While it waits for its ports.
+    /// Set when the task begins to wait for its program to listen.
     port_wait: Option<PortWait>,
     last_report: Option<TaskStatus>,
     /// Why the task is stopped although it should run.
@@ -153,6 +153,9 @@ impl TaskSupervisor {
     ) -> Self {
         let reported_state = assigned.as_ref().map(|assigned| assigned.task.status.state);
         let endpoints = endpoints(assigned.as_ref());
+
+        // The published ports of a task that was already running are in use, so it skips the steps that open
+        // them.
         let was_running = reported_state.is_none_or(|state| state >= TaskState::Running);
         let endpoints = if was_running && matches!(history, TaskHistory::Adopted(_)) {
             EndpointSupervisor::adopted(endpoints, node)
@@ -193,7 +196,8 @@ impl TaskSupervisor {
             }
             (_, None) => supervisor.finish(status(TaskState::Shutdown, "shutdown")),
             (TaskHistory::Exited(exit), _) => supervisor.finish(exit_status(exit)),
-            // A task runs at most once.
+            // The task was started before, but the runtime has no trace of it. A task runs at most once, so
+            // fail it and leave the replacement to the managers.
             (TaskHistory::Unknown, Some(state)) if state >= TaskState::Starting => {
                 let error = Task::NODE_RESTARTED.to_owned();
                 supervisor.finish(error_status(TaskState::Failed, "started", error));
@@ -210,6 +214,8 @@ impl TaskSupervisor {
     pub fn set_assigned(&mut self, now: Instant, assigned: Option<AssignedTask>) {
         self.desired_state = desired_state(assigned.as_ref());
         self.was_unassigned |= assigned.is_none();
+
+        // Once the task has to stop, keep its last version, which still lists the networks to drain it from.
         if self.desired_state <= TaskState::Running && self.stage <= Stage::Running {
             self.endpoints
                 .set_endpoints(now, endpoints(assigned.as_ref()));
@@ -228,6 +234,7 @@ impl TaskSupervisor {
     /// Handles an input. Ignores the answer to an action that was abandoned.
     pub fn handle_input(&mut self, now: Instant, input: TaskInput) {
         match (self.stage, input) {
+            // The results of preparing and starting the task.
             (Stage::Preparing, TaskInput::Prepared(Ok(()))) => {
                 self.stage = Stage::Prepared;
                 self.report(status(TaskState::Ready, "prepared"));
@@ -246,6 +253,8 @@ impl TaskSupervisor {
             (Stage::Starting, TaskInput::StartedUnchecked(container)) => {
                 self.await_health(now, container);
             }
+
+            // Events from the running program.
             (Stage::AwaitingHealth, TaskInput::Healthy) => self.await_ports(now),
             (stage, TaskInput::Listening(ports)) if stage.has_program() => {
                 self.listeners.ports = ports;
@@ -258,6 +267,8 @@ impl TaskSupervisor {
                 self.unhealthy = Some(reason);
                 self.follow_desired_state(now);
             }
+
+            // The end of a wait for the network.
             (Stage::AwaitingPeers, TaskInput::Reached(Condition::PeersServe)) => self.run(now),
             (
                 Stage::AwaitingPorts | Stage::Running | Stage::Draining,
@@ -266,6 +277,8 @@ impl TaskSupervisor {
                 self.endpoints.handle_reached(now, &condition);
                 self.follow_desired_state(now);
             }
+
+            // The end of the program.
             (Stage::Stopping, TaskInput::Stopped(exit)) => {
                 self.finish_with_exit_code(self.stop_status(exit), exit.code);
             }
@@ -342,6 +355,7 @@ impl TaskSupervisor {
                 self.follow_endpoints();
                 self.begin(Stage::Starting, TaskAction::Start);
             }
+            // Until a task is in DNS no client can have found it, so there is nothing to drain.
             (Stage::AwaitingHealth, true) => self.stop(),
             (Stage::AwaitingPorts, false) => self.follow_ports(now),
             (Stage::AwaitingPorts, true) if !self.endpoints.is_discoverable() => self.stop(),
@@ -393,6 +407,8 @@ impl TaskSupervisor {
         let replaces_others = assigned.rollout.replaces_others;
         wait.deadline = verdict.next_change;
 
+        // A task that does not serve yet still gets its DNS names, because some programs resolve their own
+        // service before they start listening.
         if verdict.may_serve {
             self.endpoints.serve(now);
         } else {
@@ -403,6 +419,8 @@ impl TaskSupervisor {
         }
         self.follow_endpoints();
 
+        // Reporting the task as running lets the managers stop the one it replaces. If there is one, wait
+        // until the other nodes actually use this task.
         if let Some(missing) = describe(&verdict.missing) {
             let message = format!("waiting for the program to listen on {missing}");
             let error = describe(&verdict.overdue).map(|ports| {
@@ -422,6 +440,8 @@ impl TaskSupervisor {
         }
     }
 
+    /// Ends the endpoint supervisor's wait for a listener. Only the kind of condition is compared, so the set of
+    /// ports can be empty.
     fn open_published_ports(&mut self, now: Instant) {
         let listening = Condition::Listening(BTreeSet::new());
         self.endpoints.handle_reached(now, &listening);
