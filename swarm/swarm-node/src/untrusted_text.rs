@@ -37,12 +37,9 @@ pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(),
     check_hostname(&description.hostname)?;
 
     // Going through JSON also covers labels, unknown fields, and fields that are added later.
-    let invalid = |error: serde_json::Error| {
-        let text = format!("invalid description of the node: {error}");
-        RequestError::new(RequestErrorKind::InvalidArgument, text)
-    };
-    let json = serde_json::to_value(&*description).map_err(invalid)?;
-    let mut cleaned: NodeDescription = serde_json::from_value(clean_json(json)).map_err(invalid)?;
+    let json = serde_json::to_value(&*description).map_err(invalid_description)?;
+    let mut cleaned: NodeDescription =
+        serde_json::from_value(clean_json(json)).map_err(invalid_description)?;
 
     // PEM needs its line breaks.
     if let (Some(cleaned), Some(original)) = (&mut cleaned.tls_info, &description.tls_info) {
@@ -51,6 +48,11 @@ pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(),
 
     *description = cleaned;
     Ok(())
+}
+
+fn invalid_description(error: serde_json::Error) -> RequestError {
+    let text = format!("invalid description of the node: {error}");
+    RequestError::new(RequestErrorKind::InvalidArgument, text)
 }
 
 /// Cleans the text in the status of a task, which often quotes the engine or the task itself.

@@ -48,14 +48,14 @@ pub(super) async fn init(
     };
 
     // Try first and inspect the membership afterwards, because checking first would race with a concurrent `init`.
-    let active = node.active();
-    match active.filter(|_| error.kind == RequestErrorKind::AlreadyInSwarm) {
-        Some(active) => {
-            check_addresses(&active, addresses)?;
-            check_cluster(node, &options)
-        }
-        None => Err(Error::from_request(error)),
+    if error.kind == RequestErrorKind::AlreadyInSwarm
+        && let Some(active) = node.active()
+    {
+        check_addresses(&active, addresses)?;
+        return check_cluster(node, &options);
     }
+
+    Err(Error::from_request(error))
 }
 
 pub(super) async fn join(
@@ -81,11 +81,15 @@ pub(super) async fn join(
         return Ok(());
     };
 
-    let active = node.active();
-    match active.filter(|_| error.kind == RequestErrorKind::AlreadyInSwarm) {
-        Some(active) if is_in_cluster_of(&active, ticket) => check_addresses(&active, addresses),
-        Some(_) | None => Err(Error::from_request(error)),
+    // Joining the same cluster again succeeds, so that a program can call this on every start.
+    if error.kind == RequestErrorKind::AlreadyInSwarm
+        && let Some(active) = node.active()
+        && is_in_cluster_of(&active, ticket)
+    {
+        return check_addresses(&active, addresses);
     }
+
+    Err(Error::from_request(error))
 }
 
 pub(super) async fn leave(node: &RawNode, options: LeaveOptions) -> Result<(), Error> {

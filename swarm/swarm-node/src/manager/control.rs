@@ -69,6 +69,8 @@ async fn add_member(
     addr: String,
 ) -> Result<(), ControlReply> {
     let raft_id = MemberId::new(raft_id).map_err(|error| unavailable(error.to_string()))?;
+
+    // Check before changing the group, so that a blocked port fails right away and with a useful message.
     if !is_port_open(manager, &addr).await {
         return Err(unavailable(format!(
             "the leader cannot reach the new manager at {addr}; is its port open?"

@@ -52,6 +52,7 @@ impl ManagerCore {
     fn collect_logs(&self, tasks: Vec<TaskId>, options: LogOptions) -> BoxStream<'static, LogItem> {
         let mut tasks_by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
         self.read(|state| {
+            // Tasks that were never assigned, or were rejected, have no output to ask for.
             for id in tasks {
                 if let Some(task) = state.task(id)
                     && let Some(node) = task.node_id
@@ -110,6 +111,7 @@ impl Source {
     /// The peer's items, followed by a gap if they are incomplete. `remote` is `None` if there is no
     /// connection to it.
     fn read(self, remote: Option<RemoteLogs>) -> BoxStream<'static, LogItem> {
+        // The state becomes `None` after the last batch or an error, which ends the stream.
         let batches = stream::unfold(Some((self, remote)), |reading| async move {
             let (source, mut remote) = reading?;
             Some(match source.next_batch(remote.as_mut()).await {
@@ -186,10 +188,12 @@ pub(super) async fn serve_follower(manager: &ManagerCore, mut connection: Connec
             }
         }
     };
-    let open = |tasks, options| manager.collect_logs(tasks, options);
+    let serve_requests = logs::serve(requests, batch_sender, |tasks, options| {
+        manager.collect_logs(tasks, options)
+    });
     tokio::select! {
         () = receive_requests => {}
-        () = logs::serve(requests, batch_sender, open) => {}
+        () = serve_requests => {}
         () = send_all(writer, stream::poll_fn(move |cx| batches.poll_recv(cx)).boxed()) => {}
     }
 }
@@ -197,6 +201,7 @@ pub(super) async fn serve_follower(manager: &ManagerCore, mut connection: Connec
 /// Sends messages, and keepalives between them, until they end or the connection fails.
 async fn send_all<T: Serialize>(mut writer: FrameWriter, mut messages: BoxStream<'static, T>) {
     loop {
+        // `None` is the keepalive, and is sent as `null`.
         let message = match timeout(KEEPALIVE_INTERVAL, messages.next()).await {
             Ok(Some(message)) => Some(message),
             Ok(None) => return,

@@ -77,6 +77,7 @@ impl ManagerCore {
             return false;
         };
 
+        // Ask at every other address that we have for this manager.
         let mut known = BTreeSet::from_iter(self.locate(&member));
         known.extend(member.addr.parse::<SocketAddr>().ok());
         known.remove(&addr);
@@ -88,7 +89,7 @@ impl ManagerCore {
         join_all(probes).await.contains(&Ok(Some(node)))
     }
 
-    /// A manager is at this address.
+    /// Remembers that a manager has been seen at this address.
     pub(super) fn record_address(&self, node: NodeId, addr: SocketAddr) {
         self.address_book().found(node, addr);
     }

@@ -90,7 +90,7 @@ pub(crate) struct ManagerCore {
 /// Outcome of a request to the leader.
 #[derive(Debug)]
 pub(crate) enum LeaderReply {
-    /// The request was not sent: the leader is unknown or unreachable.
+    /// The request was not sent, because the leader is unknown or unreachable.
     NotSent,
     /// The request was sent, but no reply arrived: the leader may have executed it.
     Unknown,
@@ -312,6 +312,7 @@ impl ManagerCore {
             return LeaderReply::NotSent;
         };
 
+        // Even a failed write may have delivered the whole request.
         if connection.send(request).await.is_err() {
             return LeaderReply::Unknown;
         }
@@ -346,6 +347,8 @@ impl ManagerCore {
         let mut status = self.raft.status();
         while status.changed().await.is_ok() {}
 
+        // Returning would raise the alarm and stop the whole node. A known reason is handled through
+        // `failure` and `state` instead.
         if self.raft.fatal_error().is_some() || self.is_replaced() {
             std::future::pending().await
         }

@@ -83,6 +83,8 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut outgoing: UnboundedReceiv
             peers.insert(route, Peer { context, queue });
         }
 
+        // A full queue just drops the message. A closed one means that its sender has exited, so the next
+        // message starts a new one.
         if let Some(peer) = peers.get(&route)
             && let Err(TrySendError::Closed(_)) = peer.queue.try_send(message)
         {

@@ -46,6 +46,7 @@ pub(super) async fn run(manager: Arc<ManagerCore>, mut listener: Listener) {
     loop {
         let accepted = listener.accept().await;
 
+        // Limit the connections of workers only. A peer without a certificate has no node id to count by.
         let mut slot = None;
         if let Some(peer) = accepted.connection.peer()
             && accepted.hello.required_role() != Some(CertRole::Manager)
@@ -73,6 +74,7 @@ impl WorkerConnections {
     /// Returns a slot that is in use until it is dropped, or `None` if the node has no free one.
     fn admit(&mut self, node: NodeId) -> Option<Arc<()>> {
         if let Some(slot) = self.0.get(&node).and_then(Weak::upgrade) {
+            // The count includes the reference that we have just created.
             return (Arc::strong_count(&slot) <= MAX_CONNECTIONS_PER_WORKER).then_some(slot);
         }
 
@@ -496,6 +498,7 @@ async fn renew(
         return refuse("the certificate has expired, and the node has had a newer one");
     }
 
+    // Look up the standing again, because the barrier may have brought in a role change.
     let role = Standing::of(node, manager).role();
     let valid_since = renewed_since(peer.not_before, clock::system_now());
     let issued = match sign(manager, node, role, &request.csr_pem) {

@@ -83,6 +83,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     }
 
+    // A worker is not trusted with unbounded messages, but its reports grow with the swarm.
     let nodes = manager.read(|state| state.nodes().len());
     connection.set_limit(worker_message_limit(nodes));
     let first = match connection.recv(session_timeout(nodes)).await {
@@ -109,6 +110,8 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     }
 
+    // A cloned host has the same certificate as the original, so the certificate alone does not prove that
+    // this is the node.
     let session = match open(&manager, Claim { node, addr, moved }) {
         Ok(session) => session,
         Err(Admission::Duplicate { original }) => {
@@ -126,6 +129,8 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
 
     let (logs, log_requests, log_batches) = LogClient::new();
     let messages = manager.node_requests.open(session, logs);
+
+    // From here on the session is open, so every path has to reach the cleanup at the end.
     let register = Operation::RegisterNode {
         id: node,
         description,
@@ -300,6 +305,7 @@ async fn report_findings(
     node: NodeId,
     text: &str,
 ) -> Result<(), RequestError> {
+    // This operation also sets the node's state, so it must not be used for a node that is not ready.
     let state = manager.read(|state| Some(state.node(node)?.status.state));
     if state != Some(NodeState::Ready) {
         return Ok(());
@@ -327,6 +333,7 @@ async fn report_routes(manager: &ManagerCore, node: NodeId, networks: HostNetwor
         );
         return;
     }
+
     if manager.read(|state| state.host_networks(node) == Some(&networks)) {
         return;
     }
@@ -345,6 +352,7 @@ async fn write_loop(
     mut responses: mpsc::Receiver<LeaderMessage>,
     mut logs: LogOutbox,
 ) -> Result<Infallible, SessionEnd> {
+    // The state's time never goes backwards, so it can be ahead of this manager's clock.
     let time = manager.read(State::now).max(clock::now());
     writer.send(&LeaderMessage::Registered { time }).await?;
 
@@ -378,6 +386,7 @@ async fn write_loop(
             SessionOutput::Close => return Err(SessionEnd::Superseded),
         }
 
+        // Sleep until the log changes or a heartbeat is due, passing on other messages in the meantime.
         let Some(next) = manager.decide(|leader| leader.next_heartbeat(session)) else {
             return Err(SessionEnd::Superseded);
         };

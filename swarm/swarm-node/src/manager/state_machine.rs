@@ -135,6 +135,9 @@ impl StateMachine for ReplicatedState {
             );
         }
 
+        // A command that we cannot parse stops this manager, because skipping it would make our state
+        // diverge. A command that is merely rejected is rejected by every manager, so its error is an
+        // ordinary reply.
         let command = Command::from_json(command).map_err(|error| {
             ApplyError::new(
                 index,

@@ -186,6 +186,8 @@ impl ActiveNode {
         self.has_stopped.send_replace(true);
         self.upkeep.stop().await;
 
+        // Detaching and leaving the Raft group both need the leader, so they happen while the worker and the
+        // manager are still running.
         worker::attachments::detach_all(&self.worker.attachments()).await;
         if let Some(manager) = &self.manager {
             let _ = timeout(LEAVE_RAFT_TIMEOUT, manager.leave_group()).await;

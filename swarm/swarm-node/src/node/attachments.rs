@@ -73,8 +73,11 @@ impl RawNode {
     /// # Errors
     /// The node has been shut down.
     pub async fn detach(&self, owner: &str, network: &str) -> Result<(), RequestError> {
+        // Take a place in the queue before spawning, so that calls run in the order in which they were made.
         let turn = self.inner.attachment_calls.enqueue(owner);
-        let (node, owner, network) = (self.unowned(), owner.to_owned(), network.to_owned());
+        let node = self.unowned();
+        let owner = owner.to_owned();
+        let network = network.to_owned();
 
         self.run_to_completion("attachment call", async move {
             turn.wait().await;
@@ -89,9 +92,12 @@ impl RawNode {
     /// The same as for `Node::expose`.
     pub async fn expose(&self, network: &str) -> Result<Attachment, RequestError> {
         let network = network.to_owned();
-        let expose = move |table| exposed::expose(table, network.clone());
-        let status = self.change_attachments(AttachRequest::HOST_OWNER, expose);
-        Ok(self.handle_of(status.await?))
+        let status = self
+            .change_attachments(AttachRequest::HOST_OWNER, move |table| {
+                exposed::expose(table, network.clone())
+            })
+            .await?;
+        Ok(self.handle_of(status))
     }
 
     /// See [`Node::unexpose`](crate::Node::unexpose).
@@ -109,9 +115,10 @@ impl RawNode {
         }
 
         loop {
-            let detach = |worker: &Worker| {
-                let (table, owner, network) =
-                    (worker.attachments(), owner.clone(), network.clone());
+            let detached = self.on_worker(|worker| {
+                let table = worker.attachments();
+                let owner = owner.clone();
+                let network = network.clone();
                 async move {
                     if is_for_host {
                         exposed::unexpose(table, network).await;
@@ -119,8 +126,8 @@ impl RawNode {
                         attachments::detach(table, owner, network).await;
                     }
                 }
-            };
-            let Err(error) = self.on_worker(detach).await else {
+            });
+            let Err(error) = detached.await else {
                 return Ok(());
             };
 
@@ -132,7 +139,8 @@ impl RawNode {
                 None => {}
             }
 
-            // The standby network would keep the attachment's namespace alive.
+            // Without a worker, only the record can be removed. The standby network has to restart without
+            // it, or it would keep the attachment's namespace alive.
             self.stop_standby().await;
             let records = Records::new(&self.inner.config.data_dir);
             records.abandon(move |it| it.is_of(&owner, &network)).await;
@@ -233,8 +241,11 @@ impl Attachment {
     /// `NotFound` if it was detached; `Internal` if the data directory cannot be written.
     pub async fn set_ready(&self, is_ready: bool) -> Result<(), RequestError> {
         let status = self.status.clone();
-        let change = move |table| attachments::set_ready(table, status.clone(), is_ready);
-        self.node.change_attachments(&self.owner, change).await
+        self.node
+            .change_attachments(&self.owner, move |table| {
+                attachments::set_ready(table, status.clone(), is_ready)
+            })
+            .await
     }
 
     /// Marks the workload as not ready and waits until no host sends it new connections, which takes about
@@ -262,10 +273,11 @@ impl Attachment {
         }
 
         // The wait changes nothing, so it does not hold up later calls such as `detach`.
-        let wait = |worker: &Worker| {
-            attachments::wait_until_drained(worker.attachments(), self.status.clone(), deadline)
-        };
-        self.node.on_worker(wait).await?
+        self.node
+            .on_worker(|worker| {
+                attachments::wait_until_drained(worker.attachments(), self.status.clone(), deadline)
+            })
+            .await?
     }
 
     /// Checks that the attachment still exists and that its network is fully configured in the kernel.
@@ -273,8 +285,9 @@ impl Attachment {
     /// # Errors
     /// An error that describes the problem, or `Unavailable` if the node cannot tell yet.
     pub async fn check(&self) -> Result<(), RequestError> {
-        let check = |worker: &Worker| attachments::check(worker.attachments(), self.status.clone());
-        self.node.on_worker(check).await?
+        self.node
+            .on_worker(|worker| attachments::check(worker.attachments(), self.status.clone()))
+            .await?
     }
 
     /// See [`RawNode::detach`].

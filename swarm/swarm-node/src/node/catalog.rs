@@ -71,6 +71,7 @@ impl RawNode {
             return self.find_network(name).await;
         }
 
+        // The leader has the authoritative answer, but since we have a fallback it only gets a short time.
         match timeout(KNOWN_NETWORK_TIMEOUT, self.find_network(name)).await {
             Ok(Err(error)) if error.kind == RequestErrorKind::Unavailable => Ok(known),
             Ok(answer) => answer,
@@ -204,6 +205,7 @@ impl RawNode {
         let what = format!("service {} has other ports or settings", options.name);
         self.require_manager(&what).await?;
 
+        // Read the latest version, or the update could be rejected as out of sequence.
         self.read_barrier().await?;
         let Some(mut service) = self.read(|state| state.service(id).cloned())? else {
             return Err(changed_meanwhile(&options.name));

@@ -192,6 +192,8 @@ fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option
     let wanted = tls_info(&assignment.trust_root, &assignment.certificate_issuer);
     let present = identity.tls_info();
 
+    // The issuer comes first, because the new root is only usable with a certificate that was issued under
+    // it.
     if present.cert_issuer_public_key != wanted.cert_issuer_public_key {
         Some(Step::ChangeIssuer)
     } else if present.trust_root != wanted.trust_root {

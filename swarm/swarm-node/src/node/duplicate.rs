@@ -78,6 +78,8 @@ impl RawNode {
                 PROBE_TIMEOUT
             };
 
+            // The daemon's answer proves that the original is running. The kernel's answer alone only makes
+            // us wait.
             let (has_network, has_daemon) = tokio::join!(
                 has_network_at_former_host(state, &saved, time_limit),
                 runs_at(former, config, credentials, &saved),

@@ -305,8 +305,9 @@ fn changed_in<'a, K: Ord, V: Clone + PartialEq>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = V> {
-    let is_changed = |(key, value): &(&K, &V)| old.get(key).is_some_and(|old| old != *value);
-    new.iter().filter(is_changed).map(|(_, it)| it.clone())
+    new.iter()
+        .filter(|(key, value)| old.get(key).is_some_and(|old| old != *value))
+        .map(|(_, it)| it.clone())
 }
 
 /// Poll interval for the sources that have no change notification: membership, the catalog and findings.

@@ -91,6 +91,7 @@ async fn watch_disk(node: RawNode) {
                 set_finding(Some(it))
             })
             .await;
+
         if let Some(duration) = write_time {
             write_times.record(duration);
         }

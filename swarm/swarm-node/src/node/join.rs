@@ -198,6 +198,7 @@ async fn join(
 ) -> Result<ActiveNode, JoinError> {
     let config = &launch.config;
     let availability = parse_availability(&request.availability)?;
+
     if request.token.is_empty() {
         let text = "A valid join token is necessary to join this cluster";
         return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text).into());
@@ -218,6 +219,7 @@ async fn join(
     };
     let enrolled = enrollment.with_any_of(&managers).await?;
 
+    // An interrupted attempt may have left a certificate or a Raft log, which the new node must not pick up.
     delete_incomplete(&config.data_dir).await?;
     let node = start_node(launch, enrolled).await;
     if node.is_err() {
@@ -324,6 +326,8 @@ impl Enrollment<'_> {
         location: &Location,
         ca_pem: &str,
     ) -> Result<StateFile, JoinError> {
+        // Resolve again, because the route to the advertised address may start from a different local address
+        // than the route to `addr`.
         let mut state = self.resolve(location.manager).await?;
         state.swarm_networks.clone_from(&location.used_gateways);
         check_ip_versions(&state.addresses, location)?;

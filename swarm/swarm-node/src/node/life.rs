@@ -235,13 +235,16 @@ impl Supervisor {
             _ = inner.alarm.raised() => Stage::Stopping.announce(&inner.stage),
         }
 
+        // Wait for the running transition to finish, and keep the lock so that no other one starts.
         let _transition = inner.transition.lock().await;
 
-        // In a task of the group, so that a panic while stopping is reported like any other.
+        // Stop the node in a task of the group, so that a panic while stopping is reported like any other.
         let node = self.node.clone();
         let stop = async move { node.stop().await };
         self.tasks.spawn("shutdown", stop).await;
 
+        // File operations run on blocking threads and outlive their tasks. They have to finish before the
+        // data directory is unlocked.
         self.tasks.stop().await;
         files::settle(&inner.config.data_dir).await;
     }
@@ -254,6 +257,8 @@ impl Drop for Supervisor {
         self.node.set_membership(closed);
         drop(self.node.take_standby());
 
+        // Release the lock before announcing, because `shutdown` promises that the directory is free when it
+        // returns.
         self.data_dir = None;
         Stage::Stopped.announce(&self.node.inner.stage);
     }

@@ -115,12 +115,17 @@ impl RawNode {
 
         // Hide networks in which we only hold reservations, unless a workload was started on one without a leader.
         let attachments = self.attachments();
-        let has_attachment = |id| attachments.iter().any(|it| it.status().network_id == id);
-
-        let networks = assignment.networks.iter();
-        let used = networks
-            .filter(|it| has_attachment(it.id) || !assignment.has_only_reservations_in(it.id));
-        used.cloned().collect()
+        assignment
+            .networks
+            .iter()
+            .filter(|network| {
+                let has_attachment = attachments
+                    .iter()
+                    .any(|it| it.status().network_id == network.id);
+                has_attachment || !assignment.has_only_reservations_in(network.id)
+            })
+            .cloned()
+            .collect()
     }
 
     /// Returns the latest assignment from the managers, with this node's tasks, networks and secrets. `None`

@@ -85,9 +85,11 @@ impl StateFile {
         identity: &Arc<NodeIdentity>,
     ) -> Result<(), RequestError> {
         let identity = Arc::clone(identity);
-        let save = move |dir: &Path| store::save(dir, &identity);
-        let saved = files::with(&identity_dir(data_dir), save).await;
-        saved.map_err(internal)?;
+        files::with(&identity_dir(data_dir), move |dir| {
+            store::save(dir, &identity)
+        })
+        .await
+        .map_err(internal)?;
 
         self.save(data_dir).await
     }
@@ -153,9 +155,12 @@ pub(super) async fn load_identity(
     data_key: Option<DataKey>,
 ) -> Result<NodeIdentity, RequestError> {
     let has_lost_key = state.raft_id.is_some() && data_key.is_none();
-    let load = move |dir: &Path| store::load_locked(dir, data_key.as_ref());
+    let loaded = files::with(&identity_dir(data_dir), move |dir| {
+        store::load_locked(dir, data_key.as_ref())
+    })
+    .await;
 
-    match files::with(&identity_dir(data_dir), load).await {
+    match loaded {
         Ok(Some(identity)) => Ok(identity),
         Ok(None) => Err(internal("the node's certificate is missing")),
         Err(error) if has_lost_key => {

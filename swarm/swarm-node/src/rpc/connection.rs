@@ -57,6 +57,7 @@ impl Connection {
         let addr = target.addr;
         let stream = handshake(target, config, server_name, timeout).await?;
         let mut connection = Self::from_stream(stream, addr).ok_or(DialError::Protocol { addr })?;
+
         if connection
             .peer()
             .is_some_and(|peer| peer.role == CertRole::Manager)
@@ -262,6 +263,8 @@ async fn handshake(
         name: server_name.to_owned(),
     })?;
 
+    // Both steps share one deadline, but fail differently. A stalled handshake means that the host is there
+    // but busy, whereas a connect timeout means that it is unreachable.
     let addr = target.addr;
     let deadline = (clock::instant() + timeout).into();
     let tcp = timeout_at(deadline, target.connect())

@@ -212,6 +212,8 @@ fn checked_identity(
         cluster_id,
         ..
     } = *identity.subject();
+
+    // The reply and the certificate must agree, and a renewal must not change who we are.
     let matches_reply = node_id == issued.node_id && cluster_id == issued.cluster_id;
     let matches_present = present
         .map(NodeIdentity::subject)

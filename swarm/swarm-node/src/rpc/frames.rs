@@ -170,6 +170,7 @@ impl<S: AsyncRead> FrameReader<S> {
         timeout: Option<Duration>,
         mut progress: impl FnMut(),
     ) -> Result<Bytes, FrameError> {
+        // An earlier call was cancelled while it was decoding this message.
         if let Some(message) = self.complete.take() {
             return Ok(message);
         }
@@ -179,6 +180,8 @@ impl<S: AsyncRead> FrameReader<S> {
             if self.partial.len().saturating_add(frame.payload.len()) > self.limit {
                 return Err(FrameError::TooLong { limit: self.limit });
             }
+
+            // Most messages fit into one frame, and need no copy.
             if !frame.has_more && self.partial.is_empty() {
                 return Ok(frame.payload);
             }
@@ -288,6 +291,8 @@ impl Frame {
             return Ok(None);
         };
 
+        // Validate the header before waiting for the payload, so that a bogus length cannot make the buffer
+        // grow.
         let len = u32::from_be_bytes([0, a, b, c]) as usize;
         if more > 1 || len > MAX_FRAME_LEN {
             let limit = MAX_FRAME_LEN;

@@ -151,6 +151,9 @@ impl Listener {
             .iter()
             .filter(|handshake| handshake.ip == ip)
             .count();
+
+        // An address that is over its own limit evicts one of its own handshakes, so that it cannot push out
+        // other peers.
         let oldest = if with_ip >= Self::MAX_HANDSHAKES_PER_ADDRESS {
             self.pending.iter().position(|handshake| handshake.ip == ip)
         } else if self.pending.len() >= Self::MAX_HANDSHAKES {
@@ -331,6 +334,7 @@ async fn handshake(
         Connection::from_stream(stream.into(), remote).ok_or(AcceptError::Protocol)?;
     connection.set_accepted_with(config);
 
+    // This needs no timeout of its own, because `HANDSHAKE_TIMEOUT` covers the whole function.
     let Opening { hello, greeting } = connection.recv(None).await.map_err(AcceptError::Hello)?;
     hello.authorise(connection.peer())?;
     connection.greeting = greeting;

@@ -128,6 +128,8 @@ impl RootCa {
             });
         }
 
+        // Take only the key from the request. Everything else is ours to decide, or a node could choose its
+        // own role.
         let request = CertificateSigningRequestParams::from_pem(csr_pem).map_err(CaError::Csr)?;
         let key = request.public_key;
         let is_p256 = key.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256

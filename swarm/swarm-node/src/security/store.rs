@@ -53,6 +53,8 @@ fn write_files(dir: &Path, identity: &NodeIdentity, key: &str) -> io::Result<()>
         .mode(0o700)
         .create(dir)?;
 
+    // The new key is written under a temporary name first and activated last. At every point in between, one
+    // of the two keys matches the certificate on disk.
     files::sync::create(&dir.join(NEW_KEY_FILE), key.as_bytes(), 0o600)?;
     files::sync::replace(&dir.join(ROOT_FILE), identity.ca_pem().as_bytes(), 0o644)?;
     files::sync::replace(&dir.join(CERT_FILE), identity.cert_pem().as_bytes(), 0o644)?;

@@ -58,6 +58,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, TlsEr
         .with_single_cert(chain, key)?;
 
     config.alpn_protocols = vec![ALPN.to_vec()];
+    // Disable both kinds of session resumption; the module documentation explains why.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))

@@ -98,6 +98,9 @@ pub(crate) async fn start(
     alarm: &Alarm,
 ) -> Result<Arc<Worker>, StartError> {
     let node = credentials.identity.subject().node_id;
+
+    // A missing file means that this node has never had any networks. An unreadable one tells us nothing, so
+    // it must not make the node look new.
     let loaded = saved::load(&config.node.data_dir, node).await;
     let is_new_node = matches!(loaded, Ok(None));
     let saved = loaded.unwrap_or_else(|error| {
@@ -156,10 +159,14 @@ impl Worker {
     /// Stops the worker, and waits until its background tasks are gone. Workloads and the kernel's
     /// networking state stay for the next start. The caller stops the data plane afterwards.
     pub(crate) async fn stop(&self) {
+        // Announce the restart to the leader before stopping the group, because the session is one of its
+        // tasks.
         self.reports.wait_for_starts().await;
         self.reports.restart.send().await;
         self.group.stop().await;
 
+        // The loops that normally save these files batch their writes, and may have been stopped with one
+        // pending.
         saved::save(self.data_dir(), &self.cluster).await;
         saved_endpoints::save(self.data_dir(), &self.network).await;
         if let Some(agent) = self.cluster.gossip() {
@@ -169,6 +176,8 @@ impl Worker {
 
     /// Stops the worker and its tasks, and removes their state from the kernel and the data directory.
     pub(crate) async fn remove(&self) {
+        // Stop everything that writes to the kernel or starts tasks first, so that nothing is recreated
+        // afterwards.
         self.group.stop().await;
         self.network.data_plane.stop().await;
         if let Some(agent) = self.cluster.gossip() {
@@ -266,7 +275,8 @@ impl Worker {
 
         let routes = reports.host_routes.clone();
         group.spawn_loop("host routes", host_routes::run(network(), routes));
-        let (epoch, release_seq) = (managers.credentials().epoch, reports.release_seq.clone());
+        let epoch = managers.credentials().epoch;
+        let release_seq = reports.release_seq.clone();
         group.spawn_loop(
             "release acks",
             release_acks::run(cluster(), network(), epoch, release_seq),
@@ -275,15 +285,15 @@ impl Worker {
         let node = diagnostics.node.clone();
         let contact = Arc::clone(&managers.contact);
         let access = Arc::clone(managers);
-        let identity = move || access.credentials().identity;
         let checks = certificate_check::run(
             Arc::clone(&contact),
-            identity,
+            move || access.credentials().identity,
             diagnostics.certificate.clone(),
         );
         group.spawn_loop("certificate check", checks);
 
-        let (cluster, findings) = (cluster(), diagnostics.links.clone());
+        let cluster = cluster();
+        let findings = diagnostics.links.clone();
         group.spawn_loop("port probes", async move {
             let agent = cluster.wait_for_gossip().await;
             port_probes::run(&node, &agent, &contact, probes, &findings).await;

@@ -46,6 +46,7 @@ pub(super) async fn run(data_dir: PathBuf, cluster: ClusterView) {
     let mut saved: Option<Arc<Assignment>> = None;
     let mut pause = MIN_PAUSE;
     while assignments.changed().await.is_ok() {
+        // Wait out the pause, unless a change that concerns this node itself cuts it short.
         let urgent = assignments.wait_for(|present| match (&saved, present) {
             (Some(saved), Some(present)) => !saved.eq_ignore_other_nodes(present),
             _ => true,
@@ -57,6 +58,7 @@ pub(super) async fn run(data_dir: PathBuf, cluster: ClusterView) {
         let is_saved = save(&data_dir, &cluster).await;
         pause = pause_after(start.elapsed(), saved.as_deref());
 
+        // Retry even if no further assignment arrives.
         if !is_saved {
             let _ = timeout(RETRY_INTERVAL, assignments.changed()).await;
             assignments.mark_changed();
@@ -88,6 +90,7 @@ pub(super) async fn save(data_dir: &Path, cluster: &ClusterView) -> bool {
     if let Err(error) = &written {
         tracing::warn!(file = %file.display(), %error, "cannot save the assignment for the next start");
     }
+
     cluster.saved_assignment.send_replace(Some(assignment));
     written.is_ok()
 }

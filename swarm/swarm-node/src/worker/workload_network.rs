@@ -48,8 +48,11 @@ impl Worker {
         self.network.data_plane.read(|state| {
             let service = state.services().find(|(_, it)| it.name == term);
             let found = state.endpoints().filter(|(id, endpoint)| {
-                let name = endpoint.name.as_deref().unwrap_or_default();
-                let name = name.strip_suffix(&format!(".{id}")).unwrap_or(name);
+                // A task's container name ends with its id, which users leave out.
+                let full_name = endpoint.name.as_deref().unwrap_or_default();
+                let name = full_name
+                    .strip_suffix(&format!(".{id}"))
+                    .unwrap_or(full_name);
                 let is_member = service.is_some_and(|it| endpoint.service.as_ref() == Some(it.0));
                 is_member || id.as_str().parse().is_ok_and(|id| is_named(term, name, id))
             });

@@ -146,7 +146,7 @@ impl RawNode {
         })
         .await?;
 
-        // This file comes last, because it makes the node a member.
+        // Save the state file last, because it is what makes the node a member.
         state.save(data_dir).await?;
 
         self.resume().await;

@@ -64,12 +64,15 @@ impl RawNode {
         let identity = load_identity(&config.data_dir, &state, Some(data_key.clone())).await?;
         let sole_member = sole_member(identity.subject().node_id, &state)?;
 
+        // The log can only be rewritten while Raft does not have it open.
         if let Some(node) = self.active() {
             node.stop().await;
         }
         let rewritten = async {
-            let rewrite = |dir: &Path| rewrite_log(dir, sole_member, data_key);
-            files::with(&config.data_dir, rewrite).await?;
+            files::with(&config.data_dir, |dir| {
+                rewrite_log(dir, sole_member, data_key)
+            })
+            .await?;
             state.save(&config.data_dir).await
         };
         let rewritten = rewritten.await;
@@ -154,10 +157,11 @@ pub(in crate::node) async fn in_next_epoch(
     config: &NodeConfig,
     state: StateFile,
 ) -> Result<StateFile, RequestError> {
-    let known = KnownEpoch::load(&config.data_dir, state.epoch).await;
-    let known = known.map_err(internal)?.epoch();
+    let known = KnownEpoch::load(&config.data_dir, state.epoch)
+        .await
+        .map_err(internal)?;
     Ok(StateFile {
-        epoch: known.next(clock::now(), state.manager_addr()),
+        epoch: known.epoch().next(clock::now(), state.manager_addr()),
         // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
         moved_from: None,
         ..state

@@ -215,7 +215,7 @@ async fn continue_as_worker(
     let dir = raft_dir(&config.data_dir);
     let node = credentials.identity.subject().node_id;
 
-    // The saved assignment is newer than the state file, if there is one.
+    // Prefer the saved assignment, because the state file only lists the managers from when the node joined.
     let has_others = worker::knows_other_managers(&config.data_dir, node)
         .await
         .unwrap_or_else(|| state.has_other_managers());
@@ -227,14 +227,15 @@ async fn continue_as_worker(
             dir.display()
         )));
     }
+
     tracing::error!(
         dir = %dir.display(),
         %error,
         "the Raft log is missing or damaged; this node joins the other managers again"
     );
 
-    // The private key is saved without encryption: the data key is deleted before the node becomes
-    // a manager again.
+    // Save the private key unencrypted, because the data key is deleted before the node becomes a manager
+    // again.
     state.raft_id = None;
     state
         .save_with_identity(&config.data_dir, &credentials.identity)
@@ -243,7 +244,7 @@ async fn continue_as_worker(
 
 /// Brings this manager's address up to date in both the Raft configuration and the cluster state.
 async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
-    // The Raft group comes first: a manager that the others cannot reach cannot propose.
+    // Update the Raft group first, because a manager that the others cannot reach cannot propose.
     while has_outdated_address(&manager, member.addr) {
         announce_to_group(&manager, member).await;
         sleep(ANNOUNCE_INTERVAL).await;
@@ -351,6 +352,7 @@ async fn try_join(
     let started = start(launch, credentials, listener, member, Start::Join, None);
     let manager = started.await.map_err(internal)?;
 
+    // Persist the id before asking to join; see `join` for what would happen otherwise.
     state.raft_id = Some(member.id.get());
     if let Err(error) = state
         .save_with_identity(&launch.config.data_dir, &credentials.identity)

@@ -27,24 +27,30 @@ impl Manager {
 
     /// Waits until this manager's copy of the state lists its own node as ready.
     pub(in crate::node) async fn wait_until_registered(&self) {
-        let is_ready = || {
-            self.read(|state| {
-                let own = state.node(self.node);
-                own.is_some_and(|node| node.status.state == NodeState::Ready)
-            })
-        };
-        while !is_ready() {
+        while !self.is_registered() {
             sleep(REGISTRATION_POLL_INTERVAL).await;
         }
     }
 
-    /// If this manager is the leader, lets another one take over and waits for a session with it. Only
-    /// the leader that receives the announcement of a restart waits for the node to come back.
+    fn is_registered(&self) -> bool {
+        self.read(|state| {
+            let own = state.node(self.node);
+            own.is_some_and(|node| node.status.state == NodeState::Ready)
+        })
+    }
+
+    /// If this manager is the leader, lets another one take over and waits for a session with it. The worker
+    /// can then announce its restart to the new leader, which would otherwise not wait for this node to come
+    /// back.
     pub(in crate::node) async fn hand_over_leadership(&self, worker: &Worker) {
-        let Some(successor) = self.reachable_successor().filter(|_| self.is_leader()) else {
+        if !self.is_leader() {
+            return;
+        }
+        let Some(successor) = self.reachable_successor() else {
             return;
         };
 
+        // Subscribe before the transfer, so that a quick reconnect is not missed.
         let mut sessions = worker.watch_sessions();
         self.raft.transfer_leadership(successor).await;
         let _ = timeout(HANDOVER_TIMEOUT, sessions.changed()).await;

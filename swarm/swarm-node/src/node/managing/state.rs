@@ -47,8 +47,10 @@ impl RawNode {
         self.wait_for_temporary_states(&manager, &operation).await?;
 
         let unlock_key = autolock::unlock_key(&manager);
-        let reply = manager.propose(operation).await;
-        let reply = reply.map_err(|error| permanent_if_stopped(&manager, error))?;
+        let reply = manager
+            .propose(operation)
+            .await
+            .map_err(|error| permanent_if_stopped(&manager, error))?;
         autolock::wait_until_saved(&manager, unlock_key).await;
         Ok(reply)
     }

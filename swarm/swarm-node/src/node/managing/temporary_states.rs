@@ -191,9 +191,11 @@ mod tests {
                     },
                 )
             });
+
             let result = has_quorum_without(&managers.collect(), NodeId::from_random([0; 16]));
             assert_eq!(result, first_can_leave, "{reachable}");
         }
+
         assert!(
             has_quorum_without(&BTreeMap::new(), NodeId::from_random([0; 16])),
             "a worker"

@@ -92,6 +92,7 @@ async fn next_batch(request: u64, items: &mut (impl Stream<Item = LogItem> + Unp
             return batch;
         }
 
+        // Send what we have rather than wait for more, so that followed output appears promptly.
         let Some(available) = items.next().now_or_never() else {
             return batch;
         };

@@ -46,6 +46,8 @@ pub(crate) async fn attach(
         sync(&attachments).await;
     }
 
+    // Calls for the same owner take turns. Repeating an identical call returns the existing attachment, while
+    // a call with different options replaces it.
     let owner = options.owner_or_name();
     let _lock = attachments.lock_owner(owner).await;
     let present = attachments.find(owner, &options.network);
@@ -103,7 +105,8 @@ async fn add(
     device: OpenDevice,
     replaced: Option<Arc<Entry>>,
 ) -> Result<Arc<Entry>, RequestError> {
-    let (table, options) = (Arc::clone(attachments), options.clone());
+    let table = Arc::clone(attachments);
+    let options = options.clone();
     blocking(move || reserve(&table, source, options, device, replaced.as_deref())).await
 }
 
@@ -194,6 +197,8 @@ async fn wait_for_grant(
     let start = clock::instant();
 
     loop {
+        // A grant with this id may be left over from the workload's previous run, so it has to match the
+        // request as well.
         let assignment = assignments.borrow_and_update().clone();
         let granted = assignment.filter(|it| it.attachment(entry.id).is_some());
         let grant = granted.as_ref().and_then(|it| it.attachment(entry.id));
@@ -228,6 +233,7 @@ async fn wait_for_grant(
             Some(_) | None => {}
         }
 
+        // Losing the session triggers neither channel, so it is polled for.
         tokio::select! {
             _ = assignments.changed() => {}
             _ = states.changed() => {}
@@ -242,9 +248,11 @@ fn has_substitute(attachments: &Attachments, request: &AttachRequest) -> bool {
     };
 
     let entries = attachments.entries.borrow();
-    let is_in_use = |id| entries.contains_key(&id) && Some(id) != request.replaces;
     let grants = attachments.grants();
-    grants.substitute(&assignment, request, is_in_use).is_some()
+    let substitute = grants.substitute(&assignment, request, |id| {
+        entries.contains_key(&id) && Some(id) != request.replaces
+    });
+    substitute.is_some()
 }
 
 fn warn_about_missing_aliases(entry: &Entry, assignment: &Assignment) {
@@ -253,6 +261,7 @@ fn warn_about_missing_aliases(entry: &Entry, assignment: &Assignment) {
     };
 
     let attachment = &entry.options.name;
+    // The first requested name is the attachment's own, and the others are its aliases.
     for alias in grant.requested_names.iter().skip(1) {
         if !grant.interface.aliases.contains(alias) && grant.service_name.as_ref() != Some(alias) {
             tracing::warn!(
@@ -270,14 +279,18 @@ async fn wait_for_host_ports(attachments: &Attachments, entry: &Entry) {
         return;
     }
 
-    let is_reported = |assignment: &Assignment| {
-        let grant = assignment.attachment(entry.id);
-        !assignment.allows_reservations || grant.is_none_or(|it| !it.report.host_ports.is_empty())
-    };
     let mut assignments = attachments.cluster.assignment.subscribe();
     let _ = assignments
-        .wait_for(|it| it.as_deref().is_none_or(is_reported))
+        .wait_for(|it| {
+            it.as_deref()
+                .is_none_or(|it| are_host_ports_reported(it, entry.id))
+        })
         .await;
+}
+
+fn are_host_ports_reported(assignment: &Assignment, id: TaskId) -> bool {
+    let grant = assignment.attachment(id);
+    !assignment.allows_reservations || grant.is_none_or(|it| !it.report.host_ports.is_empty())
 }
 
 /// Waits for the network's gossip records, which a node fetches from a peer when its first workload joins.

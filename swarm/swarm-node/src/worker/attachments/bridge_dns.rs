@@ -53,6 +53,9 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
 
         // Poll new containers more often, because they are about to send their first query.
         let is_starting = first_seen.values().copied().any(is_recent);
+
+        // A full round visits every attachment. It runs at most once per `SLOW_POLL`, and only after a change
+        // on the host. All other rounds visit just the new attachments.
         if now >= next_full_round && (has_unvisited_change || last_change.is_some_and(is_recent)) {
             has_unvisited_change = false;
             next_full_round = now + SLOW_POLL;

@@ -19,26 +19,33 @@ pub(crate) async fn detach(attachments: Arc<Attachments>, owner: String, network
     tracing::info!(attachment = entry.options.name, network, "detached");
 
     // The caller may remove the network next, which fails as long as the managers consider the grant active.
-    let is_inactive = |it: &Assignment| it.attachment(entry.id).is_none_or(|it| !it.is_active());
-    wait_for_managers(&attachments, CONFIRMATION_TIMEOUT, is_inactive).await;
+    wait_for_managers(&attachments, CONFIRMATION_TIMEOUT, |assignment| {
+        assignment
+            .attachment(entry.id)
+            .is_none_or(|it| !it.is_active())
+    })
+    .await;
 }
 
 /// Detaches everything when the node leaves the swarm, and asks the managers to release all of its addresses,
 /// including reserved ones. The namespaces themselves are left alone.
 pub(crate) async fn detach_all(attachments: &Attachments) {
     attachments.grants().leave();
-    attachments.entries.send_modify(|_| ());
+    attachments.entries.send_modify(|_| ()); // wakes `leader_sync`, which sends the releases
 
     let entries = attachments.all();
     for entry in &entries {
         disconnect(attachments, entry).await;
     }
 
-    let has_no_grants = |it: &Assignment| it.own_attachments().next().is_none();
     let assignment = attachments.cluster.assignment();
     if !entries.is_empty() || assignment.is_some_and(|it| !has_no_grants(&it)) {
         wait_for_managers(attachments, RELEASE_TIMEOUT, has_no_grants).await;
     }
+}
+
+fn has_no_grants(assignment: &Assignment) -> bool {
+    assignment.own_attachments().next().is_none()
 }
 
 /// Syncs the kernel, then waits up to `limit` for the assignment to confirm a removal.
@@ -101,6 +108,8 @@ pub(super) async fn sweep(attachments: &Attachments) {
     let mut has_removed = false;
     for entry in gone {
         let _lock = attachments.lock_owner(entry.options.owner_or_name()).await;
+
+        // The owner may have detached it while we waited for the lock.
         if !entry.state.borrow().is_removed {
             let attachment = &entry.options.name;
             tracing::info!(attachment, "removing an attachment whose device is gone");

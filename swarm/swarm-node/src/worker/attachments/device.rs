@@ -241,6 +241,7 @@ fn cannot_open(what: &str, error: &io::Error) -> OpenError {
         ));
     }
 
+    // These errors prove that the path is not a namespace, or that the process it referred to has exited.
     let is_no_namespace = errno.is_none() && error.kind() == io::ErrorKind::InvalidInput;
     if is_no_namespace || matches!(errno, Some(Errno::ENOTDIR | Errno::ESRCH)) {
         return OpenError::invalid(text);

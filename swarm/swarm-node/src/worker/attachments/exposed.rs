@@ -84,6 +84,7 @@ async fn restore_missing(attachments: &Arc<Attachments>) -> Result<(), RequestEr
     let data_dir = data_dir(attachments);
     release_unused(attachments).await;
 
+    // Keep going after an error, so that one network cannot hold up the others.
     let mut outcome = Ok(());
     for (id, network) in load(data_dir).await? {
         match connect(attachments, id.as_str()).await {

@@ -53,6 +53,8 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         let mut changes = plan(&attachments, &assignment);
         changes.retain(|change| !pauses.contains(change, &assignment));
 
+        // The node must have recorded that it no longer uses a grant before the leader may give its addresses
+        // away. Otherwise it could start a workload on them after a restart.
         for unsaved in save(&attachments, &mut saved, &mut changes).await {
             pauses.insert(unsaved, &assignment, SLOW_RETRY_INTERVAL);
         }
@@ -66,6 +68,8 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             }
             continue;
         };
+
+        // A successful response lists the changes that were rejected, so it is usually empty.
         let Some(Ok(Response::Refused(refused))) = session.ask(request).await else {
             sleep(RETRY_INTERVAL).await;
             continue;
@@ -122,11 +126,6 @@ async fn save(
 /// Stopped workloads go first, because a new one may need their names or addresses. Spares go last, since no
 /// caller is waiting for them.
 fn next_request(changes: Vec<GrantChange>) -> Option<(Request, Vec<GrantChange>)> {
-    let urgency = |change: &GrantChange| match change {
-        GrantChange::Keep(_) => 2,
-        GrantChange::Release(_) | GrantChange::Attach(_) => 1,
-        GrantChange::Spares(..) => 0,
-    };
     let highest = changes.iter().map(urgency).max()?;
     let sent: Vec<GrantChange> = changes
         .into_iter()
@@ -134,8 +133,10 @@ fn next_request(changes: Vec<GrantChange>) -> Option<(Request, Vec<GrantChange>)
         .take(AttachRequest::MAX_PER_OPERATION)
         .collect();
 
-    let (mut detach, mut attach) = (Vec::new(), Vec::new());
-    let (mut dormant, mut spares) = (Vec::new(), Vec::new());
+    let mut detach = Vec::new();
+    let mut attach = Vec::new();
+    let mut dormant = Vec::new();
+    let mut spares = Vec::new();
     for change in sent.iter().cloned() {
         match change {
             GrantChange::Release(id) => detach.push(id),
@@ -147,12 +148,21 @@ fn next_request(changes: Vec<GrantChange>) -> Option<(Request, Vec<GrantChange>)
         }
     }
 
+    // Changes of equal urgency always belong to the same kind of request.
     let request = if detach.is_empty() && attach.is_empty() {
         Request::Reserve { dormant, spares }
     } else {
         Request::UpdateAttachments { detach, attach }
     };
     Some((request, sent))
+}
+
+const fn urgency(change: &GrantChange) -> u8 {
+    match change {
+        GrantChange::Keep(_) => 2,
+        GrantChange::Release(_) | GrantChange::Attach(_) => 1,
+        GrantChange::Spares(..) => 0,
+    }
 }
 
 /// Passes a rejection to the waiting caller, and returns the delay before the next attempt.
@@ -163,6 +173,8 @@ fn handle_refusal(attachments: &Attachments, id: TaskId, error: RequestError) ->
 
     let mut pause = RETRY_INTERVAL;
     entry.state.send_modify(|state| {
+        // An entry with a status is already running, so no caller is waiting and the log is the only place to
+        // report the rejection.
         if state.status.is_some() {
             if state.refusal.as_ref() != Some(&error) {
                 let attachment = &entry.options.name;

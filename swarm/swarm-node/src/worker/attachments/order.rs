@@ -56,10 +56,11 @@ impl CallOrder {
 impl Turn {
     /// Waits until all earlier calls for the owner have ended.
     pub(crate) async fn wait(&self) {
-        let is_first = |queues: &Queues| {
+        let mut queues = self.queues.subscribe();
+        let is_first = queues.wait_for(|queues| {
             queues.get(&self.owner).and_then(BTreeSet::first) == Some(&self.ticket)
-        };
-        let _ = self.queues.subscribe().wait_for(is_first).await; // `self` has a sender
+        });
+        let _ = is_first.await; // cannot fail, because `self` holds a sender
     }
 }
 

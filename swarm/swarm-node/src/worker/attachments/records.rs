@@ -195,6 +195,8 @@ impl Records {
 
     fn write(&self, record: &Record) -> io::Result<()> {
         let content = serde_json::to_vec(record)?;
+        // `ids` only lists the main directory, so write the backup first. A listed record then always has
+        // one.
         for dir in [&self.backup_dir, &self.dir] {
             let file = file(dir, record.status.id);
             let draft = file.with_extension("draft");

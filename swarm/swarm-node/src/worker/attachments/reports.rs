@@ -81,8 +81,11 @@ fn report(entry: &Entry, grant: &Attachment) -> AttachmentReport {
         Readiness::Ready
     };
 
-    let ports = entry.options.host_ports.iter();
-    let ports = ports.map(|port| (port.protocol.to_spec(), port.host_port));
+    let ports = entry
+        .options
+        .host_ports
+        .iter()
+        .map(|port| (port.protocol.to_spec(), port.host_port));
     AttachmentReport::new(ports.collect(), readiness)
 }
 

@@ -90,8 +90,11 @@ fn select_id(
     let mut grants = attachments.grants();
 
     if source == Source::Leader {
-        // A replacement takes the addresses of the attachment that it replaces.
-        let assignment = assignment.filter(|_| replaces.is_none());
+        // A replacement takes the addresses of the attachment that it replaces, so it needs no previous grant.
+        if replaces.is_some() {
+            return Ok(request.id);
+        }
+
         let previous = assignment.and_then(|it| grants.previous(&it, &request, is_in_use));
         return Ok(previous.unwrap_or(request.id));
     }
@@ -161,6 +164,8 @@ fn select_slot(
     replaces: Option<TaskId>,
     mut links: BTreeSet<String>,
 ) -> Result<Slot, RequestError> {
+    // Other attachments in this namespace may not have created their interfaces yet, so `links` alone does
+    // not show which names are taken.
     let mut dns_addrs = BTreeSet::new();
     for other in entries.values() {
         if other.device.identity() != device.identity() || Some(other.id) == replaces {
@@ -209,6 +214,7 @@ fn select_interface(
     links: &BTreeSet<String>,
 ) -> Result<LinkName, RequestError> {
     let Some(name) = requested else {
+        // There is one more candidate than there are links, so at least one is free.
         let mut candidates = (0..=links.len()).map(|index| format!("eth{index}"));
         let free = candidates.find(|name| !links.contains(name));
         return link_name(&free.unwrap_or_default());

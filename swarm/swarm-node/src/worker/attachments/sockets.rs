@@ -77,9 +77,9 @@ impl SocketFollower {
             return open.is_empty();
         };
 
-        let (cluster, tables, id) = (&self.cluster, &self.network, self.id);
-        let others = || other_members(cluster, tables, &assignment, service, id);
-        let serves = self.readiness.update(now, open, &service.ports, others);
+        let serves = self.readiness.update(now, open, &service.ports, || {
+            other_members(&self.cluster, &self.network, &assignment, service, self.id)
+        });
 
         self.publish(network);
         !serves
@@ -149,6 +149,9 @@ fn other_members(
             let record = records.get(&owner, member.id.as_str())?;
             (record.phase == Phase::Ready).then(|| decode(&record.value))
         });
+
+        // A ready member without a record is taken at its owner's word. An empty record means that it is not
+        // listening.
         if ports.as_ref().is_none_or(|ports| !ports.is_empty()) {
             others.serve = true;
             others.ports.extend(ports);

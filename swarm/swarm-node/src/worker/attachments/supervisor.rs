@@ -92,6 +92,7 @@ async fn run(
             driver.handle_outputs();
             return;
         }
+
         if is_ready && entry.state.borrow().is_held_back {
             driver.supervisor.hold_back(now);
         } else if is_ready {

@@ -88,6 +88,7 @@ impl Confirmations {
             change,
         };
 
+        // Nothing notifies us when a node becomes excused, so check again after each interval.
         loop {
             let confirmed = changes.wait_for(|it| it.get(&change).is_none_or(BTreeSet::is_empty));
             if timeout(QUERY_INTERVAL, confirmed).await.is_ok() {
@@ -164,6 +165,7 @@ impl Confirmations {
     }
 
     fn confirm(&self, node: NodeId, changes: &[Change]) {
+        // Wake the waiters only when a change has its last confirmation, rather than once for every node.
         self.missing.send_if_modified(|missing| {
             let mut is_any_complete = false;
             for change in changes {

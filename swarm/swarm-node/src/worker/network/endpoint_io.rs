@@ -154,8 +154,8 @@ impl EndpointIo {
         }
         peers.remove(&assignment.node);
 
-        let excused = || self.excused(&agent, &peers);
-        let mut confirmed = pin!(confirmations.wait(change, peers.clone(), excused));
+        let mut confirmed =
+            pin!(confirmations.wait(change, peers.clone(), || self.excused(&agent, &peers)));
         match self.patience {
             Patience::Unlimited => confirmed.await,
             Patience::Limited => {
@@ -169,6 +169,7 @@ impl EndpointIo {
 
     /// Returns the peers that we no longer need to wait for.
     fn excused(&self, agent: &Agent, peers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        // Start with everyone excused, then take out the peers that can still answer or send traffic.
         let mut excused = peers.clone();
         for member in members(agent).iter().filter(|it| it.is_up) {
             excused.remove(&member.node);
@@ -236,6 +237,8 @@ pub(in crate::worker) async fn connect(
         RequestError::new(RequestErrorKind::InvalidArgument, text)
     })?;
 
+    // Attaching only changes the desired state. Kernel errors and port conflicts show up in the report of the
+    // next pass.
     let report = network.data_plane.sync().await;
     if let Some(failure) = report.workload_failure(id.as_str()) {
         let text = format!("network sandbox join failed: {}", failure.reason);

@@ -45,6 +45,8 @@ pub(in crate::worker) fn publish_endpoints(
     container: Option<&str>,
 ) {
     let discoverable = Discovery::of_container(container);
+
+    // Gossip has no phase for "in DNS but not serving", so the record's value carries that distinction.
     let (phase, discovery) = match phase {
         EndpointPhase::Starting => (overlay_gossip::Phase::Starting, Discovery::Hidden),
         EndpointPhase::Discoverable => (overlay_gossip::Phase::Starting, discoverable),
@@ -58,10 +60,8 @@ pub(in crate::worker) fn publish_endpoints(
 /// Publishes that a member stays in DNS but receives no connections. A record that has been ready cannot go
 /// back to `Starting`, so this is encoded as draining but discoverable.
 pub(in crate::worker) fn publish_held_back(agent: &Agent, member: TaskId, networks: &[NetworkId]) {
-    let (phase, discovery) = (
-        overlay_gossip::Phase::Draining,
-        Discovery::of_container(None),
-    );
+    let phase = overlay_gossip::Phase::Draining;
+    let discovery = Discovery::of_container(None);
     publish_record(agent, member, networks, phase, discovery);
 }
 
@@ -133,6 +133,9 @@ impl Endpoints {
         for attachment in not_in(former_attachments, &assignment.attachments, |it| it.id) {
             self.remove(state, attachment.id);
         }
+
+        // A service that has merely changed appears here as well. Its tasks are removed now and added again
+        // below.
         for service in not_in(former_services, &assignment.services, |it| it.id) {
             self.round_robin.remove(&service.id);
             for task in &service.tasks {
@@ -156,6 +159,7 @@ impl Endpoints {
                 );
             }
         }
+
         for attachment in not_in(&assignment.attachments, former_attachments, |it| it.id) {
             self.insert(
                 state,
@@ -166,12 +170,13 @@ impl Endpoints {
 
         // A change of endpoint mode also affects members that have not changed themselves.
         let mut changed = self.round_robin.symmetric_difference(&former_round_robin);
-        if changed.any(|id| {
+        let has_affected_members = changed.any(|id| {
             assignment
                 .attachments
                 .iter()
                 .any(|it| it.service_id == Some(*id))
-        }) {
+        });
+        if has_affected_members {
             self.apply_all(state);
         }
     }
@@ -265,6 +270,8 @@ impl Endpoints {
                     self.apply_record(state, &record);
                 }
                 RecordChange::Removed(record) => {
+                    // Check the owner of a removal too, or a node could delete another's endpoint by
+                    // withdrawing a record with the same key.
                     if self.endpoint(&record).is_some() {
                         state.remove_endpoint(record.key.as_str(), record.network.as_str());
                     }
@@ -289,12 +296,14 @@ impl Endpoints {
         former: &[AssignedNode],
         present: &[AssignedNode],
     ) {
-        let is_unchanged = |node: &AssignedNode| {
+        let mut changed = BTreeSet::new();
+        for node in present {
             let position = former.binary_search_by_key(&node.id, |it| it.id);
-            position.is_ok_and(|at| former.get(at) == Some(node))
-        };
-        let changed = present.iter().filter(|node| !is_unchanged(node));
-        let changed: BTreeSet<NodeId> = changed.map(|node| node.id).collect();
+            let is_unchanged = position.is_ok_and(|at| former.get(at) == Some(node));
+            if !is_unchanged {
+                changed.insert(node.id);
+            }
+        }
 
         if !changed.is_empty() {
             self.apply_of_owners(state, |owner| changed.contains(&owner));
@@ -317,6 +326,7 @@ impl Endpoints {
         }
     }
 
+    /// Forgets the saved endpoint that a live record supersedes. Only a record from the same node does.
     fn replace_saved(&mut self, record: &Record) {
         let Some(new) = to_saved(record) else {
             return;

@@ -68,6 +68,7 @@ pub(in crate::worker) async fn run(
             }
         }
     };
+
     if config.owns(&first) {
         withdraw_lost_workloads(&network, &agent, &first);
     }
@@ -150,6 +151,7 @@ async fn follow_assignment(
         records.mark_unchanged();
         reports.mark_unchanged();
 
+        // All of these are idempotent, so they simply run again whichever input has changed.
         agent.set_keys(keys(&assignment));
         if network.config.owns(&assignment) {
             join_networks(agent, &assignment, &mut joined);
@@ -162,6 +164,7 @@ async fn follow_assignment(
             changed = records.changed() => if changed.is_err() { return },
             changed = reports.changed() => if changed.is_err() { return },
         }
+
         sleep(CHANGE_DEBOUNCE).await;
         pacer.wait(batch_interval(assignment.nodes.len())).await;
     }
@@ -196,6 +199,9 @@ async fn handle_events(
         .nodes
         .iter()
         .any(|peer| !peer.down && peer.id != assignment.node);
+
+    // After a restart our tables are empty. Programming the kernel from them would delete the entries of all
+    // remote endpoints and interrupt running workloads, so wait for a peer first.
     if has_peers {
         let _ = timeout(PEER_TIMEOUT, async {
             while let Some(event) = events.recv().await {
@@ -212,6 +218,8 @@ async fn handle_events(
 
     while let Some(event) = events.recv().await {
         if let Event::Message { payload } = event {
+            // Several protocols share gossip's user messages, and are told apart by which parser accepts
+            // them.
             if let Some(node) = liveness::parse_report(&payload) {
                 let _ = reports.try_send(node);
             } else if let Ok(probe) = serde_json::from_slice(&payload) {

@@ -63,6 +63,7 @@ pub(in crate::worker) async fn run(
             known_members = agent.members();
             liveness.set_nodes(clock::instant(), &assignment, &members(agent));
         }
+
         while let Some(node) = liveness.poll_check(clock::instant()) {
             checks.push(async move { (node, check_host(cluster, network, node).await) });
         }
@@ -96,6 +97,7 @@ fn publish(cluster: &ClusterView, network: &NodeNetwork, absent: AbsentMembers) 
 }
 
 async fn check_host(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) -> HostAnswer {
+    // `None` means that no echo could be tried, so fall back on a TCP connection.
     match network.data_plane.echo(node.as_str()).await {
         Some(true) => HostAnswer::Echo,
         Some(false) => HostAnswer::Silence,
@@ -133,6 +135,9 @@ async fn answers_connections(cluster: &ClusterView, network: &NodeNetwork, node:
             }
             None
         };
+
+        // If all attempts so far have failed, the first branch is disabled and the pause still runs to its
+        // end.
         tokio::select! {
             biased;
             Some(()) = answered => return true,

@@ -262,7 +262,8 @@ impl NodeNetwork {
             .await
     }
 
-    /// Attaches a workload left by the previous daemon. If it is gone or invalid, that is only logged.
+    /// Attaches a workload left by the previous daemon. A workload that is gone or invalid is only logged,
+    /// but one that may still be running is an error, because the first pass would remove its interfaces.
     pub(super) async fn adopt(
         self: &Arc<Self>,
         id: TaskId,
@@ -287,6 +288,8 @@ impl NodeNetwork {
             let workload = network
                 .data_plane
                 .read(|state| local.describe(id, described.assignment.as_deref(), state));
+
+            // The workload may have been detached while we waited for our turn, and must not be brought back.
             let Some(present) = described.workloads.get_mut(&id) else {
                 return;
             };
@@ -330,6 +333,7 @@ impl NodeNetwork {
         let workload = self
             .data_plane
             .read(|state| local.describe(id, assignment, state));
+
         if let LocalDevice::Namespace(netns) = &local.device {
             // Anything added before the data plane is enabled is being adopted.
             self.traffic.add(id, netns, assignment, !self.is_enabled());

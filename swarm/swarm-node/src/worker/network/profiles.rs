@@ -26,18 +26,13 @@ impl Profiles {
             return !std::mem::take(self).by_node.is_empty();
         };
 
+        // The ingress network has been replaced. Keep the known profiles until records arrive in the new one.
         if self.network.as_ref() != Some(&network) {
             self.network = Some(network.clone());
             self.records = None;
             self.without_record.extend(self.by_node.keys());
         }
 
-        let is_assigned = |node: NodeId| {
-            assignment
-                .nodes
-                .binary_search_by_key(&node, |it| it.id)
-                .is_ok()
-        };
         let mut has_changed = false;
         let diff = self
             .records
@@ -57,18 +52,21 @@ impl Profiles {
             if let Some(profile) = profile {
                 self.without_record.remove(&node);
                 let former = self.by_node.insert(node, profile.clone());
-                has_changed |= is_assigned(node) && former != Some(profile);
+                has_changed |= is_assigned(assignment, node) && former != Some(profile);
             } else {
                 self.without_record.insert(node);
             }
         }
 
+        // A node keeps its last profile while its record is missing, until it leaves the assignment too.
         self.without_record.retain(|node| {
-            if !is_assigned(*node) {
+            let is_kept = is_assigned(assignment, *node);
+            if !is_kept {
                 self.by_node.remove(node);
             }
-            is_assigned(*node)
+            is_kept
         });
+
         has_changed
     }
 
@@ -87,6 +85,11 @@ impl Profiles {
     pub(super) fn of(&self, node: NodeId) -> HostProfile {
         self.by_node.get(&node).cloned().unwrap_or_default()
     }
+}
+
+fn is_assigned(assignment: &Assignment, node: NodeId) -> bool {
+    let position = assignment.nodes.binary_search_by_key(&node, |it| it.id);
+    position.is_ok()
 }
 
 /// Publishes this node's profile if it has changed.

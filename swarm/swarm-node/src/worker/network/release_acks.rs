@@ -24,6 +24,8 @@ pub(in crate::worker) async fn run(
         let assignment = assignments.borrow_and_update().clone();
         endpoints.mark_unchanged();
 
+        // Release sequences of different epochs are unrelated, so an assignment saved under an earlier one
+        // must not be acknowledged.
         let mut usage = Usage::InUse;
         if let Some(assignment) = assignment
             && assignment.epoch == epoch.epoch()
@@ -40,6 +42,8 @@ pub(in crate::worker) async fn run(
             }
         }
 
+        // An address that is still in use can only be freed by one of these changes, but a failed pass needs
+        // a timer.
         tokio::select! {
             changed = assignments.changed() => if changed.is_err() { return },
             changed = endpoints.changed() => if changed.is_err() { return },

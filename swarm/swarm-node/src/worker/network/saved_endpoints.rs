@@ -67,6 +67,7 @@ pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
 pub(in crate::worker) async fn expire(cluster: ClusterView, network: Arc<NodeNetwork>) {
     let agent = cluster.wait_for_gossip().await;
     loop {
+        // A daemon that is up both before and after the pause has had time to republish its records.
         let were_up = running_daemons(&agent);
         sleep(RECORDS_TIMEOUT).await;
 

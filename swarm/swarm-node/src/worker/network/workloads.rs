@@ -103,6 +103,7 @@ impl LocalWorkload {
             }
             add_host_ports(&mut workload, &self.host_ports, limit_of(task).as_ref());
         }
+
         workload.access = match (&self.attachment, assignment) {
             (Some(settings), _) => settings.access(id, assignment, state),
             (None, assignment) => Some(access_of_task(id, assignment, state)),

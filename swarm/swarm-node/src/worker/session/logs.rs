@@ -21,11 +21,11 @@ pub(super) async fn serve(
     requests: mpsc::Receiver<LogRequest>,
     messages: mpsc::Sender<WorkerMessage>,
 ) {
-    let open = |tasks, options: LogOptions| {
+    logs::serve(requests, messages, |tasks, options: LogOptions| {
         let lines = stream::once(output(&config, node, tasks, options)).flatten();
 
         // In follow mode, keep the stream open until the client stops it, even after the tasks have exited.
         lines.chain(stream::pending().take(usize::from(options.follow)))
-    };
-    logs::serve(requests, messages, open).await;
+    })
+    .await;
 }

@@ -173,10 +173,14 @@ impl Session {
         let credentials = self.managers.credentials();
         let dialed = self.dial(&credentials, manager).await;
         let epoch = credentials.epoch.epoch();
+
+        // A completed handshake shows that this is a manager, even if we only dialled it on a guess.
         if matches!(dialed, Ok(_) | Err(DialError::Unanswered { .. })) {
             self.managers.add_address(manager);
         }
 
+        // A session belongs to the epoch in which it was dialled, and is closed as soon as a newer one
+        // begins.
         match dialed {
             Ok(connection) => tokio::select! {
                 biased;
@@ -263,12 +267,15 @@ impl Session {
         let end = CancellationToken::new();
         let _ends_helpers = end.clone().drop_guard();
 
+        // Logs are served from the beginning. Requests to the leader only start with `Registered`, which
+        // takes the receiver out of `answers`.
         let logs = self.serve_logs(&end, messages.clone());
         let (responses, answers) = mpsc::channel(1);
         let mut answers = Some(answers);
         let mut has_assignment = false;
 
         loop {
+            // Partial frames count as a sign of life too, because a large assignment can take long to arrive.
             let limit = self.machine().read_timeout();
             let received = reader.recv_with_progress(Some(limit), || {
                 self.machine()
@@ -285,6 +292,7 @@ impl Session {
                 }
             };
 
+            // A redirect does not count as contact, because it comes from a manager that is not the leader.
             if !matches!(message, LeaderMessage::Redirect { .. }) {
                 self.machine()
                     .handle_input(clock::instant(), WorkerInput::Received);
@@ -404,18 +412,20 @@ impl Session {
         self.machine().set_assignment(&assignment);
 
         // Do everything in one blocking closure, so that a dropped session cannot leave it half done.
-        let (cluster, is_new_node) = (self.cluster.clone(), self.is_new_node);
-        let apply = move |network: &NodeNetwork| {
-            // Update the data plane first, so that a task's networks exist by the time it starts.
-            network.set_assignment(&assignment);
-            let former = cluster.assignment.send_replace(Some(assignment));
+        let cluster = self.cluster.clone();
+        let is_new_node = self.is_new_node;
+        self.network
+            .change_workload(move |network| {
+                // Update the data plane first, so that a task's networks exist by the time it starts.
+                network.set_assignment(&assignment);
+                let former = cluster.assignment.send_replace(Some(assignment));
 
-            // A new node has no kernel state to protect, so it need not wait for gossip.
-            if former.is_none() && is_new_node {
-                network.enable();
-            }
-        };
-        self.network.change_workload(apply).await;
+                // A new node has no kernel state to protect, so it need not wait for gossip.
+                if former.is_none() && is_new_node {
+                    network.enable();
+                }
+            })
+            .await;
     }
 
     async fn write_loop(
@@ -435,6 +445,7 @@ impl Session {
                 }
             }
 
+            // If the state machine has given up on this manager, there is no timeout and the session is over.
             let timeout = {
                 let machine = self.machine();
                 machine.manager().and_then(|_| machine.poll_timeout())
@@ -442,6 +453,8 @@ impl Session {
             let Some(timeout) = timeout else {
                 return Ok(());
             };
+
+            // The state machine decides what to report, so the first four branches only wake the loop.
             tokio::select! {
                 Ok(()) = tasks.changed() => {}
                 Ok(()) = routes.changed() => {}

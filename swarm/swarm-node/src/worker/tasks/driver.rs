@@ -33,6 +33,9 @@ pub(super) async fn drive(
     adopted: Option<AdoptedTask>,
 ) -> TaskId {
     let mut gossip = tasks.cluster.gossip.subscribe();
+
+    // A task may have exited while no daemon was running. Its exit is then reported, unless it was our own
+    // shutdown of the host that stopped it.
     let mut past_exit = match adopted {
         Some(_) => None,
         None => tasks.runtime.past_exit(id.as_str()).await,
@@ -54,6 +57,8 @@ pub(super) async fn drive(
                     driver.endpoint.publish(phase, &networks, container);
                 }
                 TaskOutput::Finish(status) => {
+                    // Detach before reporting the final state, because the managers then release the task's
+                    // addresses.
                     driver.tasks.network.detach(id).await;
                     driver.tasks.health.finish(id);
                     driver.report(status);
@@ -126,6 +131,8 @@ impl Driver {
         adopted: Option<AdoptedTask>,
         past_exit: Option<TaskExit>,
     ) -> Self {
+        // A task with a health check is reported as running only once it is healthy, so its last known state
+        // tells whether an adopted task has passed its check.
         let state = assigned.as_ref().map(|it| it.task.status.state);
         let was_healthy = state.is_none_or(|state| state >= TaskState::Running);
 
@@ -156,6 +163,7 @@ impl Driver {
             status: TaskStatus::default(),
             tasks,
         };
+
         if let Some(adopted) = adopted {
             driver.note = adopted
                 .launch_error
@@ -228,6 +236,7 @@ impl Driver {
                 Box::pin(async move { Event::Input(TaskInput::Reached(reached.await)) })
             }
             TaskAction::Stop { signal, grace } => {
+                // A task that is shutting down is expected to fail its health check and close its ports.
                 self.health = None;
                 self.ports = None;
                 Box::pin(async move {

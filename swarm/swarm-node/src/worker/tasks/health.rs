@@ -199,23 +199,19 @@ impl HealthMonitor {
         let before = self.health.status;
 
         while self.health.status == before {
-            let in_start_period = self.is_in_start_period();
-            sleep(if in_start_period {
+            let interval = if self.is_in_start_period() {
                 self.health.check.start_interval()
             } else {
                 self.health.check.interval()
-            })
-            .await;
+            };
+            sleep(interval).await;
 
+            // Ask again, because the start period may have ended during the sleep.
             let counts = !self.is_in_start_period();
             let start = clock::now();
             let task = self.id.as_str();
-            match self
-                .tasks
-                .runtime
-                .exec(task, &command, self.health.check.timeout())
-                .await
-            {
+            let limit = self.health.check.timeout();
+            match self.tasks.runtime.exec(task, &command, limit).await {
                 Ok(output) => self.record(start, output, counts),
                 Err(error) => tracing::warn!(task, %error, "cannot run a health check"),
             }
@@ -256,6 +252,7 @@ impl HealthMonitor {
                 health.check.timeout()
             ),
         };
+
         if health.log.len() >= LOG_LEN {
             health.log.pop_front();
         }

@@ -145,17 +145,15 @@ impl Adopted {
         let supervisor = supervisor::run(Arc::clone(&tasks), group.spawner(), self);
         group.spawn_loop("task supervisor", supervisor);
 
-        let runtime = || Arc::clone(&tasks.runtime);
         let interval = worker.network.config.node.image_cleanup_interval;
-        group.spawn_loop(
-            "image cleanup",
-            images::run(runtime(), leader.clone(), interval),
-        );
-        group.spawn_loop(
-            "task cleanup",
-            deleted_tasks::run(runtime(), leader.clone()),
-        );
-        group.spawn("runtime watcher", watch_runtime(runtime(), alarm.clone()));
+        let image_cleanup = images::run(Arc::clone(&tasks.runtime), leader.clone(), interval);
+        group.spawn_loop("image cleanup", image_cleanup);
+
+        let task_cleanup = deleted_tasks::run(Arc::clone(&tasks.runtime), leader.clone());
+        group.spawn_loop("task cleanup", task_cleanup);
+
+        let watcher = watch_runtime(Arc::clone(&tasks.runtime), alarm.clone());
+        group.spawn("runtime watcher", watcher);
 
         let checked = Arc::clone(&tasks);
         let checks = socket_checks::run(
@@ -193,8 +191,11 @@ impl Tasks {
             .health
             .get(id)
             .is_none_or(|it| it.status == HealthStatus::Healthy);
-        let status = self.reports.tasks.borrow().get(&id).cloned();
-        status.filter(|_| is_healthy)
+        if !is_healthy {
+            return None;
+        }
+
+        self.reports.tasks.borrow().get(&id).cloned()
     }
 }
 
@@ -219,6 +220,7 @@ pub(super) async fn remove_leftovers(config: &NodeConfig) {
         runtime.stop(task, "SIGTERM", STOP_GRACE).await;
         runtime.remove(task).await;
     }
+
     for task in runtime.ended().await {
         runtime.remove(&task).await;
     }

@@ -42,9 +42,13 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
         return Err("this node has no generic resources; remove them from the service".to_owned());
     }
 
-    let (config, task) = (tasks.network.config.node.clone(), assigned.clone());
-    let launch = blocking(move || launch_spec(&config, &task)).await;
-    let mut launch = launch.map_err(|error| error.to_string())?;
+    let config = tasks.network.config.node.clone();
+    let task = assigned.clone();
+    let mut launch = blocking(move || launch_spec(&config, &task))
+        .await
+        .map_err(|error| error.to_string())?;
+
+    // Reject what the runtime cannot do before spending time on pulling the image.
     tasks.runtime.check(&launch).map_err(|it| it.to_string())?;
     if tasks.runtime.engine().is_none()
         && let Some(error) = RuntimeError::for_engine_options(&launch)
@@ -74,6 +78,7 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     }
     let mut launch = blocking(move || name_resolution::with_defaults(launch, defaults)).await;
 
+    // The image's own health check is only known now that the image has been pulled.
     let own_check = container.health_check();
     launch.health_check = HealthCheck::merge(own_check.as_ref(), prepared.health_check.as_ref());
     Ok(Prepared {
@@ -116,6 +121,7 @@ pub(super) async fn start(
     };
     let netns = Arc::new(netns.map_err(|error| format!("network namespace: {error}"))?);
 
+    // Connect the namespace before the program starts, so that its first packet already has a network.
     if !launch.host_network {
         launch.host_ports = select_host_ports(&tasks.network, &assigned.task.endpoint_spec.ports)?;
         let workload = LocalWorkload::task(

@@ -34,6 +34,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
     let mut senders: BTreeMap<TaskId, watch::Sender<Option<AssignedTask>>> = BTreeMap::new();
     let mut drivers = FuturesUnordered::new();
 
+    // Handle the current assignment, which may be the saved one, without waiting for a change.
     assignments.mark_changed();
     loop {
         tokio::select! {
