@@ -48,12 +48,14 @@ pub fn run(input: &[u8]) {
 fn query(query: &str) -> Option<()> {
     let request = Request::get(format!("/?{query}")).body(()).ok()?;
     let (mut parts, ()) = request.into_parts();
-    let params = Params::from_request_parts(&mut parts, &()).now_or_never()?;
-    let params = params.ok()?;
+    let params = Params::from_request_parts(&mut parts, &())
+        .now_or_never()?
+        .ok()?;
     let _ = (params.time("since"), params.version("service"));
 
-    let filters = params.filters(&["dangling", "label", "label!", "name", "until"]);
-    let filters = filters.ok()?;
+    let filters = params
+        .filters(&["dangling", "label", "label!", "name", "until"])
+        .ok()?;
     let _ = (filters.until(), filters.boolean("dangling"));
     let _ = filters.substring("name", "web");
     let _ = filters.selects_for_prune(&[("tier".into(), "front".into())].into());
@@ -186,8 +188,10 @@ fn worker_report(world: &World, kind: &str, body: Value) -> Option<Operation> {
 
 /// Passes a body through the same extractor as a real request.
 fn parse<T: Specification>(body: &Value) -> Option<T> {
-    let request = Request::post("/").header("Content-Type", "application/json");
-    let request = request.body(body.to_string().into()).unwrap();
+    let request = Request::post("/")
+        .header("Content-Type", "application/json")
+        .body(body.to_string().into())
+        .unwrap();
     let Spec(spec) = Spec::from_request(request, &()).now_or_never()?.ok()?;
     Some(spec)
 }

@@ -235,22 +235,24 @@ impl Event {
             })
         });
 
-        // `health_status` selects `health_status: healthy`, and `nginx` selects `nginx:1`.
-        let is_prefix = |text: &str, wanted: &str| {
-            let rest = text.strip_prefix(wanted);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
-        };
         let image = self.legacy.get("from");
 
         matches_object
             && filters.exact("type", self.kind)
-            && filters.any_value("event", |wanted| is_prefix(&self.action, wanted))
+            && filters.any_value("event", |wanted| matches_name(&self.action, wanted))
             && filters.any_value("image", |wanted| {
-                image.is_some_and(|it| is_prefix(it, wanted))
+                image.is_some_and(|it| matches_name(it, wanted))
             })
             && filters.labels("label", &self.actor.attributes)
             && filters.exact("scope", self.scope)
     }
+}
+
+/// Whether `text` is `wanted`, possibly followed by a suffix. For example, the filter `health_status` selects
+/// `health_status: healthy`, and `nginx` selects `nginx:1`.
+fn matches_name(text: &str, wanted: &str) -> bool {
+    let rest = text.strip_prefix(wanted);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
 }
 
 impl Actor {

@@ -31,6 +31,7 @@ impl Engine {
             }
         };
 
+        // The upgrade handle has to be taken now, because the request is moved into `send`.
         let client = upgrade::on(&mut request);
         *request.uri_mut() = self.uri_for(&request)?;
         request.headers_mut().remove(header::EXPECT);
@@ -127,6 +128,7 @@ async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + Asyn
     let mut input = std::pin::pin!(async {
         let _ = io::copy(&mut from_client, &mut to_engine).await;
         let _ = to_engine.shutdown().await;
+        // Discard any further input, so that the client is never blocked in a write.
         let _ = io::copy(&mut from_client, &mut io::sink()).await;
     });
     let mut output = std::pin::pin!(async {

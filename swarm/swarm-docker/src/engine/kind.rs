@@ -32,8 +32,12 @@ pub(crate) fn is_task(container: &Value) -> bool {
 
 /// The task that a container belongs to, if any.
 pub(super) fn task_of(container: &Value) -> Option<TaskId> {
+    if !is_task(container) {
+        return None;
+    }
+
     let task = labels_of(container).text("/com.docker.swarm.task.id");
-    task.parse().ok().filter(|_| is_task(container))
+    task.parse().ok()
 }
 
 pub(crate) fn name_of(container: &Value) -> &str {

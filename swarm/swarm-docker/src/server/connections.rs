@@ -178,6 +178,8 @@ impl Table {
             return;
         }
 
+        // Take the active connection out of the table meanwhile. It is kept in `own`, because dropping it
+        // would close it.
         let own = self.entries.remove(&active);
         while self.memory() > MAX_MEMORY {
             if !self.close_slowest(|entry| entry.memory() > 0) {

@@ -76,6 +76,8 @@ impl HttpServer {
             .with_upgrades();
 
         let mut http = pin!(http);
+
+        // On shutdown, let the request in progress finish and then close the connection.
         tokio::select! {
             result = &mut http => return result.map_err(io::Error::other),
             _ = shutdown.changed() => http.as_mut().graceful_shutdown(),
@@ -93,6 +95,9 @@ impl HttpServer {
             body: Body::new(body),
             connection: Arc::clone(&connection),
         });
+
+        // Handlers report the size of the bodies that they buffer through this meter. It holds a weak
+        // reference, so that it does not keep the connection alive.
         let metered = Arc::downgrade(&connection);
         request
             .extensions_mut()

@@ -186,6 +186,7 @@ pub(crate) fn chosen_mac(settings: &Value) -> Option<&str> {
 impl Records {
     /// Creates an empty set. Call [`load`](Self::load) to fill it.
     pub(crate) fn new(data_dir: &Path) -> Self {
+        // The engine mounts files from this directory, and needs absolute paths for that.
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Self {
             dir: data_dir.join("attached"),
@@ -219,6 +220,7 @@ impl Records {
             }
         }
 
+        // Loading is retried regularly, so only log the failures that are new.
         let known = self.failures.send_replace(failures.clone());
         for (dir, error) in &failures {
             if !known.contains_key(dir) {
@@ -320,6 +322,9 @@ impl Records {
                     _guard: guard,
                 };
             }
+
+            // The existing record may be deleted while we wait for its lock, in which case we try to insert
+            // again.
             if let Some(present) = self.lock(&record.key).await {
                 return present;
             }

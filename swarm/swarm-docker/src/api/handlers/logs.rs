@@ -80,6 +80,8 @@ pub(crate) async fn own_task_logs(
             node.wait_for_own_task(task_id).await;
             sleep(LAST_LINES_DELAY).await;
         });
+
+        // The `select!` is biased, so that lines that are already waiting are sent before the stream ends.
         loop {
             let entry = tokio::select! {
                 biased;
@@ -134,6 +136,7 @@ async fn follow(
         // `--tail` only applies to existing output, so tasks that start later are streamed in full.
         options.tail = None;
 
+        // Forward lines until the cluster state changes, which may mean that there are new tasks.
         loop {
             tokio::select! {
                 change = changes.recv() => match change {
@@ -268,6 +271,7 @@ impl FollowedTasks {
             followed.failures = 0;
         }
         followed.failures = followed.failures.saturating_add(1);
+        // Use `==`, so that the client is warned once per outage and not at every retry.
         let is_lasting = followed.failures == REPORTED_FAILURES;
 
         let since_ns = followed.read_until.saturating_add(1);
@@ -346,7 +350,7 @@ fn options(params: &Params) -> Result<LogOptions, ApiError> {
             u64::try_from(since.as_nanos()).unwrap_or(0)
         }
     };
-    // As in Docker, any text that is not a number means all lines.
+    // As in Docker, any value that is not a number means all lines.
     let tail = params.text("tail").parse().ok();
 
     Ok(LogOptions {

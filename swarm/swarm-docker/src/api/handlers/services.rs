@@ -34,6 +34,7 @@ pub(crate) async fn list(
         let matching = state.services().values().filter(|service| {
             filters.prefix("id", service.id.as_str())
                 && filters.prefix("name", &service.spec.name)
+                // The API's filter values have hyphens where the names of the modes have spaces.
                 && filters.exact("mode", &service.spec.mode.as_str().replace(' ', "-"))
                 && filters.exact("runtime", "container")
                 && filters.labels("label", &service.spec.labels)
@@ -103,6 +104,8 @@ pub(crate) async fn update(
 
     let service = app.find(|state| state.find_service(&term).cloned())?;
     let id = service.id;
+
+    // An older client drops the fields that it does not know, which must not reset them.
     if let Some(Extension(client)) = client {
         spec = with_newer_fields(&spec, &service.spec, client)?;
     }

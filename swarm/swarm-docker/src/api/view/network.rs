@@ -206,8 +206,11 @@ impl NetworkView {
     /// Adds the endpoints on a node, from its assignment.
     #[must_use]
     pub fn with_assigned_containers(mut self, assignment: &Assignment, network: NetworkId) -> Self {
-        let attachments = assignment.attachments.iter().map(|it| &**it);
-        let attachments = attachments.filter(|it| it.is_active());
+        let attachments = assignment
+            .attachments
+            .iter()
+            .map(|it| &**it)
+            .filter(|it| it.is_active());
         self.add_tasks(network, assignment.tasks.iter().map(|it| &it.task));
         self.add_attachments(network, assignment.node, attachments);
         self.add_node(network, &assignment.addresses);

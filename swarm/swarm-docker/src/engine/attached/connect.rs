@@ -71,6 +71,7 @@ pub(crate) async fn change_engine_network(
         return engine.forward(request).await;
     };
 
+    // A container that owns its namespace can be connected by the engine as usual.
     if !locked.record.has_pause() {
         // Detach the overlay networks only if this is a new connection. Scripts often repeat `connect` and
         // ignore the error, and that must not interrupt traffic.
@@ -86,6 +87,7 @@ pub(crate) async fn change_engine_network(
         return response;
     }
 
+    // Otherwise the pause container owns the namespace, and joins or leaves in the container's place.
     let network = engine_networks::name(engine, term).await?;
     if action == "connect" {
         let endpoint = EngineEndpoint::parse(body.at("/EndpointConfig"));
@@ -121,6 +123,8 @@ async fn connect_pause(
         .engine_endpoints
         .insert(network.clone(), endpoint);
     let joined = engine_networks::join_outdated(app, engine, locked, name_of(details)).await;
+
+    // Roll back on failure, and in either case reattach the overlay networks that were removed above.
     if joined.is_err() {
         locked.record.engine_endpoints.remove(&network);
         locked.save().await?;
@@ -207,6 +211,7 @@ fn record_without_pause(details: &Value) -> Result<Record, ApiError> {
 
     let id = details.text("/Id");
     Ok(Record {
+        // The key becomes a directory name, so it must not contain anything special.
         key: id.chars().filter(char::is_ascii_alphanumeric).collect(),
         container: id.to_owned(),
         ..Record::default()

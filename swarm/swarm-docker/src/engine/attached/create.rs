@@ -55,7 +55,7 @@ async fn requested_networks(
         body.entries(ENDPOINTS)
             .map(|(name, it)| (name.as_str(), it)),
     );
-    requests.sort_by_key(|(name, _)| *name != mode);
+    requests.sort_by_key(|(name, _)| *name != mode); // the mode's network sorts first
 
     let mut overlays = Vec::new();
     let mut of_engine = Vec::new();
@@ -66,6 +66,8 @@ async fn requested_networks(
             None => of_engine.push((term, settings)),
         }
     }
+
+    // `NetworkMode` can name a network that `EndpointsConfig` does not list, so it is looked up as well.
     let overlay_mode = overlay_network(app, mode).await?;
     let is_engine_mode = overlay_mode.is_none() && !matches!(mode, "" | "default");
     overlays.extend(overlay_mode.map(|network| (network, &Value::Null)));
@@ -194,6 +196,8 @@ async fn create_attached(
     if let Some(reason) = app.node.engine().and_then(|it| it.incompatibility) {
         return Err(ApiError::unimplemented(reason));
     }
+
+    // The container has no ID yet, so the record gets a key of its own, in the form of a short ID.
     record.key = format!("{:012x}", rand::random::<u64>() >> 16);
     record.settings = Some(take_settings(&mut body)?);
 
@@ -220,6 +224,8 @@ async fn create_with_pause(
     parts: Parts,
     mut body: Value,
 ) -> Result<Value, ApiError> {
+    // Save the record before anything else exists, so that `reconcile` can clean up after a failure or a
+    // crash.
     locked.save().await?;
     let dir = locked.dir();
     files::write_own(&dir, &locked.record, &[], &[], &NameDefaults::default()).await?;
@@ -232,6 +238,8 @@ async fn create_with_pause(
         pause::create(app, engine, &locked.record).await?;
     }
 
+    // The engine would give the container the `/etc` files of its pause container. Mount our own instead,
+    // unless the user mounts something there.
     let mut binds = body.items("/HostConfig/Binds").to_vec();
     let etc = EtcDir::new(&dir).path();
     for name in EtcDir::FILES {
@@ -240,6 +248,7 @@ async fn create_with_pause(
             binds.push(format!("{}:{target}:z", etc.join(name).display()).into());
         }
     }
+
     body.set(&["HostConfig", "Binds"], binds);
     body.set(&["HostConfig", "NetworkMode"], format!("container:{pause}"));
     body.set(&["NetworkingConfig"], json!({}));
@@ -264,6 +273,8 @@ async fn complete(
     locked: &mut Locked<'_>,
 ) -> Result<(), ApiError> {
     let record = &mut locked.record;
+
+    // As in Docker, the hostname defaults to the container's short ID.
     if let Some(settings) = record
         .settings
         .as_mut()
@@ -291,8 +302,10 @@ async fn join_engine_networks(
         return Ok(());
     }
 
-    let details = engine.inspect(&locked.record.container).await?;
-    let details = details.unwrap_or_default();
+    let details = engine
+        .inspect(&locked.record.container)
+        .await?
+        .unwrap_or_default();
     engine_networks::join_outdated(app, engine, locked, name_of(&details)).await?;
     engine_networks::refresh(app, engine, &mut locked.record).await?;
     locked.save().await

@@ -122,8 +122,10 @@ pub(super) async fn refresh(
         return Ok(());
     }
 
-    let pause = engine.inspect(&pause::of(app, record).name()).await?;
-    let pause = pause.unwrap_or_default();
+    let pause = engine
+        .inspect(&pause::of(app, record).name())
+        .await?
+        .unwrap_or_default();
     for (network, endpoint) in &mut record.engine_endpoints {
         let state = pause.at(NETWORKS).get(network);
         endpoint.state = state.cloned().unwrap_or_default();
@@ -154,6 +156,8 @@ pub(super) fn dns_servers(engine: &Engine, record: &Record, details: &Value) -> 
         let gateways = networks.filter_map(|(_, it)| it.text("/Gateway").parse().ok());
         return gateways.collect();
     }
+
+    // Docker has a single server for all of a container's networks.
     Vec::from_iter(networks.next().map(|_| DOCKER_DNS.into()))
 }
 
@@ -209,9 +213,12 @@ fn joined<'a>(
     record: &'a Record,
     details: &'a Value,
 ) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    let of_pause = record.engine_endpoints.iter();
-    let of_pause = of_pause.map(|(network, it)| (network, &it.state));
-    of_pause.chain(details.entries(NETWORKS).filter(|_| !record.has_pause()))
+    let of_pause = record
+        .engine_endpoints
+        .iter()
+        .map(|(network, it)| (network, &it.state));
+    let own = (!record.has_pause()).then(|| details.entries(NETWORKS));
+    of_pause.chain(own.into_iter().flatten())
 }
 
 /// Only user-defined networks resolve the names of their containers.

@@ -67,8 +67,9 @@ pub(super) async fn replace_dns_servers(
     attachments: &[AttachmentStatus],
 ) -> Result<(), ApiError> {
     let path = Path::new(details.text("/ResolvConfPath"));
-    let present = files::with(path, |path| fs::read_to_string(path)).await;
-    let present = present.map_err(cannot_write)?;
+    let present = files::with(path, |path| fs::read_to_string(path))
+        .await
+        .map_err(cannot_write)?;
 
     let mut content = format!("{MARKER}\n{}", nameservers(attachments));
     for line in present.lines() {
@@ -77,6 +78,7 @@ pub(super) async fn replace_dns_servers(
         }
     }
 
+    // Remember the engine's original, but not our own earlier rewrite of it.
     if !present.starts_with(MARKER) {
         record.replaced_resolv_conf = Some(present);
     }
@@ -88,8 +90,12 @@ pub(super) async fn replace_dns_servers(
 pub(super) async fn engine_dns_servers(record: &Record, details: &Value) -> Vec<IpAddr> {
     let path = Path::new(details.text("/ResolvConfPath"));
     let present = files::with(path, |path| fs::read_to_string(path)).await;
-    let present = present.ok().filter(|it| !it.starts_with(MARKER));
-    let original = present.or_else(|| record.replaced_resolv_conf.clone());
+
+    // If we have rewritten the file, the engine's version is in the record.
+    let original = match present {
+        Ok(content) if !content.starts_with(MARKER) => Some(content),
+        Ok(_) | Err(_) => record.replaced_resolv_conf.clone(),
+    };
 
     let lines = original.iter().flat_map(|it| it.lines());
     let servers = lines.filter_map(|line| line.strip_prefix("nameserver"));
@@ -104,6 +110,7 @@ pub(super) async fn restore_dns_servers(record: &mut Record, details: &Value) {
     };
 
     files::with(path, |path| {
+        // The engine may have written a new file in the meantime, which must not be replaced by the old one.
         if fs::read_to_string(path).is_ok_and(|present| present.starts_with(MARKER)) {
             let _ = fs::write(path, original);
         }
@@ -125,6 +132,7 @@ fn resolv_conf(
         let _ = writeln!(content, "search {}", search.join(" "));
     }
 
+    // Docker sets `ndots:0` too, so that service names are looked up before the search domains are tried.
     let mut options = own_or(record.setting("/HostConfig/DnsOptions"), &defaults.options);
     if !options.iter().any(|option| option.starts_with("ndots:")) {
         options.push("ndots:0");
@@ -150,6 +158,7 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
     let mut content =
         String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
 
+    // `--add-host NAME:host-gateway` means the engine's configured address, or else our gateway.
     let mut gateways = defaults.host_gateway.clone();
     if gateways.is_empty() {
         gateways.extend(attachments.iter().find_map(|it| it.gateways.first()));
@@ -168,6 +177,7 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
         }
     }
 
+    // The container's hostname resolves to all of its addresses.
     let hostname = record.setting("/Hostname").text("");
     let hostname = match record.setting("/Domainname").text("") {
         "" => hostname.to_owned(),

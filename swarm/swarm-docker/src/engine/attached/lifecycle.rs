@@ -26,6 +26,8 @@ pub(super) async fn reconcile(
         return remove(app, engine, locked, &Value::Null).await;
     };
 
+    // A container with a pause container always needs its record. Any other needs it only while it is in an
+    // overlay network.
     if !locked.record.has_pause() && locked.record.endpoints.is_empty() {
         remove(app, engine, locked, &details).await
     } else if is_running(&details) {
@@ -143,6 +145,7 @@ async fn connect(
         }
     }
 
+    // Clear away what is outdated before attaching, so that it does not get in the way.
     let namespace = find_namespace(app, record, details).await?;
     detach_disconnected(app, record).await?;
     engine_networks::remove_dead_ends(engine, record, details, &namespace).await?;
@@ -155,10 +158,14 @@ async fn connect(
     if engine_dns.is_empty() && is_internal && !record.has_pause() {
         engine_dns = files::engine_dns_servers(record, details).await;
     }
-    let defaults = app.node.name_defaults().await;
-    let defaults =
-        defaults.map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
 
+    let defaults = app
+        .node
+        .name_defaults()
+        .await
+        .map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
+
+    // Attaching is idempotent, so this covers existing networks as well as new ones.
     let mut attached = Vec::new();
     for endpoint in &record.endpoints {
         let mut options = options(record, endpoint, namespace.clone(), details);
@@ -237,8 +244,9 @@ pub(super) async fn make_way_for_engine(
 
 /// Parses the access policy from a container config's labels.
 pub(super) fn access_policy(config: &Value) -> Result<AccessPolicy, ApiError> {
-    let labels = config.entries("/Labels");
-    let labels = labels.map(|(key, value)| (key.clone(), value.text("").to_owned()));
+    let labels = config
+        .entries("/Labels")
+        .map(|(key, value)| (key.clone(), value.text("").to_owned()));
 
     parse_access(&labels.collect())
         .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, error.to_string()))
@@ -302,6 +310,7 @@ async fn may_start_soon(engine: &Engine, details: &Value) -> Result<bool, ApiErr
 /// itself, because the pause container that held its namespace is gone too.
 async fn was_interrupted(app: &AppState, record: &Record, details: &Value) -> bool {
     let policy = details.text(RESTART_POLICY);
+    // A container that has never run has Go's zero time, in the year 1, as its start.
     let has_run = !details.text("/State/StartedAt").starts_with("0001");
     let should_run = record.is_up && has_run && matches!(policy, "always" | "unless-stopped");
     should_run && record.has_pause() && !pause::of(app, record).is_running().await
@@ -331,6 +340,7 @@ async fn disconnect(
     details: &Value,
 ) -> Result<(), ApiError> {
     // Save this before stopping the pause container, or a crash in between would look like an interruption.
+    // If saving fails, the cleanup still goes ahead and the error is returned afterwards.
     locked.record.is_up = false;
     locked.record.ports.clear();
     files::restore_dns_servers(&mut locked.record, details).await;

@@ -44,6 +44,9 @@ pub(super) async fn select(
     default_addr: Option<IpAddr>,
 ) -> Result<Vec<HostPort>, ApiError> {
     let mut requested = settings.at(BINDINGS).clone();
+
+    // `-P` publishes every exposed port that has no binding yet. An empty binding asks for any free host
+    // port.
     if settings.at("/HostConfig/PublishAllPorts") == true {
         let of_request = settings.entries("/ExposedPorts");
         for (port, _) in of_request.chain(details.entries("/Config/ExposedPorts")) {
@@ -114,6 +117,7 @@ async fn select_host_port(
         return Ok(first);
     }
 
+    // Binding port 0 lets the kernel choose an ephemeral port.
     let ephemeral = std::iter::repeat_n(0, if first == 0 { EPHEMERAL_ATTEMPTS } else { 0 });
     for candidate in ephemeral.chain(first..=last) {
         if let Some(port) = try_port(binding.protocol, candidate).await

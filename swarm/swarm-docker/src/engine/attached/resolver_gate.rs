@@ -18,6 +18,7 @@ use nix::sys::fanotify::{
 };
 use serde_json::Value;
 use swarm_io::blocking;
+use swarm_node::unstable::Attachment;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{sleep, timeout};
 
@@ -85,13 +86,10 @@ impl ResolverGate {
     /// the watcher has attached its new namespace.
     pub(super) async fn until_attached_again(self, app: &AppState, record: &Record) {
         let previous = lifecycle::attachments(app, record);
-        let is_new = |id| previous.iter().all(|it| it.id() != id);
 
         let attached = async {
             while app.containers.of(&record.container).is_some()
-                && !lifecycle::attachments(app, record)
-                    .iter()
-                    .any(|it| is_new(it.id()))
+                && !has_new_attachment(app, record, &previous)
             {
                 sleep(POLL_INTERVAL).await;
             }
@@ -137,6 +135,13 @@ impl ResolverGate {
     }
 }
 
+fn has_new_attachment(app: &AppState, record: &Record, previous: &[Attachment]) -> bool {
+    let current = lifecycle::attachments(app, record);
+    current
+        .iter()
+        .any(|new| previous.iter().all(|old| old.id() != new.id()))
+}
+
 /// The directory in which the engine keeps the container's `resolv.conf`.
 async fn directory(engine: &Engine, details: &Value) -> Option<PathBuf> {
     if let Some(dir) = Path::new(details.text("/ResolvConfPath")).parent() {
@@ -164,9 +169,14 @@ fn watch(dir: &Path) -> io::Result<Fanotify> {
 /// Whether `file` is what process `pid` sees as `/etc/resolv.conf`. That excludes the engine, which opens the
 /// same file but has the host's at that path.
 fn is_resolv_conf_of(pid: i32, file: BorrowedFd<'_>) -> bool {
-    let identity = |path: String| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
-    let opened = identity(format!("/proc/self/fd/{}", file.as_raw_fd()));
-    opened.is_some() && opened == identity(format!("/proc/{pid}/root/etc/resolv.conf"))
+    let opened = file_identity(&format!("/proc/self/fd/{}", file.as_raw_fd()));
+    opened.is_some() && opened == file_identity(&format!("/proc/{pid}/root/etc/resolv.conf"))
+}
+
+/// The device and inode numbers of a file.
+fn file_identity(path: &str) -> Option<(u64, u64)> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.dev(), metadata.ino()))
 }
 
 /// Slightly longer than Docker's maximum restart backoff of one minute.

@@ -31,8 +31,12 @@ pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> N
 
     addition.ports.clone_from(&record.ports);
     if record.has_pause() {
-        let requested = record.engine_mode.iter();
-        let requested = requested.filter(|mode| record.engine_endpoints.contains_key(*mode));
+        // The engine only knows that the container shares the namespace of its pause container. Report a network
+        // as the mode instead, preferring the one that was requested.
+        let requested = record
+            .engine_mode
+            .iter()
+            .filter(|mode| record.engine_endpoints.contains_key(*mode));
         let overlays = record.endpoints.iter().map(|it| &it.network.name);
         let first = requested
             .chain(overlays)

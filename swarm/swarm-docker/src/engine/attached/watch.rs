@@ -72,6 +72,7 @@ async fn follow_events(app: &AppState, engine: &Engine) -> Option<()> {
 
     let mut events = std::pin::pin!(events::objects(response.into_body()));
     while let Some(event) = events.next().await {
+        // Docker and Podman have different names for the same events.
         let delay = match event.text("/Action") {
             "start" | "rename" | "destroy" | "remove" => Duration::ZERO,
             "die" | "died" | "cleanup" => RESTART_GRACE,
@@ -117,12 +118,14 @@ async fn compare_regularly(app: &AppState, engine: &Engine) {
 }
 
 fn spawn_comparison(app: &AppState, engine: &Engine, with_running: bool) -> Task<()> {
-    let (owned, engine) = (app.clone(), engine.clone());
+    let owned = app.clone();
+    let engine = engine.clone();
     let comparison = async move { compare(&owned, &engine, with_running).await };
     app.tasks.spawn("container comparison", comparison)
 }
 
-/// Reconciles the containers whose networks do not agree with the engine's list.
+/// Reconciles the containers whose networks do not agree with the engine's list. Running containers are
+/// included only if `with_running` is set.
 async fn compare(app: &AppState, engine: &Engine, with_running: bool) {
     let Ok(listed) = engine.get("/containers/json?all=1").await else {
         return;

@@ -53,6 +53,8 @@ impl<'a> Additions<'a> {
         let mut ports = container.items("/Ports").to_vec();
         for port in &network.ports {
             let protocol = port.protocol.to_string();
+
+            // The engine lists an exposed port without a public one. Our published port replaces that entry.
             ports.retain(|it| {
                 let is_same = it.at("/PrivatePort") == port.target_port
                     && it.at("/Type") == protocol.as_str();
@@ -67,7 +69,9 @@ impl<'a> Additions<'a> {
         }
         container.set(&["Ports"], ports);
 
-        if let Some(health) = self.health(container).filter(|_| is_alive(container)) {
+        if let Some(health) = self.health(container)
+            && is_alive(container)
+        {
             let health = health_state(&health, true);
             let word = health.text("/Status");
             let prefix = if word == "starting" { "health: " } else { "" };
@@ -154,7 +158,10 @@ impl<'a> Additions<'a> {
         }
 
         // Fall back on the labels, since a container can inspect itself before the node has learned its ID.
-        let id = task_of(container).filter(|_| is_alive(container))?;
+        if !is_alive(container) {
+            return None;
+        }
+        let id = task_of(container)?;
         Some(&self.assignment.as_ref()?.task(id)?.task)
     }
 

@@ -83,9 +83,10 @@ async fn forward(
         .text("/HostConfig/NetworkMode")
         .starts_with("container:");
 
-    // A task container that has never run is about to be started by the node, so it needs no replacement.
+    // A task container that has never run is about to be started by the node, so it needs no replacement. The
+    // engine reports Go's zero time, in the year 1, as its start.
     let has_run = !details.text("/State/StartedAt").starts_with("0001");
-    let task = task_of(details).filter(|_| has_run);
+    let task = if has_run { task_of(details) } else { None };
 
     match (request.method().as_str(), action, task) {
         ("GET", "json", _) => {

@@ -25,6 +25,7 @@ pub(super) async fn answer(
     params: &Params,
 ) -> Result<Response, ApiError> {
     let is_kill_signal = matches!(params.text("signal"), "" | "9" | "KILL" | "SIGKILL");
+
     let status = match (method.as_str(), action) {
         ("GET", "json") => {
             let mut container = details(own);
@@ -49,6 +50,7 @@ pub(super) async fn answer(
             )));
         }
     };
+
     Ok(status.into_response())
 }
 

@@ -68,8 +68,11 @@ fn parse(table: &str) -> Map<String, Value> {
             continue;
         }
 
-        let numbers = numbers.split_ascii_whitespace();
-        let numbers: Vec<u64> = numbers.filter_map(|it| it.parse().ok()).collect();
+        // Each line has eight counters for received traffic, followed by eight for transmitted traffic.
+        let numbers: Vec<u64> = numbers
+            .split_ascii_whitespace()
+            .filter_map(|it| it.parse().ok())
+            .collect();
         let counters = json!({
             "rx_bytes": numbers.first(),
             "rx_packets": numbers.get(1),

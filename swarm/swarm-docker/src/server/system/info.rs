@@ -184,6 +184,7 @@ fn fields_without_engine() -> Map<String, Value> {
         "CDISpecDirs": [],
         "Labels": [],
     }));
+
     info.extend(LIMITS.map(|name| (name.to_owned(), Value::Bool(false))));
     info
 }
