@@ -167,6 +167,7 @@ impl Cli {
             Command::System(command) => command.run(host.daemon()?)?,
             Command::Version(args) => run_client(host, |client| args.run(client))?,
         }
+
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -158,6 +158,7 @@ impl DaemonArgs {
             config.hostname = hostname;
         }
         env!("CARGO_PKG_VERSION").clone_into(&mut config.version);
+
         let name = config.hostname.clone();
         let node = RawNode::start(config).await?;
         if let Err(error) = runtime.recover().await {
@@ -181,7 +182,8 @@ impl DaemonArgs {
             }
         };
 
-        // The socket and the pidfile exist only while the node has the lock of its data directory.
+        // The socket and the pidfile must exist only while the node holds the lock on its data directory, so
+        // `serve` removes them before the node shuts down.
         let result = serve(
             &node,
             &systemd,
@@ -191,6 +193,7 @@ impl DaemonArgs {
             shutdown,
         )
         .await;
+
         let failure = node.failure();
         node.shutdown().await;
         runtime.flush().await;
@@ -250,7 +253,7 @@ async fn serve(
     let (listeners, _socket_files) = listen.open().await?;
     let _pidfile = pidfile.map(write_pidfile).transpose()?;
 
-    // The page has nothing to finish, so it is dropped when the API has stopped.
+    // The web page needs no graceful shutdown, so it is simply dropped when the API has stopped.
     let page = async {
         match web {
             Some(web) => {

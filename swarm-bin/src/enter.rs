@@ -56,8 +56,8 @@ pub(crate) enum EnterError {
 }
 
 impl EnterArgs {
-    /// Replaces this process by the program, which so gets its terminal and signals. Call it before
-    /// there are threads.
+    /// Replaces this process with the program, which thereby inherits the terminal and receives its signals.
+    /// Call this before any threads exist.
     pub(crate) fn run(self, host: DaemonAddress) -> Result<ExitCode, EnterError> {
         let DaemonAddress::Unix(socket) = &host else {
             return Err(EnterError::Remote { host });
@@ -71,12 +71,13 @@ impl EnterArgs {
         let answer = runtime.block_on(Client::verified(host.clone()).get(&path))?;
         drop(runtime);
 
-        // A node of the demo has its own PID namespace. If systemd listens for the daemon, the
-        // daemon's own word counts.
+        // A demo node has its own PID namespace, so the PID that it reports may mean nothing here. Ask the
+        // socket instead, unless it names PID 1: in that case systemd is listening on the daemon's behalf.
         let mut network: WorkloadNetwork = serde_json::from_value(answer)?;
         if let Some(pid) = listener_pid(socket).filter(|pid| *pid > 1) {
             network.pid = pid;
         }
+
         if self.json {
             out::line(serde_json::to_value(&network)?);
             return Ok(ExitCode::SUCCESS);
@@ -90,14 +91,14 @@ impl EnterArgs {
     }
 }
 
-/// The process that listens at a socket, by its number in our PID namespace.
+/// Returns the PID, in our own namespace, of the process that listens on a socket.
 fn listener_pid(socket: &Path) -> Option<u32> {
     let stream = UnixStream::connect(socket).ok()?;
     let credentials = getsockopt(&stream, PeerCredentials).ok()?;
     credentials.pid().try_into().ok()
 }
 
-/// Returns only if the program cannot start, with the exit code that a shell has then.
+/// Returns only if the program cannot be started, with the exit code that a shell would use.
 fn execute(command: Vec<OsString>) -> ExitCode {
     let mut words = command.into_iter();
     let shell = std::env::var_os("SHELL").filter(|shell| !shell.is_empty());

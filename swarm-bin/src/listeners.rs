@@ -111,7 +111,7 @@ impl ListenConfig {
         let mut listeners = Vec::new();
         let mut files = Vec::new();
 
-        // Ports first: whoever waits for the unix socket can then use all of them.
+        // Open the TCP ports first, so that anyone who waits for the unix socket can then use all of them.
         for address in &self.ports {
             let listener = Listener::tcp(*address, self.tls.clone()).await;
             listeners.push(listener.map_err(|source| ListenError::Port {
@@ -130,6 +130,7 @@ impl ListenConfig {
         }
 
         for path in &self.sockets {
+            // Register the file for removal before `chown`, so that a failure does not leave it behind.
             let opened = swarm_docker::listen(path).and_then(|listener| {
                 files.push(RemoveOnDrop(path.clone()));
                 std::os::unix::fs::chown(path, None, self.group_id)?;

@@ -23,6 +23,8 @@ impl Systemd {
         let Ok(path) = env::var(NOTIFY_SOCKET) else {
             return Ok(Self { socket: None });
         };
+
+        // A leading `@` stands for the abstract socket namespace.
         let addr = match path.strip_prefix('@') {
             Some(name) => SocketAddr::from_abstract_name(name)?,
             None => SocketAddr::from_pathname(path)?,

@@ -140,9 +140,11 @@ mod tests {
         let processes = Processes {
             by_pid: by_pid.into(),
         };
+
         assert_eq!(processes.outer_pid(500, 7), Some(510));
         assert_eq!(processes.outer_pid(500, 8), Some(511));
         assert_eq!(processes.outer_pid(500, 9), None);
+
         let tree = processes.tree(510);
         assert_eq!(
             tree.iter()

@@ -108,7 +108,9 @@ mod tests {
             answer("one", 2.0, "x"),
             failure,
         ];
+
         let stats = RequestStats::new(&outcomes, "c");
+
         assert_eq!(
             (
                 stats.sent,

@@ -68,6 +68,9 @@ impl Sandbox {
             in_user_namespace,
             is_kept: false,
         };
+
+        // The path of a unix socket has a short length limit, so catch a deep `TMPDIR` now rather than when a
+        // node starts.
         let nodes = DemoNode::nodes(&sandbox.dir, MAX_NODES);
         if nodes
             .iter()
@@ -170,7 +173,7 @@ pub fn enter() -> Result<(), SystemError> {
 
     unshare(Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC)
         .context("create namespaces")?;
-    // Otherwise the following mounts would propagate to the host.
+    // Make the mounts private first, or the new `/proc` would propagate to the host.
     mount::make_private().context("make mounts private")?;
     mount::proc(Path::new("/proc")).context("mount /proc")?;
     set_up_loopback().context("set up the loopback interface")

@@ -83,7 +83,7 @@ impl SupervisorArgs {
     }
 
     fn run_demo(&self) -> Result<(), DemoError> {
-        // The ports are opened first, so that they are in the user's network namespace.
+        // Open the ports before entering the sandbox, so that they are in the user's network namespace.
         let ports = if self.keep {
             Some(UserPorts {
                 forwarder: Forwarder::bind().context("listen at port 8080")?,

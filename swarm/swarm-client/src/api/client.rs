@@ -162,10 +162,14 @@ impl Client {
 
     /// Checks the server's identity on the same connection that will carry the request.
     async fn verify(&self, sender: &mut SendRequest<Full<Bytes>>) -> Result<(), ApiError> {
-        let (method, path) = (&Method::GET, "/_ping");
+        let method = &Method::GET;
+        let path = "/_ping";
         let response = self.send(sender, method, path, None).await?;
-        let server = response.headers().get("server");
-        let server = server.and_then(|value| value.to_str().ok()).unwrap_or("");
+        let server = response
+            .headers()
+            .get("server")
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or("");
 
         // An error with no `Server` header may come from our own listener, for example if it expects TLS, so
         // report that error instead.
@@ -177,6 +181,7 @@ impl Client {
             });
         }
 
+        // HTTP/1 allows the next request on a connection only after this response has been read to its end.
         self.read(method, path, response).await?;
         let ready = sender.ready().await;
         ready.map_err(|source| self.broken(method, path, source))

@@ -78,10 +78,10 @@ fn describe(event: &Value) -> String {
     let time = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let (hour, minute, second) = time.time().as_hms();
 
-    let attributes = event
+    let object = event
         .pointer("/Actor/Attributes")
         .and_then(Value::as_object);
-    let attributes: Vec<String> = attributes
+    let attributes: Vec<String> = object
         .into_iter()
         .flatten()
         .map(|(key, value)| format!("{key}={}", text(value, "")))

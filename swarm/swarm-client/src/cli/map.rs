@@ -45,8 +45,10 @@ impl MapArgs {
             self.select(&mut map)?;
         }
 
-        let incomplete = items(&map, "/incomplete_nodes").iter();
-        let incomplete: Vec<_> = incomplete.map(|node| text(node, "")).collect();
+        let incomplete: Vec<_> = items(&map, "/incomplete_nodes")
+            .iter()
+            .map(|node| text(node, ""))
+            .collect();
         if !incomplete.is_empty() {
             out::warning(format!(
                 "connections on these nodes may be missing: {}",
@@ -128,7 +130,8 @@ fn labels(map: &Value) -> String {
             .iter()
             .filter(|it| is_unnamed_client(it, name))
         {
-            let (client, port) = (peer(entry, "/client"), text(entry, "/port"));
+            let client = peer(entry, "/client");
+            let port = text(entry, "/port");
             lines.push(format!(
                 "  # {client} has used {port} too, but only services can be allowed"
             ));

@@ -239,8 +239,8 @@ impl NetworkCommand {
 /// administrator's to change.
 fn host_access(attachment: &Value) -> String {
     let network = text(attachment, "/Network");
-    let addresses = items(attachment, "/Addresses").iter();
-    let addresses: Vec<&str> = addresses
+    let addresses: Vec<&str> = items(attachment, "/Addresses")
+        .iter()
         .filter_map(|it| text(it, "").split('/').next())
         .collect();
 

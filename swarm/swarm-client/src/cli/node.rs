@@ -126,6 +126,7 @@ impl NodeCommand {
                 }
             }
         }
+
         Ok(())
     }
 }

@@ -180,10 +180,11 @@ pub(super) fn add_aux_addresses(
 ) -> Result<(), ClientError> {
     for (name, address) in pairs {
         let mut entries = config.as_array_mut().into_iter().flatten();
-        let entry = entries.find(|entry| is_in_subnet(address, crate::api::text(entry, "/Subnet")));
-        let entry = entry.ok_or_else(|| ClientError::AuxAddress {
-            address: address.clone(),
-        })?;
+        let entry = entries
+            .find(|entry| is_in_subnet(address, crate::api::text(entry, "/Subnet")))
+            .ok_or_else(|| ClientError::AuxAddress {
+                address: address.clone(),
+            })?;
         set_field(entry, &["AuxiliaryAddresses", name], json!(address));
     }
     Ok(())
@@ -216,6 +217,7 @@ fn port_objects(text: &str) -> Option<Vec<Value>> {
     let mut protocol = "tcp";
     let mut mode = "ingress";
 
+    // The long syntax is `published=8080,target=80`, and the short one is `8080:80/tcp`.
     if text.contains('=') {
         for part in text.split(',') {
             match part.split_once('=')? {
@@ -232,7 +234,8 @@ fn port_objects(text: &str) -> Option<Vec<Value>> {
         (published, target) = ports.split_once(':').unwrap_or(("0", ports));
     }
 
-    let (published, targets) = (port_range(published)?, port_range(target)?);
+    let published = port_range(published)?;
+    let targets = port_range(target)?;
     let is_known_protocol = matches!(protocol, "tcp" | "udp" | "sctp");
     let is_known_mode = matches!(mode, "ingress" | "host");
     if targets.contains(&0) || !is_known_protocol || !is_known_mode {
@@ -247,6 +250,7 @@ fn port_objects(text: &str) -> Option<Vec<Value>> {
     } else {
         return None;
     };
+
     let objects = pairs.into_iter().map(|(published, target)| {
         json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": mode})
     });

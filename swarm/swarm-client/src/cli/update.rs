@@ -100,6 +100,7 @@ impl Changes {
     pub(super) async fn apply(&self, client: &Client, service: &str) -> Result<(), ClientError> {
         let found = find(client, service).await?;
         let mut spec = found.get("Spec").cloned().unwrap_or_default();
+
         if let Some(replicas) = self.replicas {
             set_replicas(&mut spec, replicas).ok_or_else(|| ClientError::NotReplicated {
                 service: service.to_owned(),
@@ -139,6 +140,7 @@ impl Changes {
             );
         }
         if self.force {
+            // The counter is part of the task specification, so changing it makes all tasks outdated.
             let count = number(spec, "/TaskTemplate/ForceUpdate");
             set_field(spec, &["TaskTemplate", "ForceUpdate"], json!(count + 1));
         }
@@ -199,6 +201,7 @@ impl Changes {
     fn ports(&self, mut ports: Vec<Value>) -> Result<Vec<Value>, ClientError> {
         for argument in &self.publish_rm {
             let count = ports.len();
+            // Without a published port, the argument matches every port with that target.
             for removed in parse_ports(argument)? {
                 let any_published = number(&removed, "/PublishedPort") == 0;
                 ports.retain(|port| {
@@ -215,6 +218,7 @@ impl Changes {
 
         for argument in &self.publish_add {
             for added in parse_ports(argument)? {
+                // Adding a port that is already published replaces its target.
                 if number(&added, "/PublishedPort") != 0 {
                     ports.retain(|port| !is_same(port, &added, "/PublishedPort"));
                 }

@@ -79,6 +79,7 @@ pub(super) fn write_config(path: &Path, config: &Value) -> Result<Change, Instal
     for other in configs(path.parent().unwrap_or(path))? {
         let content = read(&other);
         let has_same_name = text(&content, "/name") == text(config, "/name");
+        // Our own file may be overwritten, so it is not in the way.
         if other == path && is_marked(&content) {
             continue;
         }

@@ -165,6 +165,7 @@ impl Request {
 fn host_ports(ranges: &[PortRange]) -> Result<BTreeSet<HostPort>, PluginError> {
     let mut ports = Vec::new();
     for range in ranges {
+        // Check the range up front, so that the additions below cannot overflow.
         let last_offset = range.range.saturating_sub(1);
         let highest_start = range.host_port.max(range.container_port);
         if highest_start.checked_add(last_offset).is_none() {
