@@ -130,6 +130,7 @@ impl FaultInjector {
 
     fn change_nodes(&mut self, world: &mut World, nodes: &[NodeIndex]) -> Result<(), Failure> {
         let one = self.any(nodes);
+
         match self.rng.random_range(0..9) {
             0 | 1 if !self.left.contains(&one) => {
                 world.promote(one);
@@ -154,6 +155,7 @@ impl FaultInjector {
                 }
             }
         }
+
         Ok(())
     }
 

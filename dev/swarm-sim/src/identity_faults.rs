@@ -37,8 +37,8 @@ pub(crate) fn clone_node(world: &mut World, rng: &mut StdRng) -> Result<(), Fail
         return Ok(());
     };
 
-    let failing = [None, Some(original), world.leader()];
-    let failing = failing.choose(rng).copied().flatten();
+    let candidates = [None, Some(original), world.leader()];
+    let failing = candidates.choose(rng).copied().flatten();
     world.start_clone(original, failing.is_none());
     if let Some(node) = failing {
         world.power_off(node);

@@ -172,13 +172,16 @@ impl LargeSwarm {
 
     fn run_leader(&mut self) {
         loop {
-            let (now, date) = (self.now(), self.date());
-            let mut ids = || {
-                self.last_id += 1;
-                TaskId::from_random(bits(self.last_id))
-            };
-            let poll = || self.leader.poll_output(now, date, &self.state, &mut ids);
-            let answer = match self.leader_load.compute(poll) {
+            let now = self.now();
+            let date = self.date();
+            let output = self.leader_load.compute(|| {
+                self.leader.poll_output(now, date, &self.state, &mut || {
+                    self.last_id += 1;
+                    TaskId::from_random(bits(self.last_id))
+                })
+            });
+
+            let answer = match output {
                 None => return,
                 Some(Output::Propose(operation)) => Input::Applied(self.apply(operation)),
                 Some(Output::ListAbsentMembers) => Input::AbsentMembers(AbsentMembers::default()),
@@ -192,11 +195,13 @@ impl LargeSwarm {
     /// Sends what is due in a session, and reports its new tasks as running.
     fn serve(&mut self, session: SessionId) {
         let now = self.now();
-        let poll = || self.leader.poll_session(now, session, &self.state);
+        let output = self
+            .leader_load
+            .compute(|| self.leader.poll_session(now, session, &self.state));
         let SessionOutput::Send {
             assignment,
             heartbeat,
-        } = self.leader_load.compute(poll)
+        } = output
         else {
             panic!("the leader has closed the session of {}", session.node());
         };
@@ -254,8 +259,8 @@ impl LargeSwarm {
     }
 
     fn apply(&mut self, operation: Operation) -> ReplyValue {
-        let (index, date) = (self.state.index() + 1, self.date());
-        let command = operation.at(date).with_random(|| [1; 32]);
+        let index = self.state.index() + 1;
+        let command = operation.at(self.date()).with_random(|| [1; 32]);
         self.leader_load.entries += 1;
         let reply = self
             .leader_load

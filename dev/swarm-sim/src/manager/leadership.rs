@@ -157,12 +157,14 @@ impl Manager {
         if let (Operation::Plan { steps }, Some(mutation)) = (&mut operation, self.mutation) {
             stop_tasks_early(&self.state, steps, mutation);
         }
+
         if let Operation::SetNodeStatus { nodes } = &operation {
             if self.mutation == Some(Mutation::FailuresIgnored) {
                 return self
                     .leader
                     .handle_input(time.now, Input::Applied(ReplyValue::Done));
             }
+
             for update in nodes {
                 let host = self
                     .state
@@ -180,6 +182,7 @@ impl Manager {
                 }
             }
         }
+
         self.propose(time, operation, Purpose::Leader);
     }
 }

@@ -35,12 +35,10 @@ pub(super) fn apply_mutation(state: &mut State, mutation: Mutation) {
 
 /// Applies a mutation that concerns the order in which tasks are replaced.
 pub(super) fn stop_tasks_early(state: &State, steps: &mut Vec<PlanStep>, mutation: Mutation) {
-    let serves = |task: &&Task| task.should_run() && task.status.state == TaskState::Running;
-
-    for task in state.tasks().values().filter(serves) {
+    for task in state.tasks().values().filter(|task| serves(task)) {
         let node = task.node_id.and_then(|node| state.node(node));
         let is_drained = node.is_some_and(|node| !node.is_schedulable());
-        let mut others = state.tasks_of(task.service_id).filter(serves);
+        let mut others = state.tasks_of(task.service_id).filter(|task| serves(task));
         let has_successor =
             others.any(|other| other.slot == task.slot && other.spec_version > task.spec_version);
 
@@ -53,6 +51,10 @@ pub(super) fn stop_tasks_early(state: &State, steps: &mut Vec<PlanStep>, mutatio
             });
         }
     }
+}
+
+fn serves(task: &Task) -> bool {
+    task.should_run() && task.status.state == TaskState::Running
 }
 
 /// The content of a snapshot.

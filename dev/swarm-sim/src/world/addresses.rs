@@ -102,8 +102,11 @@ impl World {
 
         let node = self.node(from);
         let member = node.gossip().and_then(|gossip| gossip.member(&to.name()));
-        let managers = self.managers().into_iter();
-        let managers: Vec<SocketAddr> = managers.map(NodeIndex::first_manager_addr).collect();
+        let managers: Vec<SocketAddr> = self
+            .managers()
+            .into_iter()
+            .map(NodeIndex::first_manager_addr)
+            .collect();
 
         let hints = AddressHints {
             recorded,

@@ -64,18 +64,20 @@ impl World {
             self.drain_outputs(*node);
         }
 
-        let waiting = |world: &Self| {
-            let is_waiting = |node: &NodeIndex| {
-                let manager = world.node(*node).manager();
-                manager.is_some_and(|manager| manager.awaits_probe())
-            };
-            managers.iter().copied().find(is_waiting)
-        };
-        let result = self.run_until(limit, |world| waiting(world).is_none());
-        if let (Err(Failure::TimedOut { .. }), Some(node)) = (result, waiting(self)) {
+        let result = self.run_until(limit, |world| world.first_waiting(managers).is_none());
+        if let (Err(Failure::TimedOut { .. }), Some(node)) = (result, self.first_waiting(managers))
+        {
             return self.violate(Violation::NoCommit { node, limit });
         }
         self.failed()
+    }
+
+    /// The first of these managers that has not applied its probe yet.
+    fn first_waiting(&self, managers: &[NodeIndex]) -> Option<NodeIndex> {
+        managers.iter().copied().find(|node| {
+            let manager = self.node(*node).manager();
+            manager.is_some_and(|manager| manager.awaits_probe())
+        })
     }
 
     /// Ends the run with this violation, unless there was an earlier one.

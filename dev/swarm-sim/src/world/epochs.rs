@@ -72,8 +72,9 @@ impl World {
         self.node_mut(node).epochs.known = epoch;
 
         let is_replaced = self.node(node).epochs.manager < epoch;
-        if let Some(running) = self.running_mut(node)
-            && running.manager.take_if(|_| is_replaced).is_some()
+        if is_replaced
+            && let Some(running) = self.running_mut(node)
+            && running.manager.take().is_some()
         {
             self.note(format!("{node} learns that it is a former manager"));
         }

@@ -36,9 +36,15 @@ impl World {
         let Some(manager) = self.node(node).manager() else {
             return;
         };
-        let leader = manager.raft().status().leader;
-        let can_relay = self.config.mutation != Some(Mutation::SessionsNotRelayed);
-        let leader = leader.and_then(NodeIndex::of_member).filter(|_| can_relay);
+        let leader = if self.config.mutation == Some(Mutation::SessionsNotRelayed) {
+            None
+        } else {
+            manager
+                .raft()
+                .status()
+                .leader
+                .and_then(NodeIndex::of_member)
+        };
 
         match (message, leader) {
             (Relayed::FromWorker(frame), Some(leader)) if leader != node => {
