@@ -267,6 +267,8 @@ fn allocate(
         });
     }
 
+    // Claim the explicitly requested addresses first, then choose one for each IP version that is
+    // still missing.
     let mut requested = BTreeMap::new();
     for &addr in &request.addrs {
         let ip_version = addr_bits::ip_version(addr);

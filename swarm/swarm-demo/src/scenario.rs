@@ -414,21 +414,13 @@ impl Scenario {
     async fn send_requests(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let targets = published_ports(cluster.nodes.iter());
 
-        // A node may start forwarding to a task slightly after the manager reports it as running.
+        // Nodes learn of a task slightly after the manager reports it as running. One that knows only the
+        // first replica already answers, but would skew the split that is measured below.
         let begin = clock::now();
         wait_until(
-            "every node forwards requests",
+            "every node forwards requests to all replicas",
             self.step_timeout(10),
-            async || {
-                let outcomes =
-                    request_each(cluster, targets.clone(), Duration::from_millis(250)).await;
-                for outcome in outcomes.map_err(|error| error.to_string())? {
-                    if let Some(error) = outcome.error {
-                        return Err(format!("{}: {error}", outcome.target));
-                    }
-                }
-                Ok(())
-            },
+            async || check_forwarding(cluster, &targets).await,
         )
         .await?;
         self.measurements.running_to_served_s = seconds(begin.elapsed());
@@ -494,6 +486,31 @@ fn published_ports<'a>(nodes: impl Iterator<Item = &'a RunningNode>) -> Vec<Sock
     nodes
         .map(|node| (node.node.addr, SERVICE_PORT).into())
         .collect()
+}
+
+/// Checks that each target passes a short series of requests on to all replicas.
+async fn check_forwarding(cluster: &Cluster, targets: &[SocketAddr]) -> Result<(), String> {
+    const MAX_REQUESTS: usize = 20;
+
+    for &target in targets {
+        let mut tasks = BTreeSet::new();
+        for _ in 0..MAX_REQUESTS {
+            let outcomes = request_each(cluster, vec![target], Duration::from_millis(250)).await;
+            for outcome in outcomes.map_err(|error| error.to_string())? {
+                if let Some(error) = outcome.error {
+                    return Err(format!("{target}: {error}"));
+                }
+                tasks.insert(outcome.task);
+            }
+            if tasks.len() == usize::from(REPLICAS) {
+                break;
+            }
+        }
+        if tasks.len() < usize::from(REPLICAS) {
+            return Err(format!("{target} only forwards to {tasks:?}"));
+        }
+    }
+    Ok(())
 }
 
 /// Sends a request from the client to each target, one at a time.

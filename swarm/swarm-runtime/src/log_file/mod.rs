@@ -75,7 +75,11 @@ impl LogWriter {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        std::fs::rename(&self.path, older(&self.path))?;
+        // The file is already gone if someone deleted it, or if the last attempt could not open its successor.
+        match std::fs::rename(&self.path, older(&self.path)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
         *self = Self::open(self.path.clone())?;
         Ok(())
     }

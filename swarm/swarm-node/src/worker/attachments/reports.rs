@@ -99,8 +99,11 @@ fn report(entry: &Entry, grant: &Attachment) -> AttachmentReport {
         Readiness::Ready
     };
 
-    let ports = entry.options.host_ports.iter();
-    let ports = ports.map(|port| (port.protocol.to_spec(), port.host_port));
+    let ports = entry
+        .options
+        .host_ports
+        .iter()
+        .map(|port| (port.protocol.to_spec(), port.host_port));
     AttachmentReport {
         has_allow_from: entry.options.access.allow_from.is_some(),
         ..AttachmentReport::new(ports.collect(), readiness)
