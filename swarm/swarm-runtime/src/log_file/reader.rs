@@ -396,6 +396,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn logging_resumes_after_the_file_has_been_deleted() {
+        let (_dir, path, mut writer) = new_log();
+        std::fs::remove_file(&path).unwrap();
+
+        append_full_lines(&mut writer, 0..600);
+        assert!(path.metadata().unwrap().len() > 0);
+    }
+
     fn new_log() -> (tempfile::TempDir, PathBuf, LogWriter) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
