@@ -11,6 +11,7 @@ use super::device::{Link, LinkKind};
 use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink};
 use super::route::{Route, Rule};
+use super::sysctl;
 
 /// Whether the observed link can be modified in place rather than recreated.
 pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
@@ -63,6 +64,7 @@ pub(super) fn without_links(observed: &Observed, deleted: &BTreeSet<LinkName>) -
         return state;
     }
 
+    // Deleting a device also deletes the macvlans on top of it.
     state.links.retain(|name, link| {
         let on_deleted =
             matches!(&link.kind, ObservedKind::Macvlan { lower, .. } if deleted.contains(lower));
@@ -84,7 +86,7 @@ pub(super) fn without_links(observed: &Observed, deleted: &BTreeSet<LinkName>) -
         .retain(|route| route.dev.as_ref().is_none_or(|dev| !deleted.contains(dev)));
     state
         .sysctls
-        .retain(|name, _| !name.split(['/', '.']).any(|part| deleted.contains(part)));
+        .retain(|name, _| sysctl::device(name).is_none_or(|dev| !deleted.contains(dev)));
     state
 }
 

@@ -88,6 +88,26 @@ fn sysctls_of_all_interfaces_are_written_last() {
 }
 
 #[test]
+fn a_recreated_link_gets_its_sysctls_again_even_if_its_name_has_a_dot() {
+    let name = LinkName::new("ov.1").unwrap();
+    let mut desired = Desired::default();
+    desired.links.insert(name.clone(), Link::bridge());
+    desired
+        .sysctls
+        .insert("net/ipv6/conf/ov.1/accept_ra".to_owned(), "0".to_owned());
+    let mut state = Observed::default();
+    reconcile_fully(&mut state, &desired).unwrap();
+
+    let vxlan = Vxlan::new(Vni::from_be_bytes([0, 0, 1]), addr(1));
+    desired.links.insert(name, Link::vxlan(vxlan));
+    let ops = plan(&Ownership::new("test"), &state, &desired);
+    assert!(
+        ops.iter()
+            .any(|op| matches!(op.change, Change::SetSysctl { .. }))
+    );
+}
+
+#[test]
 fn new_rules_are_added_before_old_ones_are_deleted() {
     let rule = |pref| Rule::new(IpVersion::V4, pref, Route::LOCAL);
     let observed = Observed {
