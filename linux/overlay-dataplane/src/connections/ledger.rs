@@ -21,7 +21,8 @@ pub struct Connections {
     pub server: Peer,
     /// The transport protocol.
     pub protocol: Protocol,
-    /// The port, as the list names it. Beyond 32 ports, the others are counted together as 0.
+    /// The port that the list refers to. Once a client and a server have 32 ports, any further ones are counted
+    /// together as port 0.
     pub port: u16,
     /// The connections that have passed, including the audited ones.
     pub opened: u64,
@@ -63,6 +64,8 @@ impl Ledger {
         };
 
         total.last_seen = Instant::now();
+
+        // `StillAudited` counts the packets of an open connection, so it only proves that there is at least one.
         match outcome {
             Outcome::Opened => total.opened += count,
             Outcome::Denied => total.denied += count,
@@ -90,7 +93,8 @@ impl Ledger {
         let takes_room =
             |total: &Total| outcome == Outcome::Denied || total.opened > 0 || total.audited > 0;
 
-        // A public site or a port scan must not use up the room of the other services.
+        // A public site or a port scan must not fill the ledger at the expense of other services. Beyond the limits,
+        // addresses are merged into a single /0 entry and ports into port 0.
         let others = self.lists.entry((rule, owner)).or_default();
         if let Peer::Address(address) = other
             && !others.contains_key(&other)
@@ -103,6 +107,12 @@ impl Ledger {
             other = Peer::Address(IpNet::new_assert(address.addr(), 0).trunc());
         }
 
+        // A full ledger must not gain empty entries either, because every new address searches through them.
+        let is_full = self.len >= Connections::MAX_PER_HOST;
+        if is_full && !others.contains_key(&other) {
+            return None;
+        }
+
         let ports = others.entry(other).or_default();
         if !ports.contains_key(&port)
             && ports.values().filter(|it| takes_room(it)).count() >= MAX_PORTS
@@ -111,7 +121,7 @@ impl Ledger {
         }
 
         if !ports.contains_key(&port) {
-            if self.len >= Connections::MAX_PER_HOST {
+            if is_full {
                 return None;
             }
             self.len += 1;
@@ -124,7 +134,7 @@ impl Ledger {
         }))
     }
 
-    /// Forgets what has not been seen for a day.
+    /// Removes the totals that have not been updated within `RETENTION`.
     pub(super) fn expire(&mut self) {
         self.len = 0;
         self.lists.retain(|_, others| {
@@ -163,13 +173,16 @@ impl Ledger {
 }
 
 impl Connections {
-    /// A host keeps at most this many. If it returns as many, it has probably missed some.
+    /// The maximum number of entries that a host keeps. A list of this length is probably incomplete.
     pub const MAX_PER_HOST: usize = 10_000;
 }
 
+/// The number of peers per access list beyond which new addresses are merged.
 const MAX_ADDRESSES: usize = 64;
+
+/// The number of ports per client and server beyond which new ports are merged.
 const MAX_PORTS: usize = 32;
-/// A little more than a day, so that a nightly job is always there.
+/// A little more than a day, so that the connections of a nightly job never disappear between two runs.
 const RETENTION: Duration = Duration::from_secs(25 * 3600);
 
 #[cfg(test)]
@@ -177,6 +190,22 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
     use super::*;
+
+    #[test]
+    fn a_full_ledger_keeps_nothing_about_new_addresses() {
+        let mut ledger = Ledger {
+            len: Connections::MAX_PER_HOST,
+            ..Ledger::default()
+        };
+        let edge = Edge {
+            rule: AccessRule::PublishFrom,
+            client: Peer::Address("203.0.113.7/32".parse().unwrap()),
+            server: Peer::Service("web".into()),
+            port: PortKey::new(Protocol::Tcp, 443),
+        };
+        ledger.add(edge, Outcome::Opened, 1);
+        assert!(ledger.lists.values().all(BTreeMap::is_empty));
+    }
 
     #[test]
     fn a_scan_from_many_addresses_takes_bounded_room_and_loses_no_count() {
