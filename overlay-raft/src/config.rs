@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{MemberId, ResumeError};
+use crate::{MAX_CONTEXT_LEN, MemberId, ResumeError};
 
 /// The settings of one member. All members of a cluster should use the same timings.
 ///
@@ -19,7 +19,7 @@ pub struct Config {
     pub id: MemberId,
     /// Overrides the context recorded for this member in the log, for example because its address
     /// has changed. Other members switch to it when they receive a request from this one. At most
-    /// [`MAX_CONTEXT_LEN`](crate::MAX_CONTEXT_LEN) bytes.
+    /// [`MAX_CONTEXT_LEN`] bytes.
     pub context: Option<Vec<u8>>,
     /// The length of a tick, the unit of the timings below. Defaults to 100 ms (SwarmKit uses 1 s).
     pub tick: Duration,
@@ -90,7 +90,9 @@ impl Config {
             applied,
             max_size_per_msg: 1 << 20,
             max_inflight_msgs: 256,
+            // A leader that loses contact with the majority steps down.
             check_quorum: true,
+            // A member that returns from a partition cannot depose a healthy leader with its higher term.
             pre_vote: true,
             batch_append: true,
             max_uncommitted_size: 64 << 20,
@@ -104,6 +106,15 @@ impl Config {
         if self.tick.is_zero() {
             return Err(ResumeError::Config {
                 reason: "tick must be greater than 0".to_owned(),
+            });
+        }
+        if self
+            .context
+            .as_ref()
+            .is_some_and(|it| it.len() > MAX_CONTEXT_LEN)
+        {
+            return Err(ResumeError::Config {
+                reason: format!("the context must be at most {MAX_CONTEXT_LEN} bytes"),
             });
         }
 

@@ -103,6 +103,9 @@ pub fn start_with_store<S: StateMachine>(
 ) -> Result<(Raft<S>, mpsc::UnboundedReceiver<Transmit>), StartError> {
     let runtime = ::tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
 
+    // Check the settings before anything is saved, or a corrected second attempt would find the store in use.
+    config.to_engine(0)?;
+
     let state = initial_state(&config, &mut store, start, &state_machine)?;
     let is_restored = state.snapshot.is_some();
     if let Some(snapshot) = &state.snapshot {

@@ -71,6 +71,19 @@ async fn no_request_is_lost_between_two_batches() {
 }
 
 #[tokio::test]
+async fn an_invalid_configuration_leaves_the_store_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let invalid = Config {
+        context: Some(vec![0; overlay_raft::MAX_CONTEXT_LEN + 1]),
+        ..config(1)
+    };
+    assert!(start(invalid, dir.path(), bootstrap(), Journal::default()).is_err());
+
+    let (raft, _outgoing) = start(config(1), dir.path(), bootstrap(), Journal::default()).unwrap();
+    raft.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
