@@ -45,7 +45,7 @@ impl NameProbe {
     /// because it determines the nonce.
     pub fn new(config: &Config, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let envelope = Envelope::new(&config.keys, &config.label);
+        let envelope = Envelope::of(config);
         let seq = rng.random();
 
         // Use a return address that belongs to no member, so that the receiver falls back to the

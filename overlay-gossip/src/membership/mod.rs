@@ -139,6 +139,7 @@ impl Membership {
     /// it must therefore be unpredictable and different on every run.
     #[must_use]
     pub fn new(mut config: Config, now: Instant, seed: u64) -> Self {
+        // Addresses are compared in canonical form, so unmap an IPv4-mapped IPv6 address.
         config
             .advertise
             .set_ip(config.advertise.ip().to_canonical());
@@ -155,10 +156,7 @@ impl Membership {
         };
         members.update(now, Arc::new(local), &mut rng);
 
-        let mut envelope = Envelope::new(&config.keys, &config.label);
-        envelope.verify_incoming = config.verify_incoming;
-        envelope.verify_outgoing = config.verify_outgoing;
-        envelope.compress = config.compress;
+        let envelope = Envelope::of(&config);
 
         // The timers start at random phases, so that nodes that start together do not send in
         // bursts.
@@ -294,7 +292,7 @@ impl Membership {
         }
 
         #[cfg(feature = "serf")]
-        // serf's intent goes first. The leave itself follows when the intent has been gossiped.
+        // serf's leave intent has to go out first. `run_leave_intent` continues once it has been gossiped.
         if self.send_leave_intent(now) {
             return;
         }
@@ -395,6 +393,7 @@ impl Membership {
         table: &str,
         changes: &Changes,
     ) {
+        // If the changes do not list the individual records, reread the whole table.
         let Some(records) = changes.records(network, table) else {
             *snapshot = self.records(network, table).into();
             return;
@@ -461,6 +460,8 @@ impl Membership {
         let LeaveState::Leaving(end) = self.leave_state else {
             return false;
         };
+
+        // Our own entry is already marked as left, so zero members up means that there is no one to tell.
         now >= end || self.broadcasts.is_empty() || self.members.up() == 0
     }
 }

@@ -5,7 +5,7 @@ use rand::RngCore;
 
 use super::keyring::{self, Keyring};
 use super::{WireError, Writer, lzw, tag};
-use crate::Key;
+use crate::{Config, Key};
 
 /// The label, encryption and compression applied to all of a cluster's messages. The default
 /// applies none of them.
@@ -43,6 +43,16 @@ impl Envelope {
         }
     }
 
+    /// The envelope that a member with this configuration uses.
+    pub(crate) fn of(config: &Config) -> Self {
+        Self {
+            verify_incoming: config.verify_incoming,
+            verify_outgoing: config.verify_outgoing,
+            compress: config.compress,
+            ..Self::new(&config.keys, &config.label)
+        }
+    }
+
     pub(crate) fn set_keys(&mut self, keys: &[Key]) {
         self.keyring = Keyring::new(keys);
     }
@@ -69,6 +79,7 @@ impl Envelope {
     /// Wraps a message for sending as a datagram. Set `checksum` if the receiver supports
     /// checksums.
     pub(crate) fn wrap(&self, message: &[u8], checksum: bool, rng: &mut impl RngCore) -> Bytes {
+        // Compression can make a short message longer, in which case the original is sent.
         let compressed = self.compressed(message);
         let message = match &compressed {
             Some(compressed) if compressed.len() < message.len() => compressed,
@@ -92,6 +103,7 @@ impl Envelope {
         if self.label.is_empty() {
             return body.into();
         }
+
         let mut labelled = label_header(&self.label);
         labelled.extend_from_slice(&body);
         labelled.into()
@@ -129,20 +141,23 @@ impl Envelope {
 
         match self.keyring.open_into(body, &self.label, decrypted) {
             Ok(()) => Ok(true),
+            // While encryption is being rolled out, some members still send plaintext.
             Err(_) if !self.verify_incoming => Ok(false),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Combines messages into a compound message. A single message stays as it is.
+/// Combines messages into a compound message. A single message is returned unchanged.
+///
+/// The format allows 255 parts of up to 65,535 bytes each. Messages beyond those limits are left out.
 #[must_use]
 pub fn compound(messages: &[Bytes]) -> Bytes {
     if let [message] = messages {
         return message.clone();
     }
 
-    // Type, number of parts, the length of each part, the parts.
+    // The layout is the type, the number of parts (filled in below), the length of each part, and the parts.
     let mut out = vec![tag::COMPOUND, 0];
     let mut bodies = Vec::new();
     let mut count = 0u8;
@@ -213,4 +228,5 @@ pub(super) fn strip_label<'a>(payload: &'a [u8], expected: &[u8]) -> Result<&'a 
 /// Length that each part adds to a compound message.
 pub(crate) const COMPOUND_OVERHEAD: usize = 2;
 
+/// The type byte and a CRC-32.
 const CHECKSUM_LEN: usize = 5;
