@@ -49,6 +49,7 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
             deadline: now.saturating_add(self.timeout),
             missing: nodes.into_iter().collect(),
         };
+        self.cancel(backend);
         self.draining.insert(backend, drain);
         self.release_confirmed();
     }
@@ -92,6 +93,7 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
     pub fn handle_timeout(&mut self, now: Duration) {
         for drain in self.draining.values_mut() {
             if drain.deadline <= now {
+                // Treat the nodes that have not answered as if they had confirmed.
                 drain.missing.clear();
             }
         }
@@ -113,5 +115,18 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
             }
             !is_confirmed
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_wait_replaces_one_that_has_finished_but_was_not_polled() {
+        let mut barrier = DrainBarrier::new(Duration::from_secs(10));
+        barrier.drain(Duration::ZERO, "web.1", []);
+        barrier.drain(Duration::ZERO, "web.1", ["node-1"]);
+        assert_eq!(barrier.poll_drained(), None);
     }
 }
