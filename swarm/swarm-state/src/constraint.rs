@@ -84,7 +84,8 @@ impl Constraint {
             "node.role" => self.matches(node.spec.role.as_str()),
             "node.platform.os" => self.matches(&description.platform.os),
             "node.platform.arch" => self.matches(&description.platform.architecture),
-            "node.ip" => self.has_address(node) == self.equal,
+            "node.ip" => self.has_address(node) == Some(self.equal),
+            // Pass the key in its original case, because label names are case-sensitive.
             _ => label(node, &self.key).is_some_and(|label| self.matches(label)),
         }
     }
@@ -93,14 +94,13 @@ impl Constraint {
         value.eq_ignore_ascii_case(&self.value) == self.equal
     }
 
-    fn has_address(&self, node: &Node) -> bool {
-        let Some(addr) = node.status.addr else {
-            return false;
+    /// Returns `None` if the value is malformed. As in Docker, no node then meets the constraint, even with `!=`.
+    fn has_address(&self, node: &Node) -> Option<bool> {
+        let net: IpNet = match self.value.parse::<std::net::IpAddr>() {
+            Ok(addr) => addr.into(),
+            Err(_) => self.value.parse().ok()?,
         };
-        match self.value.parse::<IpNet>() {
-            Ok(net) => net.contains(&addr),
-            Err(_) => self.value.parse() == Ok(addr),
-        }
+        Some(node.status.addr.is_some_and(|addr| net.contains(&addr)))
     }
 }
 

@@ -82,12 +82,17 @@ impl FromStr for PublishOn {
     }
 }
 
-/// Linux allows 15 bytes.
+/// Whether `text` could be an interface name, which Linux limits to 15 bytes.
 fn is_interface_name(text: &str) -> bool {
     let has_valid_characters = text
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
-    has_valid_characters && (1..=15).contains(&text.len())
+
+    // Linux would accept a name like `10.0.0.256`, but it is far more likely a mistyped address.
+    let resembles_address = text
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.');
+    has_valid_characters && !resembles_address && (1..=15).contains(&text.len())
 }
 
 #[cfg(test)]
@@ -104,7 +109,14 @@ mod tests {
             .collect();
         assert_eq!(networks, ["192.0.2.7/32", "fd00::/8"]);
         assert_eq!(publish_on.interfaces, ["br-lan".to_owned()].into());
-        for wrong in ["", "eth0,", "eth0/24", "a name", "10.0.0.0/33"] {
+        for wrong in [
+            "",
+            "eth0,",
+            "eth0/24",
+            "a name",
+            "10.0.0.0/33",
+            "10.0.0.256",
+        ] {
             assert!(wrong.parse::<PublishOn>().is_err(), "{wrong:?}");
         }
     }

@@ -156,6 +156,7 @@ fn constraints_on_the_platform_and_the_address() {
         ("node.ip!=192.168.99.101/32", [true, false]),
         ("node.ip==192.168.98.0/24", [false, false]),
         ("node.ip==2001:db8::/32", [false, false]),
+        ("node.ip!=10.0.0.0/33", [false, false]),
     ] {
         let parsed = parse_constraint(constraint).unwrap();
         let nodes = world
