@@ -50,7 +50,7 @@ impl LogsArgs {
         );
         let mut body = client.stream(&path).await?;
 
-        // A terminal has only one output stream, so the daemon sends its lines without frame headers.
+        // A task with a TTY has only one output stream, so the daemon sends its lines without frame headers.
         let tty = found.pointer("/Spec/TaskTemplate/ContainerSpec/TTY");
         let is_raw = tty == Some(&true.into());
 
@@ -58,12 +58,8 @@ impl LogsArgs {
         let mut pending = BytesMut::new();
         let mut has_ended = false;
         while !has_ended {
-            match body
-                .frame()
-                .await
-                .transpose()
-                .map_err(|it| self.error(it))?
-            {
+            let frame = body.frame().await.transpose();
+            match frame.map_err(|it| self.error(it))? {
                 Some(chunk) => pending.extend_from_slice(&chunk.into_data().unwrap_or_default()),
                 None => has_ended = true,
             }
@@ -76,21 +72,35 @@ impl LogsArgs {
                 };
                 let Some((is_stderr, line)) = next else { break };
 
-                let line = String::from_utf8_lossy(&line).into_owned();
-                let LogLine {
-                    time,
-                    details,
-                    rest,
-                } = split_line(&line, self.timestamps);
-                let prefix = if self.raw || details.is_empty() {
-                    String::new()
-                } else {
-                    prefixes.get(details).await?
-                };
-                let prefix = escape::single_line(&format!("{time}{prefix}"));
-                out::bytes(is_stderr, format!("{prefix}{rest}").as_bytes());
+                self.print_line(&mut prefixes, is_stderr, &line).await?;
             }
         }
+        Ok(())
+    }
+
+    async fn print_line(
+        &self,
+        prefixes: &mut TaskPrefixes<'_>,
+        is_stderr: bool,
+        line: &[u8],
+    ) -> Result<(), ClientError> {
+        let line = String::from_utf8_lossy(line).into_owned();
+        let LogLine {
+            time,
+            details,
+            rest,
+        } = split_line(&line, self.timestamps);
+
+        let prefix = if self.raw || details.is_empty() {
+            String::new()
+        } else {
+            prefixes.get(details).await?
+        };
+
+        // The prefix contains a hostname, which the node chose itself, so escape it. The task's output is left as it
+        // is.
+        let prefix = escape::single_line(&format!("{time}{prefix}"));
+        out::bytes(is_stderr, format!("{prefix}{rest}").as_bytes());
         Ok(())
     }
 
@@ -196,13 +206,12 @@ impl TaskPrefixes<'_> {
             return Ok(prefix.clone());
         }
 
-        let task = self.client.get(&format!("/tasks/{}", encode(id))).await?;
         let node_id = detail(details, "com.docker.swarm.node.id");
-        let node = self
-            .client
-            .get(&format!("/nodes/{}", encode(node_id)))
-            .await?;
-        let hostname = text(&node, "/Description/Hostname");
+        let task = self.inspect("tasks", id).await?.unwrap_or_default();
+        let node = self.inspect("nodes", node_id).await?;
+        let hostname = node
+            .as_ref()
+            .map_or(node_id, |it| text(it, "/Description/Hostname"));
 
         // The tasks of a global service have no slot; the node's ID takes its place.
         let slot = number(&task, "/Slot").to_string();
@@ -216,6 +225,19 @@ impl TaskPrefixes<'_> {
 
         self.by_task.insert(id.to_owned(), prefix.clone());
         Ok(prefix)
+    }
+
+    /// Returns `None` for an object that has been removed since the line was written.
+    async fn inspect(
+        &self,
+        kind: &str,
+        id: &str,
+    ) -> Result<Option<serde_json::Value>, ClientError> {
+        match self.client.get(&format!("/{kind}/{}", encode(id))).await {
+            Ok(object) => Ok(Some(object)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 

@@ -126,6 +126,8 @@ impl ServiceCommand {
 
 async fn rollback(client: &Client, service: &str) -> Result<(), ClientError> {
     let found = find(client, service).await?;
+
+    // The update endpoint requires a spec in the body, even though a rollback uses the previous one.
     let spec = found.get("Spec").cloned().unwrap_or_default();
 
     let id = text(&found, "/ID");
@@ -197,7 +199,12 @@ pub(super) async fn ps(
     // Sort by service and slot. The sort is stable, so the newest task in each slot stays first.
     let mut tasks = items(&answer, "").to_vec();
     tasks.sort_by_key(|task| Reverse(text(task, "/CreatedAt").to_owned()));
-    tasks.sort_by_key(|task| (text(task, "/ServiceID").to_owned(), number(task, "/Slot")));
+    tasks.sort_by_key(|task| {
+        // The tasks of a global service have no slot number, and belong to a node instead.
+        let slot = number(task, "/Slot");
+        let node = if slot == 0 { text(task, "/NodeID") } else { "" };
+        (text(task, "/ServiceID").to_owned(), slot, node.to_owned())
+    });
 
     let table = task_table(
         &tasks,
@@ -272,27 +279,50 @@ fn ingress_ports(service: &Value) -> String {
         .collect();
     ports.sort_unstable();
 
-    // In a range, the target either stays the same or rises with the published port.
-    let mut ranges: Vec<(&str, [u64; 2], [u64; 2])> = Vec::new();
+    let mut ranges: Vec<PublishedRange<'_>> = Vec::new();
     for (protocol, published, target) in ports {
-        if let Some((last_protocol, [_, last], [first_target, last_target])) = ranges.last_mut()
-            && (*last_protocol, *last + 1) == (protocol, published)
-            && (target == *last_target + 1 || (target, target) == (*first_target, *last_target))
+        if let Some(range) = ranges.last_mut()
+            && range.continues_with(protocol, published, target)
         {
-            (*last, *last_target) = (published, target);
+            range.published[1] = published;
+            range.targets[1] = target;
         } else {
-            ranges.push((protocol, [published; 2], [target; 2]));
+            ranges.push(PublishedRange {
+                protocol,
+                published: [published; 2],
+                targets: [target; 2],
+            });
         }
     }
 
-    let ranges = ranges.into_iter().map(|(protocol, published, targets)| {
-        format!(
-            "*:{}->{}/{protocol}",
-            port_range(published),
-            port_range(targets)
-        )
+    let ranges = ranges.into_iter().map(|range| {
+        let published = port_range(range.published);
+        let targets = port_range(range.targets);
+        format!("*:{published}->{targets}/{}", range.protocol)
     });
     ranges.collect::<Vec<_>>().join(", ")
+}
+
+/// Consecutive published ports and their targets, each as `[first, last]`.
+struct PublishedRange<'a> {
+    protocol: &'a str,
+    published: [u64; 2],
+    targets: [u64; 2],
+}
+
+impl PublishedRange<'_> {
+    fn continues_with(&self, protocol: &str, published: u64, target: u64) -> bool {
+        let [first_published, last_published] = self.published;
+        let [first_target, last_target] = self.targets;
+
+        // In a range, the target either stays the same or rises with the published port.
+        let is_same_target = target == first_target && target == last_target;
+        let is_rising = target.checked_sub(first_target) == published.checked_sub(first_published)
+            && target == last_target + 1;
+        self.protocol == protocol
+            && published == last_published + 1
+            && (is_same_target || is_rising)
+    }
 }
 
 fn port_range([first, last]: [u64; 2]) -> String {
@@ -347,30 +377,28 @@ fn task_table(
         };
         previous = task_name;
 
-        let id = text(task, "/ID");
-        let image = text(task, "/Spec/ContainerSpec/Image");
-        let error = with_own_commands(text(task, "/Status/Err"));
+        let mut id = text(task, "/ID");
+        let mut image = text(task, "/Spec/ContainerSpec/Image");
+        if !no_trunc {
+            id = short_id(id);
+            image = without_digest(image);
+        }
+
+        let state = capitalized(text(task, "/Status/State"));
+        let age = ago(text(task, "/Status/Timestamp"), now);
+        let mut error = with_own_commands(text(task, "/Status/Err"));
+        if !error.is_empty() {
+            error = format!("\"{error}\"");
+        }
+
         table.row([
-            if no_trunc { id } else { short_id(id) }.to_owned(),
+            id.to_owned(),
             indented,
-            if no_trunc {
-                image
-            } else {
-                without_digest(image)
-            }
-            .to_owned(),
+            image.to_owned(),
             name(text(task, "/NodeID")),
             capitalized(text(task, "/DesiredState")),
-            format!(
-                "{} {}",
-                capitalized(text(task, "/Status/State")),
-                ago(text(task, "/Status/Timestamp"), now)
-            ),
-            if error.is_empty() {
-                String::new()
-            } else {
-                format!("\"{error}\"")
-            },
+            format!("{state} {age}"),
+            error,
             host_ports(task),
         ]);
     }
@@ -382,6 +410,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn ports_with_the_same_target_do_not_merge_with_rising_ones() {
+        let ports = [(80, 8080), (81, 8080), (82, 8081), (83, 8082)].map(|(published, target)| {
+            json!({"Protocol": "tcp", "PublishedPort": published, "TargetPort": target})
+        });
+        assert_eq!(
+            ingress_ports(&json!({"Endpoint": {"Ports": ports}})),
+            "*:80-81->8080/tcp, *:82-83->8081-8082/tcp"
+        );
+    }
 
     #[test]
     fn services_and_tasks_are_listed_as_docker_does() {
