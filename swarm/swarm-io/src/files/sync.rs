@@ -97,8 +97,9 @@ pub fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
 
-    // The name is part of the directory, which needs an fsync of its own.
-    if let Some(dir) = to.parent() {
+    // The name is part of the directory, which needs an fsync of its own. The parent of a bare file name is
+    // the empty path, which cannot be opened.
+    if let Some(dir) = std::path::absolute(to)?.parent() {
         File::open(dir)?.sync_all()?;
     }
     Ok(())
