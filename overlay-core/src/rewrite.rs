@@ -27,6 +27,8 @@ pub fn clamp_mss(frame: &mut [u8], max_size: u16, offload: Offload) -> bool {
     let Ok(layout) = Layout::parse(frame) else {
         return false;
     };
+
+    // Only the first fragment contains the TCP header.
     if layout.protocol != protocol::TCP || layout.fragmentation == Fragmentation::Later {
         return false;
     }

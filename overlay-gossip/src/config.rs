@@ -300,6 +300,7 @@ impl Config {
             label: String::new(),
             compress: false,
             generation: 0,
+
             probe_interval: Duration::from_secs(1),
             probe_timeout: Duration::from_millis(500),
             indirect_checks: 3,
@@ -317,6 +318,7 @@ impl Config {
             monitored_members: 3,
             join_sync_peers: 2,
             max_health_factor: 8,
+
             gossip_interval: Duration::from_millis(200),
             gossip_nodes: 3,
             retransmit_multiplier: 4,
@@ -331,6 +333,7 @@ impl Config {
             max_datagram_len: 1400,
             max_stream_len: 8 << 20,
             max_members: 1_000_000,
+
             table_batch_delay: Duration::from_millis(5),
             table_sync_interval: Duration::from_secs(2),
             tombstone_retention: Duration::from_secs(600),

@@ -121,7 +121,7 @@ impl ProtocolVersions {
         self.delegate_max == Self::EXTENSIONS
     }
 
-    /// Whether the member understands datagrams with checksums.
+    /// Whether the member understands datagrams with checksums, which memberlist added in protocol version 5.
     pub(crate) fn has_checksums(self) -> bool {
         self.protocol_max >= 5
     }

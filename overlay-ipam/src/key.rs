@@ -49,7 +49,7 @@ pub struct OwnerKey(pub(crate) KeyRepr);
 
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) enum KeyRepr {
-    /// Upper and lower half of the number.
+    /// The high and low halves of the number. A `u128` would force 16-byte alignment and make the key larger.
     Id([u64; 2]),
     Text(Arc<str>),
 }
@@ -104,6 +104,7 @@ fn parse_id(text: &str) -> Option<[u64; 2]> {
     ])
 }
 
+/// Accepts lower case only, so that formatting the number reproduces the original string.
 fn base36(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0_u64, |value, digit| match digit {
         b'0'..=b'9' => Some(value * 36 + u64::from(digit - b'0')),

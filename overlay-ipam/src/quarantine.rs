@@ -73,6 +73,7 @@ impl<T: Copy> QuarantineQueue<T> {
 
     /// Items whose quarantine is not over.
     pub(crate) fn pending(&self, clock: &QuarantineClock) -> impl Iterator<Item = (T, Quarantine)> {
+        // The queue is ordered by expiry, so the expired entries form a prefix.
         let over = self
             .queue
             .partition_point(|(_, quarantine)| quarantine.is_over(clock));

@@ -84,6 +84,8 @@ impl FlowHasher {
 
         let ports = u64::from(flow.source.port()) << 16 | u64::from(flow.destination.port());
         let protocol_and_ports = u64::from(flow.protocol.number()) << 32 | ports;
+
+        // Two IPv4 addresses fit into one word, which saves hashing them separately.
         let addresses = match (flow.source.ip(), flow.destination.ip()) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
                 u64::from(source.to_bits()) << 32 | u64::from(destination.to_bits())

@@ -143,6 +143,7 @@ impl<S: Clone + Eq> FrontendMap<S> {
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
 
+        // A frontend with a specific address takes precedence over the wildcard.
         for address in [socket.ip(), any] {
             if let Some(range) = self
                 .ranges_down_from(protocol, address, socket.port())

@@ -144,6 +144,7 @@ pub(crate) trait Decode {
             ..Members::default()
         };
 
+        // The counts are untrusted, so nothing is preallocated. An inflated count just runs out of input.
         for _ in 0..self.take_u32()? {
             let id = self.take_member()?;
             if self.take_flag()? {
@@ -157,6 +158,7 @@ pub(crate) trait Decode {
             membership.removed.insert(self.take_member()?);
         }
 
+        // The id of a removed member is never reused, so it cannot be in both sets.
         let has_removed_member = membership
             .members
             .keys()
@@ -173,6 +175,8 @@ pub(crate) trait Decode {
         let index = self.take_index()?;
         let term = self.take_index()?;
         let membership = self.take_membership()?;
+
+        // Even the bootstrap snapshot has index 1, term 1 and a voter.
         if index == 0 || term == 0 || membership.voters().next().is_none() {
             return Err(DecodeError::Invalid { field: "snapshot" });
         }
@@ -229,8 +233,10 @@ impl Decode for Bytes {
             return Err(DecodeError::Truncated);
         }
 
+        // This shares the input's buffer instead of copying it.
         Ok(self.split_to(len))
     }
 }
 
+/// Far beyond any real index or term, while leaving plenty of headroom below `u64::MAX`.
 const MAX_INDEX: u64 = 1 << 60;

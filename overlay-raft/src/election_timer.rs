@@ -52,10 +52,12 @@ impl ElectionTimer {
         let timeout = usize::try_from(self.timeout).unwrap_or(usize::MAX);
         node.raft.set_randomized_election_timeout(timeout);
 
+        // `tick` also returns `true` when a leader has sent heartbeats.
         let is_leader = node.raft.state == StateRole::Leader;
         let has_started_election = node.tick() && !is_leader;
         if has_started_election {
-            self.choose_timeout(); // for the next attempt if this one has no winner
+            // Draw again, so that the members of a split vote do not collide a second time.
+            self.choose_timeout();
         }
         has_started_election
     }

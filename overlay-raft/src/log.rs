@@ -150,6 +150,7 @@ impl PersistentState {
     pub fn bootstrap(id: MemberId, context: Vec<u8>, data: Bytes, cluster: u64) -> Self {
         let members = BTreeMap::from([(id, context)]);
         let membership = Members {
+            // 0 is reserved for a member that has not learned its cluster's id yet.
             cluster: cluster.max(1),
             members,
             ..Members::default()

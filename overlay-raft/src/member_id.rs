@@ -79,6 +79,7 @@ impl FromStr for MemberId {
 
     fn from_str(text: &str) -> Result<Self, MemberIdError> {
         text.parse().map(Self).map_err(|_| MemberIdError {
+            // Limit how much of the input ends up in the error message.
             given: text.chars().take(32).collect(),
         })
     }

@@ -190,7 +190,8 @@ impl LogStore for RedbLog {
             .set_durability(Durability::Immediate)
             .map_err(io_error)?;
 
-        // After an error the database is dropped, and the next call opens the file again.
+        // redb cannot be used after a failed write. Returning early drops the database, so the next call reopens the
+        // file.
         save_meta(&write, batch, &mut self.cipher)?;
         save_entries(&write, batch, &mut self.cipher)?;
         write.commit().map_err(io_error)?;
@@ -223,6 +224,8 @@ fn load(
     let table = read.open_table(ENTRIES).map_err(io_error)?;
     for row in table.iter().map_err(io_error)? {
         let (index, stored) = row.map_err(io_error)?;
+
+        // The index is the record's authenticated name, so an encrypted entry cannot be moved to another position.
         let record = open(cipher, &index.value().to_be_bytes(), stored.value())?;
         entries.push(stored_entry::decode(record)?);
     }
@@ -269,7 +272,7 @@ fn save_entries(
     let mut buffer = Vec::new();
 
     for persist in batch {
-        // Delete what a snapshot has replaced.
+        // Compaction: delete the entries that a snapshot has replaced.
         if persist.first_index > 0 {
             table
                 .retain_in(..persist.first_index, |_, _| false)
@@ -315,6 +318,7 @@ fn decode_hard_state(mut stored: Bytes) -> Result<HardState, DecodeError> {
     })
 }
 
+/// Like `io_error`, but adds the path to a generic I/O failure.
 fn open_error(path: &Path, error: impl Into<redb::Error>) -> StoreError {
     let error = io_error(error);
     let StoreError::Io { reason } = error else {
@@ -326,6 +330,8 @@ fn open_error(path: &Path, error: impl Into<redb::Error>) -> StoreError {
     }
 }
 
+/// Classifies an error, because a full disk can be retried whereas a corrupt file has to be recovered from the other
+/// members.
 fn io_error(error: impl Into<redb::Error>) -> StoreError {
     let error = error.into();
     let reason = error.to_string();

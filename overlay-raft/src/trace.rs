@@ -93,7 +93,7 @@ impl slog::Drain for EngineRecords {
     }
 }
 
-/// The fields of a record as text.
+/// The key-value pairs of a record, flattened into one string because `tracing` needs field names at compile time.
 struct Fields(String);
 
 impl Serializer for Fields {

@@ -203,6 +203,7 @@ pub(crate) fn encode(
 ) -> Option<Bytes> {
     let kind = to_kind(message.get_msg_type())?;
 
+    // This only estimates the encoded length, so that a large append or snapshot is not copied as the buffer grows.
     let size: usize = message
         .entries
         .iter()
@@ -343,6 +344,8 @@ fn take_engine_message(
     message.context = input.take_bytes(MAX_REQUEST_CONTEXT_LEN)?;
 
     message.set_entries(take_entries(input, kind)?);
+
+    // `MAX_SNAPSHOT_LEN` limits the application's data, so leave room for the metadata that is encoded with it.
     let snapshot = input.take_bytes(MAX_SNAPSHOT_LEN + MAX_SNAPSHOT_LEN / 16)?;
     let delays = Delays {
         disk: input.take_u16()?.into(),
@@ -408,6 +411,7 @@ fn check(message: &eraftpb::Message, kind: u8) -> Result<(), DecodeError> {
         term = entry.term;
     }
 
+    // The loop has checked this for every entry, but an append without entries carries a log term too.
     if term > message.term && kind == KIND_APPEND {
         return Err(DecodeError::Invalid { field: "term" });
     }

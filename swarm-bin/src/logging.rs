@@ -111,7 +111,7 @@ impl<W: Write> Write for EscapingWriter<W> {
     }
 }
 
-/// What to put before a fatal error on standard error, so that the journal files it as one.
+/// Returns the prefix for a fatal error on standard error, which makes the journal record it with error priority.
 pub(crate) fn error_prefix() -> &'static str {
     if is_journal() {
         priority(Level::ERROR)

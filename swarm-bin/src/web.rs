@@ -43,7 +43,7 @@ pub(crate) enum WebError {
 }
 
 impl WebArgs {
-    /// Opens the port of the page, if the option is given.
+    /// Binds the web page's port, or returns `None` if `--web` was not given.
     pub(crate) async fn bind(self, node: &RawNode) -> Result<Option<WebServer>, WebError> {
         let Some(address) = self.web else {
             return Ok(None);
@@ -59,7 +59,8 @@ impl WebArgs {
         let bound = WebServer::bind(address, token).await;
         let server = bound.map_err(|source| WebError::Listen { address, source })?;
 
-        // More users can read the log than the data directory, so the token is not in it.
+        // More users can read the log than the data directory, so log a command that reads the token rather than the
+        // token itself.
         tracing::info!(
             "serving the web page; this prints its URL: echo \"http://{}/?token=$(sudo cat {})\"",
             server.address(),
@@ -81,5 +82,5 @@ fn parse_address(text: &str) -> Result<SocketAddr, WebError> {
     Ok(address)
 }
 
-/// The file in the data directory.
+/// The name of the token's file in the data directory.
 const TOKEN_FILE: &str = "web-token";

@@ -188,6 +188,8 @@ impl DataPlane {
     /// stopped or has never been updated, the report contains a failure.
     pub async fn sync(&self) -> Arc<Report> {
         let (reply, report) = oneshot::channel();
+
+        // If the driver has exited, the failed send drops `reply`, which ends the wait below.
         let _ = self.requests.send(Request::Sync(reply));
 
         report.await.unwrap_or_else(|_| {
@@ -354,6 +356,7 @@ impl DataPlane {
     pub async fn stop(&self) {
         let _ = self.requests.send(Request::Stop);
 
+        // The channel closes only after the driver thread has released everything.
         let mut reports = self.reports();
         while reports.changed().await.is_ok() {}
     }

@@ -154,6 +154,7 @@ impl Lab {
     ///
     /// Fails if the host is unknown ([`LabError::NoHost`]) or the kernel rejects the change.
     pub fn remove_host(&mut self, name: &str) -> Result<(), LabError> {
+        // Called only for its error, if the host is unknown.
         self.port(name)?;
         self.ports.remove(name);
         self.apply()

@@ -47,6 +47,7 @@ impl Process {
             mount::set_hostname(&hostname)
         })?;
 
+        // Only the child is in the new PID namespace, so it has to mount the matching `/proc` itself.
         process::mount_proc_before_exec(&mut command);
         Ok(Self {
             child: spawner.spawn(command)?,
@@ -81,6 +82,8 @@ impl DerefMut for Process {
 impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
+
+        // Reap the child, or it would remain a zombie.
         let _ = self.child.wait();
     }
 }

@@ -118,6 +118,7 @@ fn forward(
             frames.pop_front();
         }
 
+        // Sleep until a frame arrives, the oldest queued one is due, or the relay is stopped.
         let timeout = match frames.front() {
             Some(next) => poll_timeout(next.due.saturating_duration_since(now)),
             None => PollTimeout::NONE,

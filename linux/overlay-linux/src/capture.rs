@@ -59,6 +59,7 @@ impl Capture {
         let mut filter = FIND_TRANSPORT_HEADER.to_vec();
         filter.extend(accept_ports(0, ports));
 
+        // The outer ports did not match, so look inside the packet if it is VXLAN.
         filter.extend(require_tunnel(vxlan_port, VXLAN_FLAGS));
 
         // UDP, VXLAN and Ethernet take 30 bytes, and an IPv4 or IPv6 header follows.
@@ -178,6 +179,8 @@ impl Capture {
             SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK,
             protocol,
         )?;
+
+        // The callers' programs fall through to here if nothing has accepted the packet.
         filter.push(REJECT);
         attach_filter(fd.as_fd(), &filter)?;
         set_receive_buffer(fd.as_fd(), QUEUE_LEN)?;

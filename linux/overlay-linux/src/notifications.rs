@@ -87,6 +87,7 @@ impl Notifications {
         let route = subscribe(libc::NETLINK_ROUTE, route, RECEIVE_BUFFER_LEN)?;
         let netfilter = subscribe(libc::NETLINK_NETFILTER, netfilter, RECEIVE_BUFFER_LEN)?;
 
+        // The two protocols need separate sockets, so epoll combines them into one pollable descriptor.
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         for socket in [&route, &netfilter] {
             epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
@@ -220,6 +221,8 @@ impl OtherNamespaceChanges {
     /// Subscribes in the calling thread's network namespace. This requires `CAP_NET_BROADCAST`.
     pub(crate) fn open() -> io::Result<Self> {
         let groups = [ROUTE_GROUPS.as_slice(), &SYSCTL_GROUPS].concat();
+
+        // The buffer is sized separately, because this call can exceed `net.core.rmem_max`.
         let socket = subscribe(libc::NETLINK_ROUTE, &groups, 0)?;
         set_receive_buffer(socket.as_fd(), SHARED_BUFFER_LEN)?;
         set_int_option(

@@ -107,6 +107,7 @@ fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
         return Some(Ipv4Addr::from(octets).into());
     }
 
+    // An IPv6 socket bound to an IPv4-mapped address really listens on that IPv4 address.
     let octets = <[u8; 16]>::try_from(bytes).ok()?;
     Some(Ipv6Addr::from(octets).to_canonical())
 }

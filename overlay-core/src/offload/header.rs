@@ -165,6 +165,7 @@ impl Offload {
     }
 }
 
+// The `VIRTIO_NET_HDR_F_*` and `VIRTIO_NET_HDR_GSO_*` values from `linux/virtio_net.h`.
 const NEEDS_CHECKSUM: u8 = 1;
 const TCP4: u8 = 1;
 const TCP6: u8 = 4;

@@ -59,6 +59,8 @@ impl PreparedKey {
     pub(super) fn derive(&self, sender: SenderAddr, header: &Header) -> DatagramKey {
         let algorithm = self.key.algorithm();
         let epoch = DatagramKey::epoch_of(header.counter);
+
+        // Every field has a fixed length, so different inputs cannot concatenate to the same HKDF info.
         let info: [&[u8]; 7] = [
             LABEL,
             &[algorithm.number()],
@@ -129,6 +131,7 @@ impl DatagramKey {
     }
 }
 
+/// The counter alone makes the nonce unique, because every sender and session has its own key.
 fn nonce(counter: u64) -> Nonce {
     let [a, b, c, d, e, f, g, h] = counter.to_be_bytes();
     Nonce::assume_unique_for_key([0, 0, 0, 0, a, b, c, d, e, f, g, h])

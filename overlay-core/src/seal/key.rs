@@ -212,6 +212,7 @@ impl Session {
             return self;
         }
 
+        // Advance the time part by one tick and keep our own random bits.
         let next = (previous.0 >> RANDOM_BITS).saturating_add(1);
         Self(next << RANDOM_BITS | self.0 & RANDOM_MASK)
     }
@@ -306,7 +307,7 @@ impl fmt::Debug for SealKey {
 impl Drop for SealKey {
     fn drop(&mut self) {
         self.bytes.fill(0);
-        // Keeps the compiler from removing the line above.
+        // Prevents the compiler from eliminating the zeroing as a dead store.
         hint::black_box(&mut self.bytes);
     }
 }

@@ -44,6 +44,7 @@ pub struct SealStats {
     pub opened: u64,
     /// Frames that could not be encrypted.
     pub not_sealed: u64,
+    /// Indexed by the discriminant of `OpenError`.
     dropped: [u64; OpenError::ALL.len()],
 }
 

@@ -34,7 +34,7 @@ impl Window {
             words: [u64::MAX; Self::WORDS],
         };
 
-        // The counters after `newest` in its word are still to come.
+        // Counters above `newest` that share its word have not been received yet.
         if let Some(word) = window.word_mut(newest / 64) {
             *word = u64::MAX >> (63 - newest % 64);
         }

@@ -184,6 +184,7 @@ impl Io {
 
     fn deliver(&mut self, ports: impl Iterator<Item = PortId>, frame: &[u8]) {
         for port in ports {
+            // Drop the frame rather than wait, because one slow reader would otherwise stall every port.
             if let Some(deliver) = self.ports.get(&port)
                 && deliver.try_send(frame.to_vec()).is_err()
             {
@@ -204,7 +205,7 @@ impl Io {
                 self.datagram.extend_from_slice(&[0; Seal::HEADER_LEN]);
                 self.datagram.extend_from_slice(frame);
                 self.datagram.extend_from_slice(&[0; Seal::TAG_LEN]);
-                // Without a key the frame must not leave the node.
+                // Encryption fails if there is no key. Drop the frame, since it must never be sent in plaintext.
                 if self.seal.seal(vni, &mut self.datagram).is_err() {
                     return;
                 }

@@ -91,6 +91,7 @@ impl Driver {
         let socket = UdpSocket::bind(bind).await?;
         let addr = socket.local_addr()?;
 
+        // The command queue needs no bound, because every caller waits for the result of its command.
         let (commands, received_commands) = mpsc::unbounded_channel();
         let (frames, received_frames) = mpsc::channel(QUEUE_LEN);
         let event_loop = EventLoop::new(socket, remote_port)?;

@@ -85,9 +85,8 @@ pub struct Network {
     /// [`allowed_sources`](Self::allowed_sources), they may use any address that is not in
     /// [`neighbours`](Self::neighbours), and they may send router advertisements.
     pub routers: BTreeSet<PortId>,
-    /// The ports that may not use a router: their unicast frames must be for IP addresses in
-    /// [`neighbours`](Self::neighbours). This applies only to ports with
-    /// [`allowed_sources`](Self::allowed_sources).
+    /// The ports that may not send through a router: their unicast frames must be addressed to IP addresses in
+    /// [`neighbours`](Self::neighbours). This applies only to ports with [`allowed_sources`](Self::allowed_sources).
     pub confined: BTreeSet<PortId>,
 }
 

@@ -72,6 +72,7 @@ impl ReplyBuffer {
         message: &FragmentationNeeded,
         frame: &EthernetFrame<'_>,
     ) {
+        // Reserve the maximum, then shorten the reply once we know how much of the packet was quoted.
         let payload = self.begin(&reversed(frame), FragmentationNeeded::MAX_LEN);
         if let Some(buffer) = payload.first_chunk_mut() {
             self.len = EthernetHeader::LEN + message.emit(frame.payload, buffer);

@@ -74,6 +74,7 @@ impl SourceGuard {
 
     #[inline]
     fn check_ipv4(&self, tables: &Tables, packet: &[u8]) -> Result<(), DropReason> {
+        // Only the source address, at offset 12, matters here, so skip the cost of parsing the whole header.
         let source = packet
             .get(12..)
             .and_then(<[u8]>::first_chunk::<4>)
@@ -103,7 +104,7 @@ impl SourceGuard {
         let source = Ipv6Addr::from(*source);
         let is_allowed = self.allows_v6(tables, source, mac);
 
-        // Most packets are TCP or UDP, and need no further parsing.
+        // Fast path: if the next header is TCP or UDP, the packet cannot be neighbour discovery.
         if is_allowed && matches!(packet.get(6), Some(&(protocol::TCP | protocol::UDP))) {
             return Ok(());
         }
@@ -117,6 +118,8 @@ impl SourceGuard {
         } else {
             &[]
         };
+
+        // Solicitations and advertisements both carry their target address at offset 8.
         let target = message.get(8..).and_then(<[u8]>::first_chunk::<16>);
         let is_allowed_target =
             target.is_some_and(|target| self.allows_v6(tables, Ipv6Addr::from(*target), mac));
@@ -126,14 +129,17 @@ impl SourceGuard {
             // its receiver has cached for any neighbour, so no port may send one.
             ROUTER_ADVERTISEMENT => is_allowed && self.is_router,
             REDIRECT => false,
+            // An advertisement rewrites the receiver's cache entry for its target, so check the target too.
             NEIGHBOUR_ADVERTISEMENT => is_allowed && is_allowed_target,
             // Duplicate address detection uses the unspecified source, so check its target instead.
             NEIGHBOUR_SOLICITATION => is_allowed || (source.is_unspecified() && is_allowed_target),
+            // A host may send these before it has an address (RFC 4861 §4.1, RFC 3590).
             ROUTER_SOLICITATION | MLD_REPORT | MLD_DONE | MLD_REPORT_V2 => {
                 is_allowed || source.is_unspecified()
             }
             _ => is_allowed,
         };
+
         if passes {
             Ok(())
         } else {
@@ -187,6 +193,8 @@ fn needs_no_source(packet: &[u8]) -> bool {
     let transport = packet
         .get(usize::from(first & 0x0f) * 4..)
         .unwrap_or_default();
+
+    // The mask covers the More Fragments flag and the fragment offset.
     let is_fragment = u16::from_be_bytes([*f0, *f1]) & 0x3fff != 0;
 
     match *next {

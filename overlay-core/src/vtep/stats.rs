@@ -70,6 +70,7 @@ pub struct VtepStats {
     pub delivery_failures: u64,
     /// Datagrams that the tokio driver failed to send. Always 0 with other drivers.
     pub send_failures: u64,
+    /// Indexed by the discriminant of `DropReason`.
     dropped: [u64; DropReason::ALL.len()],
 }
 

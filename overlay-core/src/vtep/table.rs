@@ -89,7 +89,7 @@ impl Tables {
     /// Takes over the learned entries of the network's previous tables, except those that
     /// contradict the new configuration.
     pub(super) fn inherit(&mut self, previous: Self) {
-        // Taken out for a moment, because the closure borrows the other tables.
+        // Move the table out temporarily, because the closure borrows the rest of `self`.
         let mut learned = self.learned.take();
         if let (Some(learned), Some(previous)) = (&mut learned, previous.learned) {
             learned.inherit(previous, |mac, vtep| {
@@ -147,5 +147,5 @@ impl Tables {
     }
 }
 
-/// RFC 791 §3.2.
+/// The smallest MTU that every IPv4 link must support (RFC 791 §3.2).
 const MIN_MTU: u16 = 68;

@@ -99,6 +99,7 @@ impl ArpPacket {
                 protocol_len,
             });
         }
+
         let operation = match u16::from_be_bytes([o0, o1]) {
             1 => ArpOperation::Request,
             2 => ArpOperation::Reply,

@@ -115,6 +115,7 @@ impl FragmentationNeeded {
                 *to = *from;
             }
         }
+
         Self::HEADER_LEN + quoted.len()
     }
 }

@@ -128,6 +128,7 @@ impl PacketTooBig {
                 *to = *from;
             }
         }
+
         Self::HEADER_LEN + quoted.len()
     }
 }

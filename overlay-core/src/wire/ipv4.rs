@@ -96,6 +96,7 @@ impl Ipv4Header {
         let [sa, sb, sc, sd] = self.source.octets();
         let [da, db, dc, dd] = self.destination.octets();
 
+        // 0x45 means version 4 and a header of five 32-bit words. The checksum is computed with its field zeroed.
         #[rustfmt::skip]
         let mut header = [0x45, self.traffic_class, l0, l1, i0, i1, f0, f1,
             self.ttl, self.protocol, 0, 0, sa, sb, sc, sd, da, db, dc, dd];
@@ -126,6 +127,7 @@ impl<'a> Ipv4Packet<'a> {
         #[rustfmt::skip]
         let [first, traffic_class, l0, l1, i0, i1, f0, f1,
             ttl, protocol, _, _, sa, sb, sc, sd, da, db, dc, dd] = *header;
+
         if first >> 4 != 4 {
             return Err(Ipv4Error::Version {
                 version: first >> 4,
@@ -175,6 +177,7 @@ impl<'a> Ipv4Packet<'a> {
             source: Ipv4Addr::new(sa, sb, sc, sd),
             destination: Ipv4Addr::new(da, db, dc, dd),
         };
+
         Ok(Self {
             header,
             options,

@@ -106,6 +106,7 @@ impl<'a> Ipv6Packet<'a> {
             });
         };
 
+        // The traffic class straddles the first two bytes, right after the version.
         let header = Ipv6Header {
             traffic_class: a << 4 | b >> 4,
             flow_label: u32::from_be_bytes([a, b, c, d]) & FLOW_LABEL_MASK,

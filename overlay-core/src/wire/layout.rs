@@ -174,6 +174,7 @@ impl Layout {
             return true;
         }
 
+        // The UDP length field may claim fewer bytes than the IP packet carries.
         let Some(len) = frame
             .get(self.transport + 4..)
             .and_then(<[u8]>::first_chunk)
@@ -238,11 +239,13 @@ impl Layout {
             let len = match (protocol, rest) {
                 _ if fragmentation == Fragmentation::Later => None,
                 (FRAGMENT, [_, _, a, b, ..]) => {
+                    // The upper 13 bits are the fragment offset, and the lowest is More Fragments.
                     let word = u16::from_be_bytes([*a, *b]);
                     fragmentation = self::fragmentation(word >> 3, word & 1 != 0);
                     Some(8)
                 }
                 (HOP_BY_HOP | ROUTING | DESTINATION, [_, len, ..]) => {
+                    // The length field counts 8-byte units beyond the first.
                     Some((usize::from(*len) + 1) * 8)
                 }
                 (HOP_BY_HOP | ROUTING | FRAGMENT | DESTINATION, _) => return Err(invalid),
@@ -330,4 +333,6 @@ const HOP_BY_HOP: u8 = 0;
 const ROUTING: u8 = 43;
 const FRAGMENT: u8 = 44;
 const DESTINATION: u8 = 60;
+
+/// Bounds the work that a crafted chain of extension headers can cause.
 const MAX_EXTENSIONS: usize = 8;

@@ -130,6 +130,7 @@ impl NeighbourSolicitation {
                 hop_limit: header.hop_limit,
             });
         }
+
         let target = Ipv6Addr::from(*target);
         if target.is_multicast() {
             return Err(NdpError::Target { target });
@@ -181,6 +182,8 @@ impl NeighbourAdvertisement {
         } else {
             SOLICITED | OVERRIDE
         };
+
+        // The fixed part and the target are followed by one option, the target link-layer address.
         let mut message = [0; 32];
         let (fixed, rest) = message.split_at_mut(8);
         fixed.copy_from_slice(&[136, 0, 0, 0, flags, 0, 0, 0]);

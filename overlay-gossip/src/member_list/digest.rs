@@ -66,6 +66,7 @@ pub(crate) fn bucket_of(name: &NodeName, count: usize) -> usize {
     usize::try_from(hash >> 32).unwrap_or(0) % count.max(1)
 }
 
+/// Leaves out the state, so that a pending suspicion does not make the digests of two nodes differ.
 fn fingerprint(member: &Member) -> u64 {
     hash(&[
         member.name.as_str().as_bytes(),

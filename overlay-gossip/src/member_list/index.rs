@@ -32,7 +32,7 @@ impl MemberList {
         }
         self.probe_order.retain(|other| *other != id);
 
-        // `swap_remove` moves the last entry to this id.
+        // `swap_remove` moves the last entry into the freed position, so renumber it in the indexes first.
         let last = u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX);
         if last != id {
             self.replace_id(last, id);
@@ -86,10 +86,12 @@ impl MemberList {
         if self.entries.len() == self.entries.capacity() {
             self.reserve(self.entries.len() / 8 + 4);
         }
+
         self.entries.push(entry);
         self.by_name
             .insert_unique(hash, id, |id| name_hash_of(&self.entries, self.salt, *id));
 
+        // A node never probes itself. The random position keeps nodes from all probing a newcomer at once.
         if !is_local {
             self.probe_order.push(id);
             let last = self.probe_order.len() - 1;

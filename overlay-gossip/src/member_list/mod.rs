@@ -226,6 +226,8 @@ impl MemberList {
         let addr_changed = self
             .entry(id)
             .is_none_or(|old| old.member.addr != member.addr);
+
+        // Remove the old entry from the address index before overwriting it, because the lookup hashes its address.
         self.remove_from_totals(id, addr_changed);
         self.add_to_totals(&member);
 
@@ -241,8 +243,7 @@ impl MemberList {
         }
     }
 
-    /// Uses this allocation for the member if its content is the same, so that simulated nodes
-    /// share memory.
+    /// Swaps in this allocation if the stored member is equal to it, so that simulated nodes share memory.
     #[cfg(feature = "sim-hooks")]
     pub(crate) fn intern(&mut self, member: &Arc<Member>) {
         if let Some(entry) = self.get_mut(member.name.as_str())

@@ -57,6 +57,7 @@ impl Membership {
             return;
         }
 
+        // The report may refer to a previous run with a higher incarnation, so exceed that as well as our own.
         let mut incarnation = entry
             .member
             .incarnation
@@ -65,6 +66,7 @@ impl Membership {
         if self.config.breaks(ProtocolRule::RaiseIncarnation) {
             incarnation = reported_incarnation.saturating_sub(1);
         }
+
         let member = Member {
             incarnation,
             state: MemberState::Alive,
@@ -107,7 +109,9 @@ impl Membership {
             return;
         };
 
+        // Reply only to known members, so that a forged source cannot direct our replies at an arbitrary host.
         let is_refuted = report.incarnation < member.incarnation;
+
         let is_from_member = self.members.by_addr(from).is_some();
         if !is_refuted || !is_from_member || self.leave_state != LeaveState::Member {
             return;
@@ -131,6 +135,7 @@ impl Membership {
             return;
         }
 
+        // A different address means a different node. Refuting it would start an endless race of incarnations.
         if addr != member.addr {
             let event = Event::NameConflict {
                 name: member.name.clone(),

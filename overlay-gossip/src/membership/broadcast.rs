@@ -42,7 +42,8 @@ pub(super) enum MemberUpdate {
     },
 }
 
-/// Position in the queue: messages with a low rank are sent first.
+/// A message's position in the queue, lowest first. The fields are compared in order, so urgent messages come first,
+/// then the least sent, the longest and finally the newest.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Rank {
     priority: Priority,
@@ -132,6 +133,7 @@ impl BroadcastQueue {
         [Priority::Urgent, Priority::Normal]
             .into_iter()
             .all(|priority| {
+                // Ranks sort by transmits within a priority, so only the first message needs checking.
                 let next = self.order.range(Rank::first(priority, 0)..).next();
                 next.is_none_or(|(rank, _)| rank.transmits >= transmits)
             })
@@ -200,7 +202,7 @@ impl BroadcastQueue {
         let mut selected: Vec<(Rank, u32)> = Vec::new();
         let mut next = self.order.keys().next().copied();
 
-        // Each pass takes from one group: the messages with the same priority and transmits.
+        // Each pass drains one group of messages with the same priority and transmit count.
         while let Some(group) = next {
             let group_start = Rank::first(group.priority, group.transmits);
             let group_end = Rank::first(group.priority, group.transmits + 1);
@@ -249,7 +251,7 @@ impl BroadcastQueue {
 
     fn push(&mut self, topic: Topic, update: MemberUpdate, priority: Priority) {
         self.last_seq += 1;
-        // Encoded only to learn its length.
+        // Encode the update only to measure it. Packing datagrams needs the length, but not the bytes.
         let mut bytes = Vec::with_capacity(160);
         update.emit(&topic.member, &mut bytes);
         self.total_len += bytes.len();
@@ -287,6 +289,7 @@ impl BroadcastQueue {
     }
 
     fn remove_all(&mut self, name: &NodeName) {
+        // All topics of a member are adjacent, starting with its state.
         let first = Topic::state_of(name);
         while let Some((topic, _)) = self.by_topic.range(&first..).next()
             && topic.member == *name
@@ -337,8 +340,7 @@ impl BroadcastQueue {
             .any(|item| !names.insert(&item.topic.member))
     }
 
-    /// Uses this allocation for the member if its content is the same, so that simulated nodes
-    /// share memory.
+    /// Swaps in this allocation if the queued member is equal to it, so that simulated nodes share memory.
     pub(super) fn intern(&mut self, member: &Arc<Member>) {
         if let Some(&id) = self.by_topic.get(&Topic::state_of(&member.name))
             && let Some(item) = self.item_mut(id)
@@ -361,7 +363,7 @@ impl Topic {
 }
 
 impl Rank {
-    /// The lowest rank of messages that were sent this often.
+    /// The lowest possible rank with this priority and transmit count, for use as a range bound.
     fn first(priority: Priority, transmits: u32) -> Self {
         Self {
             priority,

@@ -81,9 +81,12 @@ impl Membership {
         }
     }
 
+    /// The longest silence that is considered normal. A connected node receives an ack in every probe interval, so this
+    /// tolerates one failed probe.
     fn max_gap(&self) -> Duration {
         self.config.probe_interval * 2
     }
 }
 
+/// Limits the burst of probes after a gap.
 const MAX_PROBED_SUSPECTS: usize = 16;

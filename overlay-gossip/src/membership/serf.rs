@@ -126,7 +126,7 @@ impl Membership {
         true
     }
 
-    /// Leaves when the intent has been gossiped.
+    /// Moves on to the actual leave once the intent has been gossiped, or there is no point in waiting for that.
     pub(super) fn run_leave_intent(&mut self, now: Instant) {
         let LeaveState::Announced(end) = self.leave_state else {
             return;
@@ -208,6 +208,7 @@ impl Membership {
             return;
         };
 
+        // Turn a dead member into one that has left, which is expressed as a report of its own death.
         if entry.member.state == MemberState::Dead {
             let report = FailureReport::new(entry.member.incarnation, name.as_str(), name.as_str());
             self.on_dead(now, &report);

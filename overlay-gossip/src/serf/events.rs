@@ -85,16 +85,19 @@ impl Events {
     /// Records an event. Returns `false` if it is a duplicate, too old or over a limit.
     pub(super) fn add(&mut self, event: &UserEventMessage<'_>) -> bool {
         let len = event.name.len() + event.payload.len();
+
+        // The clock rejects a timestamp that is implausibly far ahead.
         if !self.clock.witness(event.ltime) {
             return false;
         }
+
         let is_too_old =
             event.ltime < self.min_time || event.ltime.saturating_add(MAX_AGE) < self.clock.now();
         if is_too_old || len > MAX_RECEIVED_LEN {
             return false;
         }
 
-        // Members count independently, so different events can have the same time.
+        // Members run their own clocks, so different events can share a timestamp.
         let events = self.recent.entry(event.ltime).or_default();
         let is_known = events
             .iter()
@@ -128,6 +131,8 @@ impl Events {
         self.first_waiting.get_or_insert(now);
         self.last_waiting = Some(now);
 
+        // Only the newest events for each name survive. Events with equal timestamps are concurrent, so all of them are
+        // kept.
         match self.waiting.get_mut(&event.name) {
             Some(waiting) if waiting.ltime > event.ltime => {}
             Some(waiting) if waiting.ltime == event.ltime => {
@@ -181,6 +186,7 @@ impl Events {
         let clock = self.clock.now();
         let base = clock / MAX_AGE * MAX_AGE;
         for slot in 0..MAX_AGE {
+            // A slot that the clock has not reached in this lap still holds the tick of the previous lap.
             let ltime = if base + slot < clock {
                 base + slot
             } else {
@@ -237,7 +243,11 @@ const MAX_SENT_LEN: usize = 512;
 const MAX_RECEIVED_LEN: usize = 9 * 1024;
 /// How many ticks an event is remembered for, as in serf.
 const MAX_AGE: u64 = 512;
+
+/// Bounds the linear search for duplicates.
 const MAX_EVENTS_PER_TICK: usize = 64;
+
+/// The memory budget in bytes, applied separately to the recent and the waiting events.
 const MAX_TOTAL_LEN: usize = 256 << 10;
 
 #[cfg(test)]

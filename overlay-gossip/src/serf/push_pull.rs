@@ -23,10 +23,12 @@ impl Serf {
         w.key("EventLTime").uint(self.events.clock.now());
         self.events.emit(w.key("Events"));
         w.key("LTime").uint(self.clock.now());
+
         w.key("LeftMembers").array(left.len());
         for member in left {
             w.raw(member.name.as_str().as_bytes());
         }
+
         w.key("StatusLTimes").long_map(members.len());
         for member in members {
             w.key(member.name.as_str())
@@ -57,18 +59,19 @@ impl Serf {
         if joining && is_event_clock_plausible {
             self.events.min_time = self.events.min_time.max(remote.event_clock);
         }
+
         for event in &remote.events {
             if self.events.add(event) {
                 effects.extend(self.deliver(now, event).map(Effect::Event));
             }
         }
 
-        // There is no received message to relay.
+        // The handlers ask to relay the message that they were given, but push-pull state is not gossiped.
         effects.retain(|effect| !matches!(effect, Effect::Relay));
         Ok(effects)
     }
 
-    /// Handles the status of each member like an intent.
+    /// Replays each member's status as if it had arrived as a join or leave intent.
     fn merge_intents(&mut self, remote: &RemoteState<'_>, effects: &mut Vec<Effect>) {
         for &node in &remote.left {
             if self.is_leaving(node) {
@@ -153,6 +156,7 @@ fn parse_event_slot<'a>(
     r: &mut Reader<'a>,
     events: &mut Vec<UserEventMessage<'a>>,
 ) -> Result<(), WireError> {
+    // 0xc0 is MessagePack's nil.
     if let [0xc0, rest @ ..] = r.0 {
         r.0 = rest;
         return Ok(());

@@ -58,6 +58,8 @@ impl BroadcastQueue {
         max_transmits: u32,
     ) -> Vec<Bytes> {
         let mut taken = Vec::new();
+
+        // Skip a message that does not fit rather than stopping, since a later one may be shorter.
         for (&rank, message) in &self.messages {
             let len = message.len() + overhead;
             if len <= room {

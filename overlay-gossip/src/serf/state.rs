@@ -107,6 +107,7 @@ impl Serf {
             coalesce,
         };
 
+        // Recording our own event advances the clock, and lets us recognise the event when it is gossiped back.
         self.events.add(&event);
         let mut effects = vec![Effect::Broadcast(event.to_vec())];
         effects.extend(self.deliver(now, &event).map(Effect::Event));
@@ -249,8 +250,7 @@ impl Serf {
         }
     }
 
-    /// The status that an intent replaces; `None` if the intent is outdated, or there are too many
-    /// statuses.
+    /// Returns the status that `intent` should overwrite, or `None` if the intent is outdated or the table is full.
     fn outdated_status(&mut self, intent: Intent<'_>) -> Option<&mut Status> {
         let name = NodeName::new(intent.node).ok()?;
         let is_known = self.statuses.contains_key(&name);

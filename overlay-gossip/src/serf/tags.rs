@@ -58,12 +58,14 @@ impl Tags {
         value: impl Into<String>,
     ) -> Result<(), TagsError> {
         let key = key.into();
+
         let old = self.0.insert(key.clone(), value.into());
         let len = self.encode().len();
         if len <= Metadata::MAX_LEN {
             return Ok(());
         }
 
+        // The tags no longer fit, so roll back.
         match old {
             Some(old) => self.0.insert(key, old),
             None => self.0.remove(&key),
@@ -121,6 +123,8 @@ impl Tags {
                 String::from_utf8_lossy(role).into_owned(),
             )])),
         };
+
+        // Re-encoding can be longer than the input, for example after replacing invalid UTF-8.
         Self::try_from(tags.0).unwrap_or_default()
     }
 

@@ -113,7 +113,7 @@ impl<'a> UserEventMessage<'a> {
 }
 
 impl Writer<'_> {
-    /// The header of a map of any length.
+    /// Writes the header of a map of any length, using MessagePack's `map 32` for large ones.
     pub(super) fn long_map(&mut self, len: usize) {
         match u8::try_from(len) {
             Ok(len) => self.map(len),
@@ -125,7 +125,7 @@ impl Writer<'_> {
         }
     }
 
-    /// The header of an array.
+    /// Writes the header of an array as MessagePack's `fixarray`, `array 16` or `array 32`.
     pub(super) fn array(&mut self, len: usize) {
         match u16::try_from(len) {
             Ok(len @ 0..=15) => self.0.push(0x90 | len.to_be_bytes()[1]),

@@ -70,7 +70,7 @@ impl TableDiff {
         let old_records = self.unshared_records(&previous, &self.records);
         let mut new_records = self.unshared_records(&self.records, &previous).peekable();
 
-        // Both are sorted, so one pass merges them.
+        // Both lists are sorted by owner and key, so a single merge pass finds all differences.
         let mut changes = Vec::new();
         for old in old_records {
             while let Some(new) = new_records.next_if(|new| id(new) < id(old)) {
@@ -91,7 +91,7 @@ impl TableDiff {
         changes
     }
 
-    /// The records of this table in `snapshot` that `other` may not have.
+    /// The records of this table in `snapshot`, skipping chunks that it shares with `other` and so cannot differ.
     fn unshared_records<'a>(
         &'a self,
         snapshot: &'a TableSnapshot,

@@ -41,6 +41,8 @@ impl DistributionQueue {
 
     /// Takes a token for a round. After a short burst, rounds are spaced `interval` apart.
     fn start_round(&mut self, now: Instant, interval: Duration) {
+        // Each round pushes the refill time back by one interval. The next round only has to wait once that debt
+        // exceeds the burst allowance.
         let refilled = self.refilled.map_or(now, |at| at.max(now)) + interval;
         let debt = refilled - now;
 
@@ -102,7 +104,8 @@ impl Tables {
             self.distribute_in(&network, records, members);
         }
 
-        // Records that did not fit into this round and were never sent follow soon.
+        // Records that have never been sent follow after the batch delay. Retransmissions wait for the next gossip
+        // interval.
         if let Some((transmits, _)) = self.distribution.order.first() {
             let is_new = *transmits == 0;
             let delay = if is_new {
@@ -123,12 +126,14 @@ impl Tables {
         let size = self.network_size(network, members);
         let has_new = records.iter().any(|(transmits, _)| *transmits == 0);
 
-        // As in memberlist, the limit counts datagrams, and each round sends several.
+        // As in memberlist, the retransmit limit counts datagrams. Each round goes to several nodes, so convert it into
+        // a number of rounds.
         let datagrams = self.settings.retransmit_multiplier * log_scale(size);
         let per_round = u32::try_from(self.settings.gossip_nodes).unwrap_or(u32::MAX);
         let max_transmits = datagrams.div_ceil(per_round).max(MIN_ROUNDS);
 
-        // In a large network, new records go to a few nodes, which relay them.
+        // In a small network, new records go straight to every node. Otherwise they go to a few random nodes, which
+        // relay them.
         let receivers = if has_new && size <= MAX_DIRECT_RECEIVERS {
             self.subscribers(network, members)
         } else {
@@ -142,6 +147,7 @@ impl Tables {
             // which go over TCP.
             messages = self.pack(&records, MAX_STREAM_MESSAGE_LEN);
         }
+
         for to in receivers {
             for body in &messages {
                 self.send(to.clone(), body.clone());
@@ -166,8 +172,8 @@ impl Tables {
         packer.finish()
     }
 
-    /// Whether the owner of a record sends it to all nodes of the network itself, so that relaying
-    /// it is less urgent.
+    /// Whether the network is small enough for owners to send their records to every node directly, which makes
+    /// relaying less urgent.
     pub(super) fn is_sent_directly(&self, network: &NetworkId, members: &MemberList) -> bool {
         self.network_size(network, members) <= MAX_DIRECT_RECEIVERS
     }
@@ -211,7 +217,8 @@ impl Tables {
             return members.random(&mut self.rng, count, has_tables);
         }
 
-        // Drawing from all members needs no list. It is fast if most of them are in the network.
+        // If most members are in the network, sampling the member list directly is cheaper than building a list of
+        // subscribers.
         if let Some(attached) = self.attached.get(network)
             && attached.len() > members.len() / 2
         {

@@ -171,6 +171,7 @@ impl<'a> RecordPacker<'a> {
         bytes.push(record.phase.to_wire());
         put_bytes(&mut bytes, &record.value);
 
+        // The batch header is only written when the batch is closed, so reserve room for its names and integers.
         let generation = record.generation;
         let batch_header_len = network.as_str().len() + owner.as_str().len() + 24;
         let open_len = self.batch.as_ref().map_or(0, |batch| batch.records.len());
@@ -181,7 +182,7 @@ impl<'a> RecordPacker<'a> {
         if is_full || !fits_batch {
             self.close_batch();
         }
-        // A record that is too long by itself gets a message of its own.
+        // Never emit an empty message. A record that exceeds `max_len` on its own is sent in an oversized one.
         if is_full && self.has_closed_batches() {
             let full = std::mem::replace(&mut self.message, header(RECORDS, self.from));
             self.finished.push(full.into());
@@ -229,6 +230,7 @@ fn header(kind: u8, from: &NodeName) -> Vec<u8> {
     out
 }
 
+/// Appends an unsigned LEB128 integer: seven bits per byte, with the high bit set on all but the last.
 fn put_int(out: &mut Vec<u8>, mut value: u64) {
     loop {
         let [low, ..] = value.to_le_bytes();
@@ -266,6 +268,7 @@ impl<'a> Reader<'a> {
         Ok(byte)
     }
 
+    /// Reads an unsigned LEB128 integer of at most nine bytes, which hold 63 bits.
     fn int(&mut self) -> Result<u64, WireError> {
         let mut value = 0u64;
         for shift in (0..63).step_by(7) {

@@ -74,6 +74,7 @@ impl Tables {
                 version: record.version,
                 phase: record.phase,
                 value: record.value.clone(),
+                // A record from an older generation predates the owner's restart and has not been republished.
                 stale: !is_up || record.generation < generation,
             })
     }

@@ -55,6 +55,8 @@ impl TableSnapshot {
     pub fn set(&mut self, record: Record) {
         let index = self.chunk_of(&record.owner, &record.key);
         let chunks = Arc::make_mut(&mut self.chunks);
+
+        // `chunk_of` is only out of range when the snapshot is empty.
         let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
             chunks.push(Arc::new(vec![record]));
             return;
@@ -69,6 +71,7 @@ impl TableSnapshot {
             Err(position) => chunk.insert(position, record),
         }
 
+        // Split a full chunk, so that copying one on write stays cheap.
         if chunk.len() > MAX_CHUNK_LEN {
             let second_half = chunk.split_off(MAX_CHUNK_LEN / 2);
             chunks.insert(index + 1, Arc::new(second_half));
@@ -124,6 +127,7 @@ impl From<Vec<Record>> for TableSnapshot {
 
 impl PartialEq for TableSnapshot {
     fn eq(&self, other: &Self) -> bool {
+        // Shared chunks are equal by definition, so compare only the rest.
         self.not_shared_with(other).eq(other.not_shared_with(self))
     }
 }

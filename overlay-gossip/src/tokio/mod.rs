@@ -153,6 +153,8 @@ impl Agent {
     /// [`Config::leave_timeout`]. The node sends nothing from then on.
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
+
+        // Either step only fails if the task has stopped, in which case there is nothing to wait for.
         let _ = self.commands.send(Command::Leave(done));
         let _ = left.await;
     }

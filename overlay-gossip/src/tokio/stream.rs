@@ -75,7 +75,7 @@ impl Streams {
         Arc::clone(&self.incoming).try_acquire_owned().ok()
     }
 
-    /// Serves an incoming connection. On errors it is closed; the other side tries again.
+    /// Serves an incoming connection. Any error simply closes it, and the peer is expected to retry.
     pub(super) async fn serve(
         self,
         mut stream: TcpStream,
@@ -108,6 +108,7 @@ impl Streams {
                 Err(_) => return,
             },
         };
+
         drop(memory);
 
         let write = async {
@@ -157,7 +158,7 @@ impl Streams {
             return Ok(received.payload);
         }
 
-        // Wait until the other side closes. If this side closed first, the message could be lost.
+        // Wait for the peer to close, which shows that it has read the message. Closing first could lose it.
         stream.shutdown().await?;
         let mut buf = [0; 16];
         while stream.read(&mut buf).await? > 0 {}
@@ -194,7 +195,7 @@ impl Streams {
                     return Ok(Received { payload, memory });
                 }
                 Ok(None) => {}
-                // The membership parses the message again and counts the error.
+                // Pass the invalid message on, so that the state machine rejects it and counts the error.
                 Err(_) => return Ok(Received { payload, memory }),
             }
         }
@@ -203,7 +204,8 @@ impl Streams {
 
 /// The limit on concurrent incoming connections, as in memberlist.
 const MAX_INCOMING: usize = 128;
-/// Length that each connection may read without a permit.
+/// How many bytes each connection may read without a permit, so that small messages still get through when the budget
+/// is exhausted.
 const FREE_LEN: usize = 16 << 10;
 const CHUNK_LEN: usize = 64 << 10;
 /// 64 MiB for all connections.

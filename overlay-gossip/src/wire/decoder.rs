@@ -99,6 +99,7 @@ impl<'d> Iterator for Messages<'d> {
         match self.advance() {
             Ok(message) => message.map(Ok),
             Err(error) => {
+                // Discard the remaining parts, so that the iterator ends after its first error.
                 self.depth = 0;
                 self.next = None;
                 Some(Err(error))
@@ -118,7 +119,7 @@ impl<'d> Messages<'d> {
                 Some((&tag::COMPOUND, body)) => self.enter(Compound::parse(body)?)?,
                 Some((&tag::COMPRESS, body)) => {
                     let content = self.decompress(body)?;
-                    // An empty compound, so that compression counts as a level of nesting.
+                    // Push an empty compound so that compression counts towards the nesting limit.
                     self.enter(Compound::default())?;
                     self.next = Some(content);
                 }
@@ -205,6 +206,7 @@ pub(crate) fn compressed_content(body: &[u8]) -> Result<&[u8], WireError> {
     }
 }
 
+/// A cheap, conservative test. Nested compounds are assumed to contain compressed messages.
 fn may_contain_compressed(plain: &[u8]) -> bool {
     match plain {
         [tag::COMPRESS, ..] => true,

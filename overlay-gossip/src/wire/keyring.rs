@@ -86,8 +86,8 @@ impl Keyring {
         }
 
         for key in &self.keys {
-            // Decryption works in place and a failed attempt may clobber the buffer, so copy
-            // afresh.
+            // Decryption works in place and a failed attempt may clobber the buffer, so start from a fresh copy for
+            // each key.
             plain.clear();
             plain.extend_from_slice(body);
             let Some(len) = key.open(*nonce, aad, plain) else {

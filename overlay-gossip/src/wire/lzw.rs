@@ -154,8 +154,8 @@ impl<'a> Decoder<'a> {
     }
 
     fn sequence(&mut self, code: usize) -> Result<Sequence, WireError> {
-        // The new code stands for the last sequence and the first byte of this one, which follows
-        // it in the output.
+        // Each code defines a table entry: the previous sequence plus the first byte of this one. The two are adjacent
+        // in the output, so the entry is just the previous span extended by one.
         if let Some(last) = self.last
             && self.next_code < MAX_CODES
         {
@@ -166,7 +166,7 @@ impl<'a> Decoder<'a> {
             self.next_code += 1;
         }
 
-        // The code may be the one that was just added.
+        // Look the code up only now, because it may refer to the entry that was just added.
         let (sequence, len) = if let Ok(byte) = u8::try_from(code) {
             (Sequence::Byte(byte), 1)
         } else {
@@ -180,6 +180,8 @@ impl<'a> Decoder<'a> {
             len,
         });
         self.out_len += len;
+
+        // Widen the codes at the same point as the encoder, once the next one would not fit.
         if self.next_code >= 1 << self.code_width && self.code_width < MAX_WIDTH {
             self.code_width += 1;
         }

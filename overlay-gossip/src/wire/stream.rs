@@ -62,6 +62,7 @@ impl FrameScanner {
     /// invalid.
     pub fn frame_len(&mut self, buf: &[u8]) -> Result<Option<usize>, WireError> {
         match self.advance(buf) {
+            // A truncated message is not an error while more of it may still arrive.
             Err(WireError::Truncated) if buf.len() <= self.max_len => Ok(None),
             Err(WireError::Truncated) => Err(WireError::Limit),
             other => other,
@@ -82,7 +83,7 @@ impl FrameScanner {
                 }
                 Part::Header => {
                     let result = self.scan_header(rest);
-                    // A header is scanned again with each call, so its length must be limited.
+                    // An incomplete header is rescanned on every call, so limit its length to bound that work.
                     if result == Err(WireError::Truncated) && rest.len() > MAX_HEADER_LEN {
                         return Err(WireError::Limit);
                     }
@@ -132,6 +133,7 @@ impl FrameScanner {
                 Part::End((received_len - reader.0.len()).saturating_add(len))
             }
             tag::COMPRESS | tag::PING | tag::ACK | tag::ERROR | tag::NACK => {
+                // These messages are the type byte followed by a single MessagePack value.
                 self.scanned += 1;
                 Part::Values {
                     left: 1,
@@ -195,6 +197,7 @@ impl Envelope {
     ) -> Bytes {
         let compressed = self.compressed(message);
         let message = compressed.as_deref().unwrap_or(message);
+
         let mut out = if is_request {
             packet::label_header(&self.label)
         } else {
@@ -202,7 +205,7 @@ impl Envelope {
         };
 
         if self.encrypts() {
-            // The header and the label stay clear text, but are authenticated.
+            // The header and the label are sent in plaintext, but authenticated as associated data.
             let len = u32::try_from(message.len() + keyring::OVERHEAD).unwrap_or(u32::MAX);
             let mut header = vec![tag::ENCRYPT];
             header.extend_from_slice(&len.to_be_bytes());
@@ -229,6 +232,7 @@ impl Envelope {
         is_request: bool,
         max_len: usize,
     ) -> Result<Vec<u8>, WireError> {
+        // A request must carry our label. A reply normally has none, but it has to match if present.
         let body = if is_request || bytes.first() == Some(&tag::LABEL) {
             packet::strip_label(bytes, &self.label)?
         } else {

@@ -47,6 +47,7 @@ pub struct AddrPool {
     high: u128,
     /// Start of the next dynamic search.
     cursor: u128,
+    /// How many addresses the prefix itself reserves: 0, 1 (the first) or 2 (the first and the last).
     unassignable: u8,
 }
 
@@ -173,6 +174,7 @@ impl AddrPool {
             let in_range = (self.high.min(end) + 1).saturating_sub(self.low);
             in_range - self.used.count_range(self.low, self.high) + over_in_range
         };
+
         let quarantined = self.quarantined.count() - over;
         let reserved = u128::from(self.unassignable);
         let in_use = capacity - free - quarantined - reserved;
@@ -204,6 +206,7 @@ impl AddrPool {
     /// The offset that [`allocate_offset`](Self::allocate_offset) would return.
     #[inline]
     pub(crate) fn next_free(&self, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
+        // Search from the cursor to the end of the range first, then wrap around.
         self.first_free(self.cursor, avoid)
             .or_else(|| self.first_free(self.low, avoid))
     }
@@ -263,7 +266,7 @@ impl AddrPool {
         free
     }
 
-    /// Lifts an offset's quarantine, provided that it stems from this release.
+    /// Lifts an offset's quarantine, provided that it was started by the release with this sequence number.
     pub(crate) fn end_quarantine(&mut self, offset: u128, release_seq: u64) {
         let quarantine = self.quarantine(offset);
         if quarantine.is_none_or(|it| it.release_seq != release_seq) {
@@ -307,7 +310,7 @@ impl AddrPool {
 
     /// The quarantine of an offset, if it has one.
     pub(crate) fn quarantine(&self, offset: u128) -> Option<Quarantine> {
-        // The set avoids the linear search of the queues for most offsets.
+        // Check the set first, which spares most offsets a linear search of the queues.
         if !self.quarantined.contains(offset) {
             return None;
         }
@@ -360,6 +363,7 @@ impl AddrPool {
     /// Whether the used offsets are exactly the unassignable ones, `leased` and the quarantined
     /// ones, without overlap.
     pub(crate) fn is_consistent(&self, leased: impl Iterator<Item = u128>) -> bool {
+        // Rebuild the set from scratch. A failed claim means that an offset is accounted for twice.
         let mut rebuilt = Self::new(self.net, None);
         for offset in leased.chain(self.quarantined_offsets()) {
             if !rebuilt.claim_offset(offset) {

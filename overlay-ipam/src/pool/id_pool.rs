@@ -111,6 +111,7 @@ impl IdPool {
     /// ```
     pub fn quarantine(&mut self, id: u32, quarantine: Quarantine) -> bool {
         let in_use = self.contains(id) && !self.is_quarantined(id);
+
         if in_use {
             self.quarantined.push(id, quarantine);
         }

@@ -65,6 +65,7 @@ impl SubnetPool {
             }
         }
 
+        // The new pools start out empty, so mark the subnets that are already in use.
         for net in self.used.prefixes() {
             for pool in &mut self.pools {
                 pool.block(net);
@@ -142,6 +143,8 @@ impl SubnetPool {
             .pools
             .iter()
             .filter(|pool| ip_version.is_none_or(|wanted| IpVersion::of(pool.base) == wanted));
+
+        // The bitmap only has entries for subnets of the pool's default length.
         pools.find_map(|pool| match len {
             Some(len) if len != pool.subnet_len => self.find_free_of_length(pool.base, len, avoid),
             _ => self.find_free_in_bitmap(pool, avoid),
@@ -235,6 +238,7 @@ impl SubnetPool {
         } else {
             v6
         };
+
         let first = addr_bits::first(candidate);
         let last = addr_bits::last(candidate);
         if let Some(end) = ranges.end_of_overlap(first, last) {

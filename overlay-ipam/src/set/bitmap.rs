@@ -200,6 +200,7 @@ impl Bitmap {
         }
     }
 
+    /// Marks a word as full, and propagates that up through each summary level that becomes full as a result.
     #[cold]
     fn set_full(&mut self, word: u32) {
         let leaf = word >> 6;
@@ -219,6 +220,7 @@ impl Bitmap {
         }
     }
 
+    /// Marks a word as no longer full, which also applies to its leaf and its group.
     fn clear_full(&mut self, word: u32) {
         let leaf = word >> 6;
         let group = word >> 12;
@@ -281,6 +283,7 @@ fn masked_words(first: u32, last: u32) -> impl Iterator<Item = (u32, u64)> {
 /// The lowest clear bit that is at least `from`, which can be 64.
 #[inline]
 fn first_clear(word: u64, from: u32) -> Option<u32> {
+    // Treat the bits below `from` as set. A plain shift by 64 would overflow.
     let below = u64::MAX.checked_shl(from).map_or(u64::MAX, |mask| !mask);
     let found = (word | below).trailing_ones();
     (found < 64).then_some(found)

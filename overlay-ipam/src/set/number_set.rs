@@ -165,6 +165,7 @@ impl NumberSet {
         match &self.members {
             Members::Sparse(ranges) => ranges.iter().collect(),
             Members::Dense(bitmap) => {
+                // Alternate between the two searches to find where each run starts and ends.
                 let mut ranges = Vec::new();
                 let mut next = bitmap.next_present(0);
                 while let Some(first) = next {

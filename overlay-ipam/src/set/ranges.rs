@@ -79,6 +79,7 @@ impl Ranges {
 
     /// The number of members in `first..=last`.
     pub(crate) fn count_range(&self, first: u128, last: u128) -> u128 {
+        // The first overlapping range may start before `first`.
         let start = self.covering(first).map_or(first, |(start, _)| start);
         let overlapping = self.ranges.range(start..=last);
         overlapping

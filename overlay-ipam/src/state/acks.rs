@@ -51,7 +51,7 @@ impl Acks {
             return;
         };
 
-        // Acknowledgements can arrive out of order.
+        // Acknowledgements can arrive out of order, so never move a node backwards.
         let before = *acked;
         if before < release_seq {
             *acked = release_seq;

@@ -173,6 +173,8 @@ impl Ipam {
             });
         }
 
+        // A gateway or auxiliary name has one lease per subnet, so only other owners are limited to one address per IP
+        // version.
         let packed = self.leases.pack(&owner).ok_or(AuditError::Index)?;
         let leases = self.leases.of_owner_in(entry.network, packed);
         let ip_version = self.ip_version(entry);

@@ -76,6 +76,7 @@ impl Ipam {
             });
         }
 
+        // Plan against the pool as of `clock`, in which subnets whose quarantine has expired are free again.
         let pool = self.subnet_pool_at(clock);
         let mut plan = SubnetPlan::default();
         for request in requests {
@@ -145,6 +146,7 @@ impl Ipam {
         request: &SubnetRequest,
         plan: &SubnetPlan,
     ) -> Result<IpNet, IpamError> {
+        // Subnets planned earlier in this command are not in the pool yet, so they have to be avoided separately.
         let planned: Vec<IpNet> = plan.subnets.iter().map(|subnet| subnet.net).collect();
 
         if let Some(named) = request.named_subnet() {
@@ -320,6 +322,7 @@ impl SubnetPlan {
             });
         }
 
+        // This subnet's pool is only pushed once it is complete, so its index is the current length.
         let subnet = self.pools.len();
         if !pool.claim_offset(offset) {
             let holder = self
@@ -358,6 +361,7 @@ impl SubnetPlan {
             return Ok(pool.addr(offset));
         }
 
+        // Nothing has been leased yet, so whatever is in use is an auxiliary address and counts as reserved.
         let usage = pool.usage(&QuarantineClock::default());
         Err(IpamError::AddressesExhausted {
             network: network.clone(),

@@ -87,6 +87,8 @@ impl Ipam {
         let Some((subnet, id)) = self.subnet_pool.overlapping_networks(addr.into()).next() else {
             return AddressState::Outside;
         };
+
+        // A subnet that is in the pool but belongs to no network is in quarantine.
         if id == NO_NETWORK {
             let quarantine = self
                 .quarantined_subnets

@@ -62,7 +62,7 @@ impl Ipam {
     ) -> Result<Growth, IpamError> {
         let (_, network) = self.require(key)?;
 
-        // A request that contains a subnet of the network makes that subnet larger.
+        // If the requested prefix contains one of the network's subnets, that subnet grows in place.
         if let Some(named) = request.named_subnet() {
             let net = named.trunc();
             for (index, subnet) in network.subnets.iter().enumerate() {
@@ -121,6 +121,7 @@ impl Ipam {
 
         let range = range_in(net, request.range.or(old.range))?;
         let pool = self.grown_pool(state, &old_pool, AddrPool::new(net, range))?;
+
         let given = request.subnet.filter(|given| *given != net);
         let mut grown = GrownSubnet {
             index,
@@ -199,6 +200,7 @@ impl Ipam {
             });
         }
 
+        // The claim fails for both leased and quarantined addresses. The rest only works out which error to report.
         let quarantine = pool.quarantine(offset);
         if pool.claim_offset(offset) {
             aux.push((Owner::Aux(OwnerKey::new(name)), offset));
@@ -217,6 +219,7 @@ impl Ipam {
             });
         }
 
+        // The holder is either an earlier auxiliary address of this request or an existing lease.
         let in_request = aux
             .iter()
             .find(|(_, other)| *other == offset)

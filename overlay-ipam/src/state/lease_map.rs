@@ -75,7 +75,7 @@ impl LeaseMap {
 
     /// Offsets with their leases, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u128, u32)> {
-        // One of the two is empty. Chaining them gives both variants the same iterator type.
+        // One of the two is always empty. Chaining them gives both variants the same iterator type.
         let (pages, map) = match self {
             Self::Dense(pages) => (pages.as_slice(), None),
             Self::Sparse(map) => (&[][..], Some(map)),

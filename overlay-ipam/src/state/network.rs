@@ -36,7 +36,7 @@ impl Network {
         }
     }
 
-    /// The IP versions of the subnets, in their order.
+    /// The distinct IP versions of the subnets, in order of first appearance.
     pub(crate) fn ip_versions(&self) -> [Option<IpVersion>; 2] {
         let mut versions = self.subnets.iter().map(|subnet| IpVersion::of(subnet.net));
         let first = versions.next();
@@ -73,6 +73,7 @@ impl Network {
         subnet: usize,
         clock: &QuarantineClock,
     ) -> Option<Cow<'_, AddrPool>> {
+        // Copy the pool only if there is something to lift, since it can be large.
         let mut pool = Cow::Borrowed(&self.subnet_states.get(subnet)?.pool);
         if pool.has_ended_quarantine(clock) {
             pool.to_mut().end_quarantines(clock);

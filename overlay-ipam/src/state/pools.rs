@@ -40,6 +40,8 @@ impl Ipam {
                     base: pool.base.trunc(),
                     ..*pool
                 };
+
+                // Adding the same pool again succeeds, so that the command can be retried.
                 if pools.contains(&pool) {
                     return Ok(pools);
                 }
@@ -63,7 +65,7 @@ impl Ipam {
     }
 
     pub(crate) fn set_exclusions(&mut self, node: &OwnerKey, prefixes: &[IpNet]) {
-        // Most nodes of a cluster exclude the same prefixes, so the pool changes rarely.
+        // Most nodes exclude the same prefixes, so the union rarely changes and the rebuild can usually be skipped.
         if self.count_exclusions(node, prefixes) {
             self.subnet_pool
                 .set_exclusions(self.exclusion_counts.keys().copied());

@@ -43,6 +43,8 @@ impl Ipam {
         let Some((id, network)) = self.find(network) else {
             return Vec::new();
         };
+
+        // An owner whose key has never been stored cannot have a lease.
         let Some(packed) = self.leases.pack(owner) else {
             return Vec::new();
         };

@@ -99,6 +99,7 @@ impl Ipam {
             ipam.read_network(&mut reader)?;
         }
 
+        // The indices are built once at the end, rather than updated for every lease.
         ipam.build_lease_indices()?;
         if !ipam.has_valid_acks() || !ipam.quarantined_subnets.is_sorted() {
             return Err(RestoreError::Order);
@@ -216,6 +217,7 @@ impl Ipam {
         network.subnet_states.push(SubnetState::new(pool));
         self.read_leases(reader, id, index, net)?;
 
+        // The gateway is stored twice, as an address and as a lease, and the two must agree.
         let gateway_lease = self.network(id).and_then(|network| {
             let state = network.subnet_states.last()?;
             self.leases.get(state.lease_at(state.offset(gateway)?)?)
@@ -274,7 +276,7 @@ impl Ipam {
     }
 
     fn build_lease_indices(&mut self) -> Result<(), RestoreError> {
-        // Taken out for a moment, because the closure borrows the networks.
+        // Move the leases out temporarily, because the closure borrows the rest of `self`.
         let mut leases = std::mem::take(&mut self.leases);
         let result = leases.build_indices(|a, b| {
             a.generation != b.generation

@@ -61,6 +61,7 @@ impl SubnetState {
     }
 
     pub(crate) fn usage(&self, clock: &QuarantineClock) -> Usage {
+        // The pool does not know about owners, so it counts gateways and auxiliary addresses as in use.
         let usage = self.pool.usage(clock);
         let fixed = u128::from(self.fixed_count);
         Usage {

@@ -126,6 +126,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                     return Some(Change::ServiceRemoved { service });
                 }
             };
+
+            // The service was removed after it had been queued.
             let Some(service) = self.services.get_mut(&id) else {
                 self.pending.pop_front();
                 continue;
@@ -148,6 +150,7 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                 });
             }
 
+            // Compare with what was last reported, so that a change that has since been undone is not reported at all.
             for index in &service.members {
                 let member = &mut self.members[*index];
                 let address = member.backend.address;

@@ -54,7 +54,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                 *hash = self.hasher.flow(flow);
             }
 
-            // Prefetch every entry first, so that the CPU loads them in parallel.
+            // Touch every entry first, so that the CPU loads them in parallel. `black_box` keeps the compiler from
+            // removing the reads.
             for hash in hashes {
                 black_box(self.flows.touch(hash));
             }
@@ -159,6 +160,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     fn pick_hashed(&mut self, now: Seconds, service: &S, flow: &Flow, hash: u64) -> Verdict<B> {
         if let Some(index) = self.flows.refresh(now, hash, now.after(self.timeout(flow))) {
             let member = &self.members[index];
+
+            // A UDP flow on a draining backend takes the slow path, which stops extending its lifetime.
             let is_draining_udp = member.is_draining() && !flow.protocol.has_connections();
             if member.keeps_flows && member.service == *service && !is_draining_udp {
                 return Verdict::Forward(member.id.clone());
@@ -304,6 +307,8 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                     is_udp: false,
                 };
                 let position = clients.insert(now, affinity);
+
+                // The entry was removed and inserted again to renew it, so restore its protection from eviction.
                 if is_confirmed {
                     clients.confirm(position);
                 }

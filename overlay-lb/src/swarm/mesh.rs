@@ -39,6 +39,7 @@ impl PortTable {
     /// Builds the port's slot table. `target` maps a task to the value for its slots, such as a
     /// DNAT target, or to `None` if the data plane cannot reach it.
     pub fn slots<T: Clone>(&self, target: impl Fn(&ServingTask) -> Option<T>) -> Vec<T> {
+        // Only restrict the table to local tasks if the data plane can actually reach one of them.
         let has_preferred = self
             .serving
             .iter()

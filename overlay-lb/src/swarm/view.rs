@@ -234,13 +234,17 @@ impl View {
 
     /// Applies `change` to the index entry of each name, address, VIP and port of the endpoint.
     fn update_indexes(&mut self, endpoint: &Endpoint, change: impl Fn(&mut BTreeSet<Arc<str>>)) {
+        // A task is found under each of its service's names, and also as `SLOT.NAME`, which stays the same when the
+        // task in that slot is replaced.
         let service_names = endpoint
             .aliases
             .iter()
             .chain([&endpoint.service_name])
             .filter(|name| !name.is_empty());
+
         for name in service_names {
             self.by_name.change(name.to_ascii_lowercase(), &change);
+
             if let Some(slot) = slot_of(endpoint) {
                 let slot_name = format!("{slot}.{name}").to_ascii_lowercase();
                 self.by_container_name.change(slot_name, &change);
@@ -251,12 +255,14 @@ impl View {
             let name = endpoint.container_name.to_ascii_lowercase();
             self.by_container_name.change(name, &change);
         }
+
         for name in &endpoint.hostnames {
             let name = name.strip_suffix('.').unwrap_or(name);
             if !name.is_empty() {
                 self.by_hostname.change(name.to_ascii_lowercase(), &change);
             }
         }
+
         for addr in &endpoint.addresses {
             self.by_address.change(*addr, &change);
         }
@@ -279,6 +285,7 @@ impl<K: Ord + Clone> Index<K> {
         let ids = self.0.entry(key.clone()).or_default();
         change(ids);
 
+        // Drop empty entries, because `vips`, `ports` and `contains_address` only look at the keys.
         if ids.is_empty() {
             self.0.remove(&key);
         }

@@ -60,7 +60,7 @@ impl Consensus {
             return;
         }
 
-        // Longer gaps are failures, not delays.
+        // A gap of more than two election timeouts is an outage rather than a delay, so do not learn from it.
         let max_delay = u64::from(self.config.election_ticks) * 2;
         let contact = &mut self.leader_contact;
         let last = [contact.last, contact.replaced]
@@ -77,6 +77,9 @@ impl Consensus {
             term: message.term,
             at: self.ticks,
         });
+
+        // A message from an older term comes from the replaced leader. Its gap was recorded above and must only be
+        // counted once.
         match contact.last {
             Some(last) if last.term > message.term => contact.replaced = None,
             Some(last) if last.term < message.term => {
@@ -99,7 +102,7 @@ impl Consensus {
             return;
         };
 
-        // A leader that was slow recently gets more time.
+        // Be more patient if a leader has recently been slow, so that a congested link does not cause elections.
         let gap = contact
             .recent_gap(self.ticks)
             .max(self.config.heartbeat_ticks.into());
@@ -165,6 +168,8 @@ impl Consensus {
         if self.ticks < election.next {
             return false;
         }
+
+        // Schedule the next attempt for after all other voters have had their turn.
         election.next = self.ticks + election.interval;
         self.engine.raft.promotable() && self.engine.campaign().is_ok()
     }

@@ -73,6 +73,7 @@ impl Consensus {
             return None;
         }
 
+        // Choose the voter whose slower component is the fastest, and only if it beats us by a wide margin.
         let own_delay = stuck_for.max(self.waits.disk);
         self.other_reachable_voters()
             .map(|id| {

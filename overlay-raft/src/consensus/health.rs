@@ -61,6 +61,7 @@ impl Consensus {
     }
 
     pub(super) fn record_write(&mut self) {
+        // Cap the time, because timeouts are scaled by it and a single hung write must not inflate them without limit.
         self.waits.last_write = self.waits.disk.min(self.hanging_ticks() - 1);
         self.waits.disk = 0;
     }

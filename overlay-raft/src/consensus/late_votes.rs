@@ -52,9 +52,12 @@ impl Consensus {
         // This is safe because we have not followed any leader since requesting the votes, so our
         // log is still the one that the voters approved.
         let engine = &mut self.engine.raft;
+
         if engine.state == StateRole::PreCandidate {
             engine.state = StateRole::Candidate;
             engine.election_elapsed = 0;
+
+            // Replace the pre-vote tally with the real votes that we have received so far.
             engine.mut_prs().reset_votes();
             for voter in &candidacy.votes {
                 engine.mut_prs().record_vote(*voter, true);

@@ -278,6 +278,9 @@ impl Consensus {
             Input::StateMachineBacklog { is_full } => self.is_apply_backlog_full = is_full,
             Input::Unreachable { member } => {
                 self.engine.report_unreachable(member.get());
+
+                // The snapshot may have been the lost message, and the engine pauses replication until it learns the
+                // outcome.
                 if self.snapshots_sent.remove(&member).is_some() {
                     self.engine
                         .report_snapshot(member.get(), SnapshotStatus::Failure);
@@ -306,6 +309,7 @@ impl Consensus {
             return;
         }
 
+        // Stay on the tick grid to avoid drift, unless we have fallen more than a whole tick behind.
         self.next_tick += self.config.tick;
         if self.next_tick <= now {
             self.next_tick = now + self.config.tick;
@@ -462,6 +466,7 @@ impl Consensus {
 
     /// Whether this write is still outstanding.
     pub(crate) fn is_pending(&self, write: PersistId) -> bool {
+        // Writes complete in order, so everything from the oldest pending one onwards is still outstanding.
         self.pending_writes
             .front()
             .is_some_and(|oldest| oldest.id <= write)
@@ -572,8 +577,9 @@ impl Consensus {
             self.report(Event::SnapshotTooLarge { len: data.len() });
             return;
         }
+
         if index <= self.snapshot_index() {
-            return; // a newer snapshot of the leader has replaced the state
+            return; // superseded by a newer snapshot from the leader
         }
 
         snapshot.data = data;

@@ -96,6 +96,7 @@ impl Applier {
         };
         let thread = std::thread::spawn(move || {
             if let Err(error) = worker.run(&jobs) {
+                // Store the error before reporting it, so that anyone who notices the stop can already see why.
                 let _ = worker.shared.fatal_error.set(error.clone());
                 let _ = worker.results.send(Err(error));
             }
@@ -148,6 +149,7 @@ impl Applier {
 
     /// Finishes all jobs and stops the thread.
     pub(super) async fn close(&mut self) {
+        // Dropping the sender makes the thread exit once it has drained the queue.
         self.queue = None;
         if let Some(thread) = self.thread.take() {
             // Poll instead of joining in a blocking task, which would keep the runtime from ever
@@ -186,12 +188,15 @@ impl<S: StateMachine> Worker<S> {
             let mut state_machine = self.shared.state_machine();
             for job in iter::once(first).chain(jobs.try_iter().take(MAX_BATCH)) {
                 let memory = job.memory();
+
+                // The outer error is a panic, and the inner one an error from the state machine.
                 done.extend(catch_panic(|| self.handle(&mut state_machine, job))??);
                 self.finished.fetch_add(1, Ordering::Relaxed);
                 self.backlog_len.fetch_sub(memory, Ordering::Relaxed);
             }
             drop(state_machine);
 
+            // Notify callers only after unlocking, since they are likely to read the state straight away.
             for result in done {
                 match result {
                     Done::Applied(..) => replies.push(result),

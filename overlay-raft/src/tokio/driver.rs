@@ -43,6 +43,7 @@ impl<S: StateMachine> Driver<S> {
     pub(super) async fn run(mut self) {
         let stop_reply = match self.run_until_stopped().await {
             Ok(reply) => {
+                // On a clean stop, flush pending writes. After a fatal error the log is left as it is.
                 let _ = timeout(STOP_TIMEOUT, self.finish_writes()).await;
                 reply
             }
@@ -53,13 +54,16 @@ impl<S: StateMachine> Driver<S> {
         };
 
         self.publish_status();
+
+        // Let the applier finish before checking for failure, because a queued job may still fail, and a queued status
+        // would overwrite the final one.
         let _ = timeout(STOP_TIMEOUT, self.applier.close()).await;
         if self.shared.fatal_error.get().is_some() {
             self.publish_failure();
         }
         let _ = timeout(STOP_TIMEOUT, self.disk.close()).await;
 
-        // Waiting callers get `ProposeError::Stopped`.
+        // Dropping the reply channels makes waiting callers fail with `ProposeError::Stopped`.
         drop(self.waiting);
         drop(self.requests);
         if let Some(reply) = stop_reply {
@@ -82,6 +86,7 @@ impl<S: StateMachine> Driver<S> {
                     }
                 }
                 Some(result) = self.disk.results.recv() => {
+                    // A full disk is not fatal. The writer retries and reports again.
                     let is_full = matches!(result, Err(FatalError::Store(StoreError::Full)));
                     self.set_disk_full(is_full);
                     if !is_full {
@@ -320,6 +325,7 @@ impl WaitingCallers {
 
     /// Removes the confirmed reads whose index has been applied.
     fn take_reads(&mut self, applied: u64) -> impl Iterator<Item = (u64, Reply<u64>)> + use<> {
+        // `split_off` returns the keys from its argument onwards, which are the reads that must keep waiting.
         let later = self.confirmed_reads.split_off(&(applied + 1));
         let ready = std::mem::replace(&mut self.confirmed_reads, later);
         ready

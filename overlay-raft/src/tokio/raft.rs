@@ -88,6 +88,8 @@ impl<S: StateMachine> Raft<S> {
         check_len(context.len(), MAX_CONTEXT_LEN)?;
         let mut status = self.status.clone();
 
+        // The request may be lost, so repeat it until a leader makes contact. `has_changed` only fails once the member
+        // has stopped.
         let ask = async {
             while status.borrow().leader.is_none() && status.has_changed().is_ok() {
                 self.send_input(Input::Join {
@@ -103,6 +105,7 @@ impl<S: StateMachine> Raft<S> {
             .await
             .map_err(|_| ProposeError::Timeout)?;
 
+        // Catching up can take arbitrarily long, so this wait has no timeout.
         match status
             .wait_for(|status| status.voters.contains(&status.id))
             .await
@@ -269,6 +272,8 @@ impl<S: StateMachine> Raft<S> {
 
     fn queue_message(&self, message: Bytes, is_from_former_member: bool) {
         let len = message.len();
+
+        // Test the total from before this message, so that a snapshot larger than the limit still gets through.
         let queued_before = self.shared.queued_bytes.fetch_add(len, Ordering::Relaxed);
         if queued_before > MAX_QUEUED_BYTES {
             self.shared.queued_bytes.fetch_sub(len, Ordering::Relaxed);
@@ -297,6 +302,7 @@ impl<S: StateMachine> Raft<S> {
             .send(request(reply))
             .map_err(|_| ProposeError::Stopped)?;
 
+        // Wake up once per election timeout to check whether this member is hung.
         let interval = self.election_timeout;
         let mut waited = Duration::ZERO;
         loop {
@@ -351,4 +357,5 @@ fn check_len(len: usize, max: usize) -> Result<(), ProposeError> {
     }
 }
 
+/// Bounds the memory that peers can occupy when they send faster than the driver can keep up.
 const MAX_QUEUED_BYTES: usize = 128 << 20;

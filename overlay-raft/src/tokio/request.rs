@@ -64,6 +64,7 @@ pub(super) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, FatalError> 
 }
 
 fn message_of(panic: &(dyn Any + Send)) -> String {
+    // The payload is a `String` if the panic message was formatted, and a `&str` if it was a literal.
     let formatted = panic.downcast_ref::<String>().map(String::as_str);
     let literal = panic.downcast_ref::<&str>().copied();
     formatted.or(literal).unwrap_or("no message").to_owned()
@@ -135,6 +136,7 @@ impl<S> Shared<S> {
     }
 }
 
+/// Locks a mutex, ignoring poisoning. A panic in the state machine is reported as a `FatalError` instead.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

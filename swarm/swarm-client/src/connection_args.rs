@@ -82,6 +82,8 @@ impl ConnectionArgs {
             _ => return Err(ConnectionArgsError::SeveralHosts),
         };
 
+        // Explicit TLS options override the files of a context. On other transports they are an error rather than being
+        // ignored, whereas `DOCKER_TLS_VERIFY` only ever applies to TCP.
         match (host, self.tls_files()) {
             (DaemonAddress::Tcp(address) | DaemonAddress::Tls(address, _), Some(files)) => {
                 Ok(DaemonAddress::Tls(address, Box::new(files)))
@@ -108,6 +110,8 @@ fn host_from_environment() -> Result<DaemonAddress, ConnectionArgsError> {
 /// Reads what `docker context create` has written: `meta/ID/meta.json` and `tls/ID/docker/`.
 fn host_of_context(name: String) -> Result<DaemonAddress, ConnectionArgsError> {
     let contexts = config_directory().join("contexts");
+
+    // A context's directory is named after a hash, so search the metadata for the name instead.
     let entries = fs::read_dir(contexts.join("meta"))
         .into_iter()
         .flatten()

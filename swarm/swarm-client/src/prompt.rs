@@ -43,6 +43,8 @@ impl EchoOff {
 
         let mut hidden = original.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
+
+        // Still echo the newline, so that the next output starts on a line of its own.
         hidden.local_modes.insert(LocalModes::ECHONL);
 
         // Ctrl-\ would kill the process with the echo off, and after Ctrl-Z and `fg` the shell

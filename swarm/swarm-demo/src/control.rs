@@ -122,11 +122,13 @@ async fn worker_with_task(dir: &Path) -> Result<String, DemoError> {
 }
 
 fn stop(demo: &DemoDir) -> Result<(), DemoError> {
+    // Try SIGTERM first, which gives the supervisor a chance to clean up.
     if let Some(process) = demo.supervisor().open().context("find the supervisor")? {
         process.kill(Signal::SIGTERM).context("stop the demo")?;
         let has_ended = process
             .wait_ended(CLEANUP_TIMEOUT)
             .context("wait for the supervisor")?;
+
         if !has_ended {
             process.kill(Signal::SIGKILL).context("stop the demo")?;
             process

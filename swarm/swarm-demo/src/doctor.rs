@@ -118,7 +118,7 @@ impl DoctorArgs {
 }
 
 impl ProbeArgs {
-    /// Runs the checks. Must be called before there are threads.
+    /// Runs the checks. Call this while the process is still single-threaded, or it cannot enter a user namespace.
     pub fn run(self) -> ExitCode {
         if self.mount_proc {
             return if mount_proc().is_ok() {
@@ -146,6 +146,8 @@ impl ProbeArgs {
             true,
             explain_namespaces(created),
         );
+
+        // The remaining checks need namespaces too, so they would only repeat this failure.
         if !in_namespaces {
             return ExitCode::SUCCESS;
         }
@@ -208,6 +210,7 @@ fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
     if let Err(error @ ApiError::ForeignEngine { .. }) = &info {
         return Some(vec![CheckResult::optional(name, false, error.to_string())]);
     }
+
     let Ok(info) = info else {
         let note = "not running, so no swarm was checked; the demo does not need it".to_owned();
         return Some(vec![CheckResult::optional(name, false, note)]);
@@ -238,7 +241,8 @@ fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
 
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Runs `swarm-bin doctor-probe` and returns its results.
+/// Runs `swarm-bin doctor-probe` and returns its results. It is a separate process because the checks move it into new
+/// namespaces, and only a single-threaded process can enter a user namespace.
 fn run_probe() -> Vec<CheckResult> {
     let stdout = Command::new("/proc/self/exe")
         .arg("doctor-probe")
@@ -295,7 +299,7 @@ fn check_kernel() -> Result<String, String> {
     Err(lines + kernel_remedy(&failures))
 }
 
-/// Mounts `/proc` in the first process of the new PID namespace.
+/// Tries to mount `/proc` from a child process, because `unshare` only puts children into the new PID namespace.
 fn check_proc() -> Result<String, String> {
     match Command::new("/proc/self/exe")
         .args(["doctor-probe", "--mount-proc"])

@@ -102,6 +102,7 @@ impl DemoEngine {
 impl Guard {
     /// Starts the process. Call it before the sandbox is created, so that it stays outside.
     pub(crate) fn start() -> io::Result<Self> {
+        // The guard has its own process group so that Ctrl-C in the terminal does not kill it before it has cleaned up.
         let mut process = Command::new("/proc/self/exe")
             .arg("demo-guard")
             .current_dir("/")
@@ -133,7 +134,7 @@ impl GuardArgs {
             .read_to_end(&mut path)
             .context("read standard input")?;
 
-        // The input is empty if the demo has not started.
+        // The input is empty if the demo failed to start, in which case there is nothing to watch.
         let dir = PathBuf::from(OsString::from_vec(path));
         let Ok(demo) = DemoDir::open(&dir) else {
             return Ok(());

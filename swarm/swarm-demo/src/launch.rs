@@ -66,13 +66,14 @@ impl DemoArgs {
         let mut command = Command::new("/proc/self/exe");
         command.arg("demo-supervisor").args(self.supervisor_args());
 
-        // The scenario itself needs no engine.
+        // The scenario only runs the built-in image, so an engine is useful only with `--keep`.
         let choice = if self.keep {
             &self.engine
         } else {
             &EngineChoice::None
         };
         let engine = DemoEngine::find(choice)?;
+
         let mut guard = None;
         if let Some(socket) = engine.socket() {
             command.arg("--engine").arg(socket);

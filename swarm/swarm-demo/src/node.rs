@@ -99,7 +99,7 @@ fn wait_for_termination(signals: &SignalFd, daemon: Option<Pid>) -> io::Result<(
             terminating |= number == Signal::SIGTERM as i32 || number == Signal::SIGINT as i32;
         }
 
-        // One SIGCHLD can stand for several children. As PID 1, this process also gets all orphans.
+        // Signals are coalesced, so one SIGCHLD may stand for several children. As PID 1, we also inherit all orphans.
         while let Some((pid, status)) = reap_child()? {
             if Some(pid) == running {
                 running = None;

@@ -169,6 +169,7 @@ impl Scenario {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let finished = cluster.client.run(|| load.finish()).await?;
         let outcomes: Vec<Outcome> = finished.into_iter().map(Outcome::from).collect();
+
         let failed_after_detection = outcomes
             .iter()
             .filter(|outcome| outcome.error.is_some() && outcome.at > detected_at)
@@ -184,6 +185,7 @@ impl Scenario {
             requests,
         };
 
+        // Some requests may fail during the outage, but now that the task has been replaced, all of them must succeed.
         let targets = survivors.repeat(REQUESTS_AFTER_FAILURE);
         expect_answers("requests after the power cut", cluster, targets).await?;
         Ok(())
@@ -414,8 +416,8 @@ impl Scenario {
     async fn send_requests(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let targets = published_ports(cluster.nodes.iter());
 
-        // Nodes learn of a task slightly after the manager reports it as running. One that knows only the
-        // first replica already answers, but would skew the split that is measured below.
+        // Nodes learn of a task slightly after the manager reports it as running. A node that has only learned of the
+        // first replica would already respond, but would skew the split that is measured below.
         let begin = clock::now();
         wait_until(
             "every node forwards requests to all replicas",

@@ -91,6 +91,7 @@ async fn control(State(demo): State<Arc<Demo>>, Json(request): Json<Request>) ->
 
 /// Returns a manager's overview, falling back to any running node's.
 async fn overview(State(demo): State<Arc<Demo>>, uri: Uri) -> Response {
+    // Start with the daemon that responded last time, so that the page does not jump between nodes.
     let first = demo.selected.load(Ordering::Relaxed);
     let candidates = demo.daemons.iter().enumerate().cycle().skip(first);
 

@@ -61,17 +61,22 @@ impl Pacer {
         let now = Instant::now();
         let refilled = self.refilled.map_or(now, |at| at.max(now));
 
+        // Each step moves `refilled` one interval further into the future. The bucket is empty once that is more than
+        // `BURST - 1` intervals away.
         let debt = refilled - now;
         let pause = debt.saturating_sub(interval * (Self::BURST - 1));
         if !pause.is_zero() {
             // Cap the pause, because the debt may have built up under a longer interval.
             let end = now + pause.min(interval);
             sleep_until(end).await;
+
+            // React to load immediately, but let it decay gradually.
             self.lateness = (self.lateness / 2).max(end.elapsed().saturating_sub(TIMER_RESOLUTION));
         } else {
             self.lateness /= 2;
         }
 
+        // Take the token only after the sleep, so that a cancelled wait costs nothing.
         self.refilled = Some(refilled.min(now + interval * Self::BURST) + interval);
     }
 }

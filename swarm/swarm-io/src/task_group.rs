@@ -199,8 +199,8 @@ impl<T> Future for Task<T> {
 
 impl Shared {
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> Option<AbortHandle> {
-        // A runtime that has shut down drops the future inside `spawn_on`, where we hold the lock.
-        // Its destructor might use this group, so keep it outside until the lock is released.
+        // If the runtime has shut down, `spawn_on` drops its future while we hold the lock, and a destructor that uses
+        // this group would deadlock. So spawn an empty shell, and send it the real future after unlocking.
         let (hand_over, received) =
             oneshot::channel::<(Pin<Box<dyn Future<Output = ()> + Send>>, _)>();
         let running = self.running.subscribe();
@@ -227,6 +227,7 @@ impl Shared {
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    // The payload is a `String` if the panic message had arguments, and a `&str` otherwise.
     if let Some(message) = panic.downcast_ref::<String>() {
         return message;
     }

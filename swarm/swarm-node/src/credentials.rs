@@ -84,6 +84,8 @@ impl Credentials {
             .recv(DIAL_TIMEOUT)
             .await
             .map_err(|source| DialError::Unanswered { addr, source })?;
+
+        // Do this before looking at a refusal, because a manager that rejects us may still know of a newer epoch.
         self.epoch.learn(welcome.epoch).await;
 
         match welcome.refusal {

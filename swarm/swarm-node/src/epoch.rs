@@ -38,7 +38,7 @@ impl ProvenEpoch {
         }
     }
 
-    /// Whether the proof was made with the key of this authority or of its successor.
+    /// Whether the proof was made with the key of `ca` or, during a root rotation, of its successor.
     pub(crate) fn is_proven_by(&self, ca: &RootCa) -> bool {
         let Some(proof) = &self.proof else {
             return false;
@@ -65,6 +65,8 @@ impl KnownEpoch {
     /// Fails if the file is unreadable. The node must not start then, as it might follow a replaced manager.
     pub(crate) async fn load(data_dir: &Path, at_least: Epoch) -> Result<Arc<Self>, LoadError> {
         let file = path(data_dir);
+
+        // A stored epoch below the caller's bound is out of date, and is discarded along with its proof.
         let stored = match files::load::<ProvenEpoch>(&file).await {
             Ok(stored) => stored.filter(|stored| stored.epoch >= at_least),
             // Retrying won't fix a corrupt file, but the next handshake with a manager will.

@@ -41,9 +41,10 @@ pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(),
     let mut cleaned: NodeDescription =
         serde_json::from_value(clean_json(json)).map_err(invalid_description)?;
 
-    // PEM needs its line breaks.
+    // Cleaning turns newlines into spaces, which would break the PEM format, so redo this field line by line.
     if let (Some(cleaned), Some(original)) = (&mut cleaned.tls_info, &description.tls_info) {
-        cleaned.trust_root = Vec::from_iter(original.trust_root.split('\n').map(clean)).join("\n");
+        let lines: Vec<String> = original.trust_root.split('\n').map(clean).collect();
+        cleaned.trust_root = lines.join("\n");
     }
 
     *description = cleaned;

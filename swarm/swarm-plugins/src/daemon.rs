@@ -200,6 +200,7 @@ impl Daemon {
     }
 
     fn unreachable(&self, source: io::Error) -> PluginError {
+        // Root can always open the socket, so the runtime must be running unprivileged.
         if source.kind() == io::ErrorKind::PermissionDenied {
             return PluginError::Rootless;
         }

@@ -44,13 +44,13 @@ pub(crate) enum PluginError {
         "overlay networks need root, and rootless containers are not supported: run the command with sudo"
     )]
     Rootless,
-    /// The request was not sent.
+    /// The request was not sent, so it is safe to retry.
     #[error(
         "cannot reach the daemon at {}: {source}; start it with `swarm-bin daemon`, or name its socket with the network's option \"socket\"",
         socket.display()
     )]
     Unreachable { socket: PathBuf, source: io::Error },
-    /// The request may have been executed.
+    /// No usable response arrived, but the daemon may have executed the request.
     #[error("the daemon at {} did not answer ({reason}); try again", socket.display())]
     NoAnswer { socket: PathBuf, reason: String },
     #[error("{message}")]

@@ -141,6 +141,8 @@ pub(crate) fn check_network_name(name: &str) -> Result<(), PluginError> {
 /// Whether Linux accepts `text` as an interface name.
 pub(crate) fn is_interface_name(text: &str) -> bool {
     let has_bad_character = text.contains(|c: char| c.is_whitespace() || "/:\0".contains(c));
+
+    // The limit is `IFNAMSIZ`, 16 bytes including the terminating NUL.
     !has_bad_character && !matches!(text, "" | "." | "..") && text.len() < 16
 }
 

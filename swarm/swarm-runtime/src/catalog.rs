@@ -53,6 +53,7 @@ impl Catalog {
             }
         };
 
+        // As in Docker, a command replaces the image's entrypoint, and the arguments are appended either way.
         if let Some((first, rest)) = launch.command.split_first() {
             program = Program {
                 path: first.clone(),

@@ -1,9 +1,9 @@
 //! A task's own `resolv.conf`, `hosts` and `hostname`.
 //!
-//! Bind-mounting them over the host's files is not enough for a process task. When the host replaces such
-//! a file by a rename, as DHCP clients and editors do, Linux detaches the mounts on it in every namespace.
-//! So the task gets an `/etc` in memory, whose other entries lead to those of the host. An overlay file
-//! system would hide mounts below `/etc`, and does not support changes to its lower layer.
+//! Bind-mounting them over the host's files is not enough for a process task. When the host replaces such a file by
+//! renaming another over it, as DHCP clients and editors do, Linux detaches the mounts on it in every namespace. The
+//! task therefore gets its own `/etc` on a tmpfs, whose other entries point to the host's. We cannot use overlayfs,
+//! because it would hide mounts below `/etc` and does not support changes to its lower layer.
 
 use std::{
     fs::{self, File},
@@ -25,7 +25,8 @@ pub(crate) fn mount(task_dir: &Path, scratch: &Path) -> io::Result<()> {
     }
 
     cover_with(etc, scratch, || {
-        // A daemon that itself runs as a task already has an entry with this name.
+        // Keep the host's `/etc` reachable in a subdirectory, for the symlinks below. If the daemon itself runs as a
+        // task, the usual name is already taken.
         let mut host_etc = String::from(".host");
         while etc.join(&host_etc).exists() {
             host_etc.push('_');
@@ -39,7 +40,8 @@ pub(crate) fn mount(task_dir: &Path, scratch: &Path) -> io::Result<()> {
                 continue;
             }
 
-            // Unlike a mount, a link still finds `passwd` or `ld.so.cache` after the host has replaced it.
+            // Unlike a bind mount, a symlink follows files such as `passwd` and `ld.so.cache` when the host replaces
+            // them.
             if entry.file_type()?.is_file() {
                 symlink(Path::new(&host_etc).join(&name), scratch.join(&name))?;
             } else {
@@ -56,7 +58,8 @@ pub(crate) fn mount(task_dir: &Path, scratch: &Path) -> io::Result<()> {
 
 /// Replaces the `nameserver` lines of the `resolv.conf` in `dir`, and keeps all others.
 pub(crate) fn set_dns_servers(dir: &Path, servers: &[IpAddr]) -> io::Result<()> {
-    // The file is bind-mounted, so it must be changed in place. The task may have written to it, too.
+    // The file is bind-mounted, so it must be changed in place. The task can write to it as well, so limit how much we
+    // read.
     let path = dir.join("resolv.conf");
     let old = io::read_to_string(io::Read::take(File::open(&path)?, MAX_RESOLV_CONF_LEN))?;
 

@@ -52,7 +52,7 @@ pub struct FunctionRuntime {
 type Function = Arc<dyn Fn(LaunchSpec) -> LocalBoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 struct FunctionTask {
-    /// Cancels the function, which then reports the given exit.
+    /// Sending on this cancels the function, and the value becomes its exit status.
     stop: Option<oneshot::Sender<TaskExit>>,
     exit: watch::Receiver<Option<TaskExit>>,
     /// Kept so that a new worker in this process can adopt the task.
@@ -207,6 +207,7 @@ impl TaskRuntime for FunctionRuntime {
         signal: &'a str,
         grace: Duration,
     ) -> BoxFuture<'a, TaskExit> {
+        // No signal is really sent. Report the exit code that a process killed by it would have.
         let stopped = TaskExit::new(128 + parse_signal(signal) as i32);
         if let Some(stop) = self.tasks().get_mut(task).and_then(|task| task.stop.take()) {
             let _ = stop.send(stopped);

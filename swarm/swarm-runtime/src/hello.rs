@@ -63,7 +63,7 @@ struct Identity {
     node: String,
 }
 
-/// Maximum number of connections at a time; further ones are closed.
+/// The maximum number of concurrent connections. Any more are closed immediately.
 const MAX_CONNECTIONS: usize = 256;
 const MAX_HEAD_LEN: u64 = 8 * 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,16 +71,17 @@ const MAX_BYTES_LEN: u64 = 64 * 1024 * 1024;
 const STACK_SIZE: usize = 64 * 1024;
 
 fn serve(port: u16, user: &str, identity: &Arc<Identity>) -> io::Result<()> {
-    // An IPv6 socket also serves IPv4. The second attempt is for kernels without IPv6.
+    // The IPv6 sockets are dual-stack. Fall back to IPv4 on kernels without IPv6.
     let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
         .or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
     let datagrams = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))
         .or_else(|_| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))?;
 
-    // This comes after binding, because low ports need a capability in the host's network.
+    // Drop privileges only after binding, because ports below 1024 need a capability in the host's network.
     drop_privileges(User::resolve(user)?)
         .map_err(|error| io::Error::other(format!("cannot drop privileges: {error}")))?;
 
+    // Do this before spawning other threads, so that they inherit the signal mask.
     end_on_sigterm()?;
     answer_datagrams(datagrams, identity)?;
     eprintln!(
@@ -108,7 +109,7 @@ fn serve(port: u16, user: &str, identity: &Arc<Identity>) -> io::Result<()> {
     Ok(())
 }
 
-/// Answers any datagram with the line of text.
+/// Replies to every UDP datagram with the greeting, on a thread of its own.
 fn answer_datagrams(socket: UdpSocket, identity: &Arc<Identity>) -> io::Result<()> {
     let identity = Arc::clone(identity);
 
@@ -273,7 +274,7 @@ struct Request {
     accepts_html: bool,
 }
 
-/// Reads the head of a request; requests with a body are rejected. `None` at the end of the
+/// Reads the request line and headers, rejecting requests with a body. Returns `None` if the client has closed the
 /// connection.
 fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
     let mut head = reader.take(MAX_HEAD_LEN);

@@ -30,7 +30,7 @@ use crate::{
     user::User,
 };
 
-/// The usual soft limit of open files. A larger one slows down programs that close every descriptor.
+/// The usual soft limit on open files. A higher one slows down programs that close every possible descriptor.
 const SOFT_FILE_LIMIT: u64 = 1024;
 /// As in Docker's containers.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -42,11 +42,12 @@ pub(crate) const COMMAND: &str = "task-init";
 /// executing the program closes it.
 pub(crate) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
-    // The copy is closed on exec, which tells the shim that the program runs.
+    // The duplicate is close-on-exec, so the shim sees EOF once the program has started.
     let Ok(pipe) = io::stdin().as_fd().try_clone_to_owned() else {
         return 2;
     };
 
+    // This returns only on failure.
     let Err(error) = exec_program(&TaskDir::new(dir), args.get(1));
     let _ = File::from(pipe).write_all(error.to_string().as_bytes());
     127
@@ -101,7 +102,7 @@ fn exec_program(dir: &TaskDir, files: Option<&OsString>) -> Result<Infallible, i
     )))
 }
 
-/// Ties this process to its parent, and undoes what it has inherited from the daemon.
+/// Sets the parent-death signal, and resets the signal mask and file limit inherited from the daemon.
 pub(crate) fn reset_process() -> io::Result<()> {
     prctl::set_pdeathsig(Signal::SIGKILL)?;
 
@@ -117,7 +118,7 @@ pub(crate) fn reset_process() -> io::Result<()> {
 fn mount_files(dir: &TaskDir, scratch: &Path) -> io::Result<()> {
     let none = None::<&Path>;
 
-    // Otherwise the following mounts would propagate to the host.
+    // Make all mounts private first, or the following ones would propagate to the host.
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
 
     // This fails in containers that mask parts of /proc. The task then sees the host's processes.
@@ -143,7 +144,7 @@ pub(crate) fn command(
         command.uid(user.uid).gid(user.gid);
     }
 
-    // The variables of the service come last, so that they replace the defaults.
+    // The service's variables come last, so that they override the defaults.
     command
         .env_clear()
         .env("PATH", DEFAULT_PATH)

@@ -35,8 +35,7 @@ pub struct LaunchSpec {
     pub user: String,
     /// Working directory; by default an empty one that is removed with the task.
     pub dir: Option<String>,
-    /// Further lines for `/etc/hosts`. The task's own name is added after
-    /// [`prepare`](crate::TaskRuntime::prepare).
+    /// Extra lines for `/etc/hosts`. The task's own name is added after [`prepare`](crate::TaskRuntime::prepare).
     pub hosts: Vec<String>,
     /// Whether the task uses the node's own network namespace.
     pub host_network: bool,

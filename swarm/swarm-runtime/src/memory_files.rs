@@ -77,6 +77,8 @@ fn install_one(file: &TaskFile, scratch: &Path, own_devices: &mut BTreeSet<u64>)
         .ok_or(io::ErrorKind::NotFound)?
         .canonicalize()?;
 
+    // `own_devices` lists the tmpfs mounts that we have created. Anywhere else, a write would reach the host's file
+    // system, so cover the directory first.
     if !own_devices.contains(&existing.metadata()?.dev()) {
         cover(&existing, scratch)?;
         own_devices.insert(existing.metadata()?.dev());
@@ -162,6 +164,7 @@ pub(crate) fn cover_with(
 }
 
 fn make_read_only(path: &Path) -> io::Result<()> {
+    // The kernel ignores `MS_RDONLY` when it creates a bind mount, so this takes a second call to remount it.
     mount(Some(path), path, NONE, MsFlags::MS_BIND, NONE)?;
 
     let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;

@@ -47,6 +47,8 @@ pub(crate) async fn run(
 ) -> io::Result<ExecOutput> {
     let (reader, writer) = io::pipe()?;
     let (errors, error_writer) = io::pipe()?;
+
+    // Entering the namespaces takes a helper process, because a multithreaded one cannot join a mount namespace.
     let mut helper = Command::new("/proc/self/exe");
     inherit_only_stdio(helper.as_std_mut());
     let mut child = helper
@@ -59,7 +61,7 @@ pub(crate) async fn run(
         .process_group(0)
         .spawn()?;
 
-    // The command has copies of the pipes' write ends, which would keep the readers from seeing EOF.
+    // `helper` still holds the write ends of the pipes, which would keep us from ever seeing EOF.
     drop(helper);
     let pid = child.id().and_then(|id| i32::try_from(id).ok());
     let _group = ProcessGroup(pid.map(Pid::from_raw));
@@ -77,7 +79,8 @@ pub(crate) async fn run(
     })
     .await;
 
-    // The check itself may exit with the same code, but it cannot write to this pipe.
+    // The check itself may also exit with `NOT_ENTERED`. Only the helper can write to the error pipe, so a message
+    // there tells the two cases apart.
     let code = status.ok().transpose()?.map(exit_code);
     if code == Some(NOT_ENTERED) {
         let mut reason = Vec::new();
@@ -139,17 +142,19 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
     };
 
     // Spawn rather than exec, because joining a PID namespace only affects children.
-    command.status().map_or_else(
-        |error| {
+    match command.status() {
+        Ok(status) => exit_code(status),
+        Err(error) => {
             let _ = writeln!(io::stderr(), "cannot run {}: {error}", program.path);
+
+            // These are the shell's codes for "not found" and "not executable".
             if error.kind() == io::ErrorKind::NotFound {
                 127
             } else {
                 126
             }
-        },
-        exit_code,
-    )
+        }
+    }
 }
 
 /// Enters the task's namespaces. Returns the command with the task's user and environment.

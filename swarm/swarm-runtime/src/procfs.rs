@@ -50,7 +50,7 @@ pub(crate) async fn wait_for_end(pid: u32, started: u64) {
     }
 }
 
-/// Returns every process with its parent. It blocks, because a busy host has many thousands.
+/// Maps every process to its parent. Run this on a blocking thread, because a busy host has many thousands.
 pub(crate) fn parents() -> io::Result<BTreeMap<u32, u32>> {
     let mut parents = BTreeMap::new();
     for entry in fs::read_dir("/proc")? {
@@ -110,10 +110,13 @@ fn stat_field<T: FromStr>(pid: u32, number: usize) -> io::Result<Option<T>> {
     let after_name = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let mut fields = after_name.split_ascii_whitespace();
 
+    // A zombie has exited, although it stays in /proc until its parent reaps it.
     let is_zombie = fields.next() == Some("Z");
     if is_zombie {
         return Ok(None);
     }
+
+    // The state has been consumed, so the next field is number 4.
     Ok(fields.nth(number - 4).and_then(|field| field.parse().ok()))
 }
 

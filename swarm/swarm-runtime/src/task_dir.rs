@@ -79,7 +79,7 @@ impl TaskDir {
             .into_owned()
     }
 
-    /// When the task's exit was stored, which is the last change of the directory.
+    /// When the task exited. Its exit record is the last thing written, so this is the directory's mtime.
     pub(crate) fn ended_at(&self) -> Option<SystemTime> {
         fs::metadata(&self.0).and_then(|it| it.modified()).ok()
     }
@@ -151,7 +151,7 @@ impl TaskDir {
         Ok(None)
     }
 
-    /// The task's processes while its program runs.
+    /// Returns the task's processes, or `None` if its program is no longer running.
     pub(crate) fn running_processes(&self) -> io::Result<Option<Processes>> {
         if matches!(self.exit(), Ok(Some(_))) {
             return Ok(None);
@@ -188,12 +188,12 @@ impl TaskDir {
     }
 
     pub(crate) fn work_dir(&self) -> PathBuf {
-        // Not TMPDIR, which the task's user may be unable to enter.
+        // Ignore TMPDIR, because the task's user may not be allowed to enter it.
         Path::new("/tmp").join(format!("swarm-task-{}", self.task()))
     }
 
     fn remove_work_dir(&self) {
-        // It does not exist if the service specifies a directory.
+        // Ignore errors: there is nothing to remove if the service specifies its own working directory.
         let _ = fs::remove_dir_all(self.work_dir());
     }
 
@@ -213,6 +213,7 @@ impl TaskDir {
 }
 
 fn create_private_dir(path: &Path, owner: Option<User>) -> io::Result<()> {
+    // Anyone can write to the parent, so fail if the path already exists rather than reuse it.
     fs::DirBuilder::new().mode(0o700).create(path)?;
     if let Some(User { uid, gid }) = owner {
         std::os::unix::fs::lchown(path, Some(uid), Some(gid))?;

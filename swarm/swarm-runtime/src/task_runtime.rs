@@ -219,8 +219,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         ready(Ok(())).boxed()
     }
 
-    /// The recorded end of the task, also under an earlier daemon. `None`: it never ran here, still
-    /// runs, or its record was lost in a power cut.
+    /// Returns the task's recorded exit status, even if a previous daemon started it. `None` means that the task never
+    /// ran here, is still running, or lost its record in a power cut.
     fn past_exit<'a>(&'a self, _task: &'a str) -> BoxFuture<'a, Option<TaskExit>> {
         ready(None).boxed()
     }
@@ -275,7 +275,7 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         ready(Vec::new()).boxed()
     }
 
-    /// Removes one of the [`unused_images`](Self::unused_images), unless somebody else uses it.
+    /// Removes one of the [`unused_images`](Self::unused_images), unless something else on the host is using it.
     fn remove_image<'a>(&'a self, _image: &'a str) -> BoxFuture<'a, ()> {
         ready(()).boxed()
     }

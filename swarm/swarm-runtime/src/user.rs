@@ -56,11 +56,14 @@ pub(crate) fn drop_privileges(user: Option<User>) -> io::Result<()> {
             Ok(()) | Err(Errno::EPERM) => {}
             Err(errno) => return Err(errno.into()),
         }
+
+        // Change the group first, because `setuid` gives up the privilege to do so.
         setgid(Gid::from_raw(user.gid))?;
         setuid(Uid::from_raw(user.uid))?;
     }
 
-    // A process that is still root, as in a rootless demo, has kept its capabilities so far.
+    // Switching away from root clears the capabilities, but a process that stays root, as in a rootless demo, has to
+    // drop them explicitly.
     let none = CapabilitySets {
         effective: CapabilitySet::empty(),
         permitted: CapabilitySet::empty(),
@@ -91,7 +94,7 @@ fn has_nobody() -> bool {
         .any(|ids| ids.contains(&User::NOBODY.uid.into()))
 }
 
-/// The ids inside the namespace in a line of `uid_map`: first id inside, first id outside, count.
+/// Parses a line of `uid_map` (first id inside, first id outside, count) into the range of ids inside the namespace.
 fn mapped_ids(line: &str) -> Option<Range<u64>> {
     let mut fields = line.split_ascii_whitespace();
     let first: u64 = fields.next()?.parse().ok()?;

@@ -12,7 +12,7 @@ use crate::spec::{AccessPolicy, Permission, ServiceSpec};
 use crate::table::Key;
 
 impl State {
-    /// The policy of a service, with the names that its clients have in the swarm.
+    /// Returns a service's policy, with stack-relative client names resolved to full service names.
     pub fn access_of(&self, service: &Service) -> AccessPolicy {
         let mut policy = service.spec.access();
         policy.allow_from = policy.allow_from.map(|clients| {
@@ -36,8 +36,8 @@ impl State {
         unknown
     }
 
-    /// The name by which the `allow-from` of `server` means the service `client`. `None` if a service of
-    /// the server's stack hides it.
+    /// Returns the name that `server` must list in `allow-from` to admit the service `client`, or `None` if a service
+    /// in the server's own stack shadows it.
     pub fn name_for_policy<'n>(&self, server: &ServiceSpec, client: &'n str) -> Option<&'n str> {
         let mut candidates = [server.name_for_policy(client), client].into_iter();
         candidates.find(|name| self.client_name(server, name) == client)

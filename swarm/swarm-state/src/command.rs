@@ -42,6 +42,8 @@ impl Command {
             total += serde_json::to_vec(item).map_or(0, |json| json.len() + 1);
             total <= 512 << 10
         });
+
+        // Always take at least one item, or a caller that splits a list would loop forever on an oversized one.
         fitting.count().max(1).min(items.len())
     }
 
@@ -469,7 +471,7 @@ pub enum PlanStep {
         network: NetworkId,
         since: Timestamp,
     },
-    /// Takes the next step of the gossip's key rotation, unless one was taken after `since`.
+    /// Takes the next step of the gossip key rotation, unless one was taken after `since`.
     StepGossipKeys { since: Timestamp },
 }
 

@@ -16,7 +16,7 @@ use crate::{
 /// Task counts for one service.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct TaskCounts {
-    /// Tasks that run.
+    /// Tasks that are running.
     pub running: u64,
     /// Tasks that should run.
     pub desired: u64,
@@ -261,6 +261,7 @@ impl State {
     pub fn task_counts(&self, service: &Service) -> TaskCounts {
         let mut counts = TaskCounts::default();
         for task in self.tasks_of(service.id) {
+            // Only a job's current run counts. For other services, both sides are `None`.
             if task.job_iteration != service.job_iteration() {
                 continue;
             }
@@ -290,8 +291,8 @@ impl State {
         counts
     }
 
-    /// The state of a task as far as it is known. A task of an
-    /// [unconfirmed](Node::is_unconfirmed) node is only known to be assigned.
+    /// Returns the task's state, capped at `Assigned` if its node is [unconfirmed](Node::is_unconfirmed), because that
+    /// node's last report may be days old.
     pub fn known_state(&self, task: &Task) -> TaskState {
         let node = task.node_id.and_then(|node| self.node(node));
         let state = task.status.state;
@@ -350,7 +351,8 @@ fn with_id_prefix<'a, I, T>(table: &'a Table<I, T>, prefix: &str) -> Vec<&'a T>
 where
     I: Display + FromStr + Ord,
 {
-    // The table is sorted by id, and the lowest id with this prefix continues with zeros.
+    // The table is sorted by id, so start at the prefix padded with zeros. A prefix that does not parse that way cannot
+    // match any id.
     let Ok(first) = format!("{prefix:0<width$}", width = Id::LEN).parse::<I>() else {
         return Vec::new();
     };

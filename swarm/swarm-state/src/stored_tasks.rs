@@ -12,7 +12,7 @@ use crate::object::Task;
 use crate::spec::{EndpointSpec, TaskSpec};
 use crate::table::Table;
 
-/// Tasks with the same specification. The specification in each task is empty.
+/// Tasks that share a specification. It is stored once here, and left empty in each task.
 #[derive(Serialize, Deserialize)]
 struct Group {
     spec: TaskSpec,
@@ -25,6 +25,8 @@ pub(crate) fn serialize<S: Serializer>(
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     let mut tasks: Vec<&Task> = table.values().collect();
+
+    // `chunk_by` only groups neighbours, so sort tasks with the same specification next to each other.
     tasks.sort_by_key(|task| (task.service_id, task.spec_version, task.id));
 
     let groups = tasks.chunk_by(|a, b| has_same_spec(a, b));

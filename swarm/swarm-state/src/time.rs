@@ -34,7 +34,7 @@ impl Timestamp {
         Self(millis.saturating_mul(1_000_000))
     }
 
-    /// From a time of the allocator, in milliseconds since 1970.
+    /// Converts one of the address allocator's timestamps, which are in milliseconds since 1970.
     pub(crate) fn from_unsigned_millis(millis: u64) -> Option<Self> {
         i64::try_from(millis).ok().map(Self::from_millis)
     }

@@ -71,7 +71,7 @@ impl Version {
         Self::parse(SUPPORTED).expect("the constant holds two version numbers")
     }
 
-    /// The version of a message or file that states none. Only early builds of 0.2.0 left it out.
+    /// The version to assume for a message or file that has none. Only early builds of 0.2.0 left it out.
     pub const fn unstated() -> Self {
         Self {
             release: Release(0, 2, 0),

@@ -14,12 +14,12 @@ use crate::{
     },
 };
 
-/// Tells which counters have lost their owner after a pass.
+/// Identifies the counters whose port or workload was removed by a pass.
 #[derive(Debug)]
 pub(crate) struct Departures {
     /// The ports that this pass has closed.
     closed_ports: BTreeSet<PortKey>,
-    // What is left afterwards.
+    // The ports and addresses that still exist after the pass.
     mesh_ports: Ports,
     host_ports: BTreeSet<PortKey>,
     bridge_addresses: BTreeSet<IpAddr>,
@@ -31,17 +31,14 @@ impl Departures {
     pub(crate) fn between(before: Option<&DesiredState>, after: &DesiredState) -> Option<Self> {
         let mut closed_ports = BTreeSet::new();
         if let Some(before) = before {
-            let changed = before
-                .tables
-                .ports
-                .changed_keys(&after.tables.ports)
-                .into_iter();
-            closed_ports = changed
-                .filter(|it| after.tables.ports.get(it).is_none())
-                .copied()
-                .collect();
+            for port in before.tables.ports.changed_keys(&after.tables.ports) {
+                if after.tables.ports.get(port).is_none() {
+                    closed_ports.insert(*port);
+                }
+            }
 
-            let (old, new) = (&before.topology, &after.topology);
+            let old = &before.topology;
+            let new = &after.topology;
             let mut has_lost_workload = false;
             if old != new {
                 closed_ports.append(&mut (&host_ports(old) - &host_ports(new)));
@@ -63,12 +60,15 @@ impl Departures {
         })
     }
 
+    /// Whether this counter belongs to a port or a workload that no longer exists.
     pub(super) fn includes(&self, seen: &Observation, topology: &Topology) -> bool {
         if seen.path == Path::Published {
             return self.mesh_ports.get(&seen.port).is_none()
                 && !self.host_ports.contains(&seen.port);
         }
 
+        // The host's other counters are for connections from local workloads. The port number alone does not identify a
+        // published port there, because an outside server may use the same one.
         let was_for_closed_port =
             self.closed_ports.contains(&seen.port) && topology.is_host_address(seen.server);
         was_for_closed_port || !self.bridge_addresses.contains(&seen.client)

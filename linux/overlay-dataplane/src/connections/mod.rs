@@ -36,6 +36,8 @@ impl ConnectionMap {
     pub(crate) fn read(&mut self, topology: &Topology) -> Vec<Increase> {
         let host = &topology.host_netns;
         let workloads = topology.namespaces.values().map(|it| &it.netns);
+
+        // Drop the readings of namespaces that are gone, because the kernel reuses their inode numbers.
         self.counted
             .retain(|inode, _| *inode == host.inode() || topology.namespaces.contains_key(inode));
 
@@ -57,7 +59,7 @@ impl ConnectionMap {
         increases
     }
 
-    /// Reads the host's counters one last time for what has departed, and then deletes those.
+    /// Takes a final reading of the host's counters, and deletes those of departed ports and workloads.
     pub(crate) fn retire(
         &mut self,
         nft: &mut Nft,
@@ -72,6 +74,7 @@ impl ConnectionMap {
         }
         tally::delete(nft, &stale)?;
 
+        // Forget the last values of the deleted counters too, because a new counter with the same key starts at zero.
         let host = topology.host_netns.inode();
         let increases = self.advance(host, counters);
         let counted = self.counted.entry(host).or_default();
@@ -146,6 +149,8 @@ fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) 
                 return edges;
             };
 
+            // Only ports with a policy are counted as `WorkloadToPort`. Any other connection to a published port has to
+            // be recognised by its destination.
             let published = if seen.path == Path::WorkloadToPort {
                 state.last_peer_at_port(seen.port)
             } else if seen.outcome == Outcome::Opened && topology.is_host_address(seen.server) {

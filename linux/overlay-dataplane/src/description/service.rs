@@ -86,7 +86,7 @@ pub struct PublishOn {
 }
 
 impl Service {
-    /// A service with a name only.
+    /// Creates a service with the given name, and no VIPs or ports.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self {
@@ -109,7 +109,7 @@ impl Service {
         self
     }
 
-    /// Opens the port `published` on every host. Its clients reach the port `target` of a member.
+    /// Publishes a port on every host, forwarding its connections to the `target` port of a member.
     #[must_use]
     pub fn with_port(mut self, protocol: Protocol, published: u16, target: u16) -> Self {
         self.ports

@@ -64,11 +64,10 @@ pub struct Workload {
     /// workload is itself on the list, all servers in its networks are skipped to avoid a
     /// forwarding loop.
     pub dns_servers: Vec<IpAddr>,
-    /// The DNS servers of other networks that its namespace is in, such as a container engine's
-    /// bridge. They are asked from inside the namespace for every name that the cluster does not
-    /// have, before [`dns_servers`](Self::dns_servers). One of them may be at
-    /// [`dns_addr`](Self::dns_addr), as Docker's is. The workload's own queries to them are redirected
-    /// to our server, so their order in its `resolv.conf` does not matter.
+    /// The DNS servers of the namespace's other networks, such as a container engine's bridge. Names that are not in
+    /// the cluster are sent to them first, from inside the namespace, and then to [`dns_servers`](Self::dns_servers).
+    /// One of them may be at [`dns_addr`](Self::dns_addr), as Docker's is. The workload's own queries to them are
+    /// redirected to our server, so their order in its `resolv.conf` does not matter.
     pub namespace_dns_servers: Vec<IpAddr>,
     /// Whether the workload may send only from its own addresses. Defaults to `true` for a virtual
     /// machine and `false` for a namespace.

@@ -65,10 +65,12 @@ fn servers(text: &str) -> Vec<IpAddr> {
 }
 
 fn search_domains(text: &str) -> Vec<String> {
-    // `domain` is the older form of `search`, which DHCP clients still write. The last line of either counts.
-    let domains = settings(text, &["search", "domain"]).last();
-    let domains = domains.unwrap_or_default().split_ascii_whitespace();
-    domains.map(str::to_owned).collect()
+    // `domain` is the older form of `search`, which DHCP clients still write. As in the C library, the last line with
+    // either keyword wins.
+    let line = settings(text, &["search", "domain"])
+        .last()
+        .unwrap_or_default();
+    line.split_ascii_whitespace().map(str::to_owned).collect()
 }
 
 /// The values of the lines that have one of these keywords.

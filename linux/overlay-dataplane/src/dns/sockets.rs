@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{SERVER_PORT, ServerId};
 
-/// Opens and keeps the sockets of one server.
+/// Opens the sockets of one DNS server, or inherits them, and registers them with the keeper.
 #[derive(Debug)]
 pub(super) struct ServerSockets {
     keeper: SocketKeeper,
@@ -82,6 +82,7 @@ impl ServerSockets {
     }
 
     fn try_listen(&mut self, netns: &NetNs) -> io::Result<Listeners> {
+        // The inherited sockets are reused only as a pair. If one is missing, both are bound again.
         let inherited = (self.inherited_udp.take(), self.inherited_listener.take());
         let (udp, tcp, kept) = if let (Some((udp, kept_udp)), Some((tcp, kept_tcp))) = inherited {
             (udp, tcp, [kept_udp, kept_tcp])
@@ -111,6 +112,8 @@ fn bind(addr: SocketAddr) -> io::Result<(OwnedFd, OwnedFd)> {
     udp.bind(&addr.into())?;
 
     let tcp = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
+
+    // A previous server's connections may still be in TIME_WAIT on this port.
     tcp.set_reuse_address(true)?;
     tcp.set_nonblocking(true)?;
     tcp.bind(&addr.into())?;

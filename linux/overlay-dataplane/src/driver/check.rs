@@ -51,6 +51,8 @@ pub fn check_kernel() -> Result<(), Vec<DataPlaneFailure>> {
 #[must_use]
 pub fn has_privileges() -> bool {
     let may_create = !is_denied(NetNs::create());
+
+    // Even a read-only nf_tables request needs `CAP_NET_ADMIN`, which makes it a harmless test.
     let may_configure = !is_denied(Nft::open().and_then(|mut nft| nft.is_unchanged()));
     may_create && may_configure
 }
@@ -65,6 +67,7 @@ fn program_example() -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {
     let neighbour = create_netns()?;
     create_uplink(&host, &neighbour).map_err(|error| failure("veth", error))?;
 
+    // The example has a user-space network. Stop its thread, whose sockets would keep the scratch namespace alive.
     let programmed = host.run(|| {
         let user_plane = UserPlaneHandle::default();
         let failures = program_host(workload, &user_plane);

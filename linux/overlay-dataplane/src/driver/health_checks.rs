@@ -30,6 +30,8 @@ async fn check_host(shared: &Shared) {
         sleep(HOST_INTERVAL).await;
 
         let topology = shared.topology.borrow().clone();
+
+        // The blocking task must own `checks`, so it hands them back together with the result.
         let round = run_blocking(move || (checks.round(topology.as_deref()), checks));
         let Some((problems, used)) = round.await else {
             return;
@@ -43,6 +45,7 @@ async fn check_tunnels(shared: &Shared) {
     loop {
         sleep(tunnels::ROUND).await;
 
+        // Work on a copy, so that readers are not locked out while the evidence is collected.
         let mut checks = shared.tunnel_checks.borrow().clone();
         checks.round(&shared.tunnels_by_host());
 
@@ -67,12 +70,13 @@ async fn count_connections(shared: &Arc<Shared>) {
     loop {
         sleep(ConnectionMap::READ_INTERVAL).await;
 
+        // Reading adds the kernel's counters to the totals before they expire, which is all that we need here.
         let shared = Arc::clone(shared);
         run_blocking(move || drop(shared.read_connections())).await;
     }
 }
 
-/// Passes on a panic of `work`. Returns `None` if the runtime is shutting down.
+/// Runs `work` on the blocking pool, propagating any panic. Returns `None` if the runtime is shutting down.
 async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Option<R> {
     match spawn_blocking(work)
         .await

@@ -51,10 +51,11 @@ impl KernelChanges {
             }
         }
 
+        // The budget stops us from spinning when another program keeps undoing our repairs.
         sleep(self.budget.delay(Instant::now().into_std())).await;
     }
 
-    /// Returns whether the confirmation is due.
+    /// Returns `true` if the follow-up pass is due, and `false` if a notification arrived first.
     async fn wait_for_confirmation_or_notification(&self) -> bool {
         let notified = async {
             match &self.notifications {

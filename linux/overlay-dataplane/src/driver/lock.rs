@@ -41,7 +41,8 @@ pub(crate) enum LockError {
 impl NamespaceLock {
     /// Locks the calling thread's namespace.
     pub(crate) fn acquire() -> Result<Self, LockError> {
-        // An unprivileged process cannot change anything, so it must not lock out one that can.
+        // An unprivileged process cannot change anything, so it must not lock out one that can. Any nf_tables request
+        // reveals whether we have `CAP_NET_ADMIN`.
         let probe = Nft::open().and_then(|mut nft| nft.is_unchanged());
         if probe.is_err_and(|error| DataPlaneFailure::of_host(error).permission_denied) {
             return Ok(Self(None));
@@ -63,7 +64,8 @@ impl NamespaceLock {
             return Err(LockError::Held { pid });
         }
 
-        // The holder may also have just exited.
+        // There is no trusted holder. Either the name is held by another user, or its holder has just exited, so try
+        // once more.
         let listener = UnixListener::bind_addr(&addr).ok();
         if listener.is_none() {
             tracing::warn!(
@@ -106,6 +108,8 @@ fn trusted_holder() -> io::Result<Option<i32>> {
 }
 
 const NAME: &str = "overlay-dataplane";
+
+/// Together with `RETRY_INTERVAL`, this gives the previous holder 2 s to finish.
 const ATTEMPTS: u32 = 200;
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Limits the time that a flood of connections can cost.

@@ -29,8 +29,8 @@ use crate::{
     model::{topology::Topology, underlay::ProbeResults},
 };
 
-/// Restores the last result, so that a restart changes no MTU, and returns the task that probes
-/// the hosts of the applied topology.
+/// Returns the task that probes the hosts of the applied topology. The saved path MTU is restored first, so that a
+/// restart does not change the MTU of any network.
 pub(super) fn start(shared: Arc<Shared>) -> impl Future<Output = ()> {
     let file = shared.config.state_dir.join(FILE_NAME);
     let text = fs::read_to_string(&file).unwrap_or_default();
@@ -58,14 +58,14 @@ struct Driver {
     results: ProbeResults,
 }
 
-/// Two handles of one socket.
+/// Two descriptors for the same socket: one for sending probes, and one that tokio polls for input.
 struct Socket {
     sender: ProbeSocket,
     receiver: UdpSocket,
 }
 
 impl Driver {
-    /// Ends with the data plane.
+    /// Probes until the data plane stops, reopening the socket whenever necessary.
     async fn run(mut self) -> Option<()> {
         self.topologies.wait_for(Option::is_some).await.ok()?;
 
@@ -84,7 +84,8 @@ impl Driver {
         }
     }
 
-    /// Returns when another socket is needed; `None` when the data plane has stopped.
+    /// Runs the state machines on one socket. Returns `Some` when the tunnel address or port has changed, so that the
+    /// socket must be reopened, and `None` when the data plane has stopped.
     async fn probe(&mut self, socket: &Socket, mut topology: Arc<Topology>) -> Option<()> {
         let mut buffer = vec![0; u16::MAX.into()];
         let mut discovery = Discovery::new(self.results.mtu, now(), rand::random());
@@ -126,6 +127,8 @@ impl Driver {
                 received = socket.receiver.recv_from(&mut buffer) => {
                     let Ok((len, from)) = received else { continue };
                     let payload = buffer.get(..len)?;
+
+                    // Three protocols share this socket, and each ignores the datagrams of the others.
                     match Message::parse(payload, from.ip()) {
                         Some(message) => discovery.handle_input(now(), from.ip(), message),
                         None => {
@@ -138,6 +141,8 @@ impl Driver {
                     echoes.start(now(), &topology, request, rand::random());
                 }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    // We only track the earliest deadline, but a call before its own deadline has no effect on a state
+                    // machine.
                     discovery.handle_timeout(now());
                     sampler.handle_timeout(now(), &env);
                     echoes.handle_timeout(now(), |vtep, datagram| {
@@ -175,7 +180,7 @@ impl Driver {
     ) {
         match output {
             Output::Transmit { to, message } => {
-                // An error, such as `EMSGSIZE`, is a lost probe.
+                // A send error, such as `EMSGSIZE`, is treated like any other lost probe.
                 let _ = socket.send_to(&message.emit(to), SocketAddr::new(to, port));
             }
             Output::Measured { peer, mtu } => tracing::info!(%peer, mtu, "path MTU measured"),
@@ -220,7 +225,7 @@ impl Socket {
     }
 }
 
-/// The hosts that tunnels can reach. One that has failed for good limits the MTU no longer.
+/// The VTEPs to probe. Hosts that are down are left out, so that they no longer limit the path MTU.
 fn vteps(topology: &Topology) -> BTreeSet<IpAddr> {
     let running = topology.peers.values().filter(|peer| !peer.is_down);
     running
@@ -229,7 +234,8 @@ fn vteps(topology: &Topology) -> BTreeSet<IpAddr> {
         .collect()
 }
 
-/// Without fsync: after a crash of the host there are no connections to protect.
+/// Saves the path MTU. There is no need for fsync, because the file only protects open connections, and those do not
+/// survive a crash of the host.
 fn store(file: PathBuf, mtu: Option<u16>) -> io::Result<()> {
     match mtu {
         Some(mtu) => fs::write(file, format!("{mtu}\n")),

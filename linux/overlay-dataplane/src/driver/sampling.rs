@@ -31,6 +31,7 @@ impl HostEnvironment<'_> {
             .into_iter()
             .choose(&mut rand::rng());
 
+        // Pick a local client of the server's IP version. In the ingress network, the host itself is one.
         let interfaces = self
             .topology
             .workloads
@@ -69,6 +70,8 @@ impl Environment for HostEnvironment<'_> {
         let ingress = self.topology.ingress.iter().map(|it| &it.id);
         let id = overlays.chain(ingress).choose(&mut rand::rng())?;
         let local_servers = state.servers_at(id, self.topology.vtep);
+
+        // `template` takes the lock again, which could deadlock behind a waiting writer.
         drop(state);
 
         // Half of the surveys imitate the replies of a local server, if there is one.

@@ -32,7 +32,7 @@ pub(crate) struct EchoRequest {
     pub(crate) reply: oneshot::Sender<bool>,
 }
 
-/// The requests that wait for an echo, by their nonces.
+/// The requests that are waiting for an echo, keyed by nonce.
 #[derive(Debug, Default)]
 pub(crate) struct Echoes {
     pending: BTreeMap<u64, PendingEcho>,
@@ -117,6 +117,7 @@ fn datagram(ingress: &IngressNetwork, peer: Ipv4Addr, nonce: u64) -> Vec<u8> {
     payload.extend(ingress.network.vni.to_be_bytes());
     payload.push(0);
 
+    // The frame is addressed to this host, so that the peer can send it back unmodified.
     payload.extend(MacAddr::from_ipv4(ingress.address).octets());
     payload.extend(source_mac(peer).octets());
     payload.extend(ETHER_TYPE.to_be_bytes());
@@ -127,9 +128,9 @@ fn datagram(ingress: &IngressNetwork, peer: Ipv4Addr, nonce: u64) -> Vec<u8> {
 
 /// The I flag: the VNI is valid.
 const VXLAN_FLAGS: u8 = 0x08;
-/// After the headers of VXLAN and Ethernet.
+/// The nonce follows the VXLAN and Ethernet headers.
 const NONCE_OFFSET: usize = 8 + 14;
-/// The header of VXLAN and the shortest Ethernet frame.
+/// The VXLAN header plus a minimum-size Ethernet frame.
 const DATAGRAM_LEN: usize = 8 + 60;
 
 /// With 10 % loss in each direction, two requests in a billion fail.

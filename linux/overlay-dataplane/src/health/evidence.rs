@@ -35,7 +35,7 @@ pub(super) enum ProvenCause {
 }
 
 impl Evidence {
-    /// Looks up the routes of the tunnel packets with this source port, in both directions. It blocks.
+    /// Looks up the routes of tunnel packets with this source port, in both directions. Blocks the calling thread.
     pub(super) fn collect(
         netlink: &Netlink,
         topology: &Topology,

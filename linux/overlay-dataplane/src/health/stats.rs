@@ -37,7 +37,7 @@ pub(crate) struct Counters {
     send_queue_full: Mutex<GrowingSum>,
 }
 
-/// A sum of the counters of ports, which must not decrease when a port is removed.
+/// Turns the sum of the per-port counters, which drops when a port is removed, into a monotonic total.
 #[derive(Debug, Default)]
 struct GrowingSum {
     last: u64,
@@ -99,7 +99,7 @@ fn grow(sum: &Mutex<GrowingSum>, present: u64) -> u64 {
     sum.total
 }
 
-/// Names each count after its variant: `TooBig` becomes `too_big`.
+/// Keys each count by its variant's name in snake case, so that `TooBig` becomes `too_big`.
 fn by_name(drops: impl Iterator<Item = (impl fmt::Debug, u64)>) -> BTreeMap<String, u64> {
     let mut named = BTreeMap::new();
     for (reason, count) in drops {

@@ -71,6 +71,7 @@ struct Group<'a> {
 
 impl TunnelChecks {
     pub(crate) fn round(&mut self, tunnels: &BTreeMap<HostId, Tunnel>) {
+        // Rebuild the map, so that the records of recovered tunnels and removed hosts are dropped.
         let mut previous = std::mem::take(&mut self.0);
 
         for (host, tunnel) in tunnels {
@@ -90,7 +91,7 @@ impl TunnelChecks {
         self.0.values().any(Record::loses_packets)
     }
 
-    /// Asks the kernel about the tunnels whose evidence is the oldest. It blocks.
+    /// Refreshes the evidence of the faulty tunnels that have waited longest. Blocks the calling thread.
     pub(crate) fn collect_evidence(&mut self, topology: &Topology) {
         let Ok(netlink) = Netlink::open() else {
             return;
@@ -107,6 +108,8 @@ impl TunnelChecks {
             let Some(peer) = topology.peers.get(host) else {
                 continue;
             };
+
+            // The counters are cumulative, so only their growth since the fault began is relevant.
             let drops = counters.since(record.baseline.get_or_insert_with(|| counters.clone()));
             let port = match record.loss {
                 Some(Loss::Samples { lost, .. }) => lost.source_port,
@@ -168,6 +171,8 @@ impl TunnelChecks {
         };
         let is_long_outage = record.unanswered > ROUNDS_OF_A_RESTART;
 
+        // A daemon that is stopped or restarting looks just like a blocked tunnel. Ask the control plane whether the
+        // peer was running, and if it cannot tell, wait for longer than a restart takes.
         if let Some(symptom) = outage(tunnel)
             && view.has_kept_running(host).unwrap_or(is_long_outage)
         {
@@ -292,7 +297,8 @@ impl Group<'_> {
         }
     }
 
-    /// Adds the proven cause and its remedy to what was `seen`, or else admits that there is none.
+    /// Builds a finding from the symptom (`seen`) and the proven cause. If there is no proven cause, it suggests
+    /// `checks` instead.
     fn finding(&self, kind: Cause, seen: String, checks: &str) -> Finding {
         let own = &self.own.names;
         let peer = &self.first.names;

@@ -34,6 +34,7 @@ impl IpForwarding {
         };
 
         for version in [IpVersion::V4, IpVersion::V6] {
+            // If the whole host is a router, the per-interface settings add nothing.
             if forwarding.setting(version) == Setting::ForEveryone {
                 continue;
             }

@@ -47,6 +47,8 @@ impl Inventory {
                 continue;
             }
 
+            // Our gateway device is the one with a /32 address in the gateway subnet. Its name is configurable, so we
+            // cannot go by that.
             for address in &interface.addresses {
                 if let IpNet::V4(address) = address
                     && address.prefix_len() == 32
@@ -61,6 +63,7 @@ impl Inventory {
             }
         }
 
+        // The previous data plane recorded the owner of each address in an unused routing table.
         if inventory.gateway_interface.is_some() {
             let routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
             for (addr, interface) in workload_routes::address_owners(&routes) {
@@ -69,6 +72,7 @@ impl Inventory {
                 }
             }
         }
+
         Ok(inventory)
     }
 

@@ -45,7 +45,7 @@ impl TunnelTraffic {
         Self(Nft::open().ok().map(Mutex::new))
     }
 
-    /// Includes all headers. Leaves out the hosts for which the kernel has no counter yet.
+    /// The bytes sent to each host, including all headers. Hosts without a counter in the kernel are left out.
     pub(crate) fn sent_bytes(&self, topology: &Topology) -> BTreeMap<HostId, u64> {
         let table = IpFields::of(topology.underlay.addr).table(TABLE);
         let by_vtep = self
@@ -72,6 +72,7 @@ impl TunnelTraffic {
             .counter(&switch::table(), RECEIVED, &tag(vtep).into(), Type::Integer)
             .ok()?;
 
+        // The VXLAN device counts after decapsulation, so add the headers back to make the two counts comparable.
         Some(in_user_space.bytes + in_kernel.bytes + in_kernel.packets * VXLAN_AND_ETHERNET_LEN)
     }
 
@@ -176,8 +177,8 @@ fn vnis<'a>(networks: impl Iterator<Item = (&'a NetworkId, &'a OverlayNetwork)>)
     vnis
 }
 
-/// A hash, so that it does not change when other hosts come and go. Two peers with the same tag
-/// share a counter, which can hide a loss but never invent one.
+/// The priority value that identifies a peer. It is a hash, so that it does not change when other hosts come and go.
+/// Two peers with the same tag share a counter, which can hide a loss but never invent one.
 fn tag(vtep: IpAddr) -> u32 {
     let hash = match vtep {
         IpAddr::V4(addr) => fnv1a(&addr.octets()),

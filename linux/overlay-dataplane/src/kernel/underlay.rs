@@ -50,13 +50,14 @@ impl Underlay {
         let mut routes = netlink.routes_of_all_tables()?;
         let in_use = networks_of_others(&interfaces, &routes, &[]);
 
-        // With a single interface there is nothing to tell apart.
+        // The remaining uses of the routes are for telling uplinks apart, which takes at least two interfaces.
         if devices.len() < 2 {
             routes.clear();
         }
         let bridges = find_bridges(&interfaces, &routes, addr);
         let uplinks = uplinks::find(&interfaces, &devices, routes);
 
+        // Never accept tunnel packets from a container bridge, where a container could pose as a peer.
         let candidates = interfaces.iter().filter(|it| {
             devices.contains(it.name.as_str())
                 && bridges.get(it.name.as_str()) != Some(&Bridge::Containers)

@@ -54,6 +54,9 @@ pub(crate) fn sync(
     let has_new_link = records.take(1).any(|first| !present.contains(&first));
     let routes = initial_routes(topology, namespace);
     let withdrawals = withdrawals(&routes, &present);
+
+    // Errors from these two steps are returned only at the end, so that they do not keep our own tables from being
+    // updated.
     let given = give_routes(&netlink, routes, &present, has_new_link);
     let withdrawn = count_changes(netlink.apply(&withdrawals));
 
@@ -208,6 +211,7 @@ fn give_routes(
             continue;
         }
 
+        // Record the copy last. If the real route fails, the next pass must not consider it installed.
         netlink.set_unowned_route(&route)?;
         netlink.set_unowned_route(&copy)?;
         count += 1;

@@ -108,6 +108,7 @@ impl GatewayAddresses {
         used: &BTreeSet<Ipv4Addr>,
         present: &[IpAddr],
     ) -> Option<Ipv4Addr> {
+        // Reusing the current address keeps the workload's connections alive across a restart.
         let own = self.address.addr();
         for addr in present {
             if let IpAddr::V4(addr) = addr

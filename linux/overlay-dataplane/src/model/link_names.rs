@@ -47,6 +47,7 @@ pub(crate) fn interface_name(index: usize) -> LinkName {
 /// `ethN` becomes N in hexadecimal, so that links are created in that order. Other names become a
 /// hash that starts with a non-hex letter; two of them collide with a probability of 1 in 176,824.
 pub(crate) fn interface_tag(interface: &LinkName) -> String {
+    // The round trip through `interface_name` rejects spellings such as `eth01`, which would collide with `eth1`.
     let suffix = interface.as_str().strip_prefix("eth");
     if let Some(index) = suffix.and_then(|it| it.parse().ok())
         && index <= MAX_INTERFACES

@@ -435,6 +435,7 @@ impl LocalNamespace {
     /// `None` if it is unrestricted. The host cannot tell the workloads apart, so their lists are
     /// intersected.
     pub(crate) fn allowed_destinations(&self) -> Option<(AllowList<IpNet>, bool)> {
+        // Enforced lists take precedence. Audited ones apply only if the namespace has no enforced list.
         [false, true].into_iter().find_map(|is_audit| {
             let policies = self.workloads.iter().map(|it| &it.access);
             let lists = policies

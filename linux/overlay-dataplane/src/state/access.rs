@@ -12,12 +12,14 @@ use crate::{
 };
 
 impl State {
-    /// The policy of a workload. Its own service is among the allowed clients.
+    /// The effective policy of a workload: its own, or else its service's. Members of the same service are always
+    /// allowed to connect.
     pub(super) fn access_of(&self, workload: &Workload) -> AccessPolicy {
         let service = self.service_of(workload);
-        let policy = workload.access.as_ref().or(service.map(|it| &it.access));
+        let inherited = service.map(|it| &it.access);
+        let effective = workload.access.as_ref().or(inherited);
 
-        let mut policy = policy.cloned().unwrap_or_default();
+        let mut policy = effective.cloned().unwrap_or_default();
         if let Some(clients) = &mut policy.allow_from {
             add_own_service(clients, service);
         }
@@ -47,7 +49,8 @@ impl State {
             }
 
             for port in &workload.host_ports {
-                // Other hosts do not know this port, so they let all their workloads try it.
+                // Other hosts do not know about this host port, so they do not filter their workloads' connections to
+                // it. Those arrive masqueraded, and can only be rejected as a whole.
                 let access = PortAccess {
                     refuses_hosts: policy.allow_from.is_some(),
                     ..self.access_to(port, &policy, self.service_of(workload))
@@ -64,6 +67,8 @@ impl State {
         policy: &AccessPolicy,
         service: Option<&Service>,
     ) -> PortAccess {
+        // Keep only the entries that cover this port. Dropping their port ranges lets ports with the same clients share
+        // a chain.
         let outside = policy.publish_from.as_ref().map(|list| {
             let entries = list.entries().iter();
             let covering = entries.filter(|it| it.covers(port.protocol, port.published));
@@ -75,7 +80,8 @@ impl State {
                 .collect()
         });
 
-        // With only `publish_from`, no other service is listed.
+        // If the policy has only `publish_from`, the list starts out empty, so the only workloads that may use the port
+        // are the service's own.
         let mut clients = policy.allow_from.clone().unwrap_or_default();
         add_own_service(&mut clients, service);
 

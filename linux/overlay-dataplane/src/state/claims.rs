@@ -19,7 +19,7 @@ use crate::{
     Endpoint, Host, Interface, Network, NetworkId, ObjectId, PublishedPort, Service, Workload,
 };
 
-/// Which objects have which resources.
+/// An index from each resource to the objects that claim it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claims {
     /// The owners are sorted, so that the same description always reports the same conflicting pair.
@@ -62,6 +62,7 @@ impl Claims {
 
     /// Marks all of a network's addresses for re-examination after its subnets have changed.
     pub(super) fn note_changed_subnets(&mut self, id: &NetworkId) {
+        // Resources sort by network and then by address, and 0.0.0.0 is the lowest address.
         let first = Resource::Address(id.clone(), Ipv4Addr::UNSPECIFIED.into());
         let following = self.owners.range(first..).map(|(resource, _)| resource);
         let addresses =
@@ -164,11 +165,14 @@ impl State {
         }
     }
 
+    /// Moves the hosts' claims on their ingress addresses to a new ingress network.
     fn move_ingress_addresses(&mut self, ingress: Option<NetworkId>) {
         for (id, host) in &self.hosts {
             self.claims
                 .remove(&ObjectId::Host(id.clone()), self.claims.of_host(host));
         }
+
+        // `of_host` depends on this field, so it may change only after the old claims have been removed.
         self.claims.ingress = ingress;
         for (id, host) in &self.hosts {
             self.claims
@@ -176,6 +180,7 @@ impl State {
         }
     }
 
+    /// Returns the conflict over a resource, if it has two owners or is an address that its network does not allow.
     fn examine(&self, resource: &Resource) -> Option<Refusal> {
         let (first, others) = self.claims.owners(resource).split_first()?;
 

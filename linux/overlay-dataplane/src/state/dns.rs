@@ -133,6 +133,8 @@ impl State {
                 }
                 continue;
             }
+
+            // An internal workload must not reach outside servers, not even through DNS.
             if is_internal {
                 continue;
             }
@@ -152,6 +154,8 @@ impl State {
             servers.extend(origins.into_iter().map(|it| Upstream::new(addr, it)));
         }
 
+        // An internal workload keeps its list even if it is empty, because `None` would fall back to the host's
+        // servers.
         (is_internal || !servers.is_empty()).then_some(servers)
     }
 

@@ -29,25 +29,20 @@ impl State {
             .flat_map(|it| it.endpoints.values());
         let mut servers = Vec::new();
         for endpoint in endpoints.take(MAX_ENDPOINTS) {
-            if self
-                .hosts
-                .get(&endpoint.host)
-                .is_some_and(|it| it.vtep == vtep)
-            {
-                let service = endpoint
-                    .service
-                    .as_ref()
-                    .and_then(|id| self.services.get(id));
-                let port = service
-                    .and_then(|it| it.service.ports.first())
-                    .map(|it| it.target);
-                servers.extend(
-                    endpoint
-                        .interface
-                        .addresses
-                        .iter()
-                        .map(|addr| (*addr, port)),
-                );
+            let host = self.hosts.get(&endpoint.host);
+            if host.is_none_or(|it| it.vtep != vtep) {
+                continue;
+            }
+
+            let service = endpoint
+                .service
+                .as_ref()
+                .and_then(|id| self.services.get(id));
+            let port = service
+                .and_then(|it| it.service.ports.first())
+                .map(|it| it.target);
+            for addr in &endpoint.interface.addresses {
+                servers.push((*addr, port));
             }
         }
         servers
@@ -74,6 +69,7 @@ impl State {
 
     /// The local workload with this address on the gateway bridge, or the last one that had it.
     pub(crate) fn peer_on_bridge(&self, addr: IpAddr) -> Option<Peer> {
+        // An IPv6 address on the bridge has the workload's IPv4 address in its low 32 bits.
         let addr = match addr {
             IpAddr::V4(addr) => addr,
             IpAddr::V6(addr) => {

@@ -207,7 +207,7 @@ impl UserNetworks {
             self.keys.insert(network.vni, keys.clone());
         }
 
-        // A network can have keys without ever having had a forwarding table.
+        // Remove the networks that are gone. `reconcile` would miss one that has keys but never had a forwarding table.
         for vni in former.into_keys() {
             plane.remove_network(vni);
         }
@@ -270,31 +270,7 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
         tables.insert(network.vni, table);
     }
 
-    for workload in topology.workloads.values() {
-        for link in topology.interfaces(workload) {
-            let Some(table) = tables.get_mut(&link.network.vni) else {
-                continue;
-            };
-
-            // If the link is missing, the report already says why.
-            let name = overlay_link_name(&workload.netns, link.interface);
-            if let Ok(index) = if_nametoindex(name.as_str()) {
-                let port = PortId::new(index);
-                let mac = link.interface.mac;
-                table.add_local(
-                    port,
-                    mac,
-                    multicast::with_link_local(link.interface.ips(), mac),
-                );
-                if workload.may_route() {
-                    table.routers.insert(port);
-                }
-                if workload.is_confined() {
-                    table.confined.insert(port);
-                }
-            }
-        }
-    }
+    add_local_workloads(&mut tables, topology);
 
     if let Some(ingress) = &topology.ingress
         && let Some(table) = tables.get_mut(&ingress.network.vni)
@@ -306,8 +282,38 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
     tables
 }
 
-/// In the ingress network, hosts are endpoints too. One port receives the frames for this host and
-/// for its workloads.
+/// Gives each interface of a local workload a port in the table of its network.
+fn add_local_workloads(tables: &mut BTreeMap<Vni, Network>, topology: &Topology) {
+    for workload in topology.workloads.values() {
+        for link in topology.interfaces(workload) {
+            // Networks that the kernel forwards have no table.
+            let Some(table) = tables.get_mut(&link.network.vni) else {
+                continue;
+            };
+
+            // If the link is missing, the report already says why.
+            let name = overlay_link_name(&workload.netns, link.interface);
+            let Ok(index) = if_nametoindex(name.as_str()) else {
+                continue;
+            };
+
+            let port = PortId::new(index);
+            let mac = link.interface.mac;
+            let addresses = multicast::with_link_local(link.interface.ips(), mac);
+            table.add_local(port, mac, addresses);
+
+            if workload.may_route() {
+                table.routers.insert(port);
+            }
+            if workload.is_confined() {
+                table.confined.insert(port);
+            }
+        }
+    }
+}
+
+/// Adds the hosts to the ingress network's table, where they are endpoints too. A single port receives the frames for
+/// this host and for all its workloads.
 fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &IngressNetwork) {
     // Hosts have permanent neighbour entries for each other. If ARP also found workloads, one of
     // them could address a "reply" to any other, because its source address selects the next hop.

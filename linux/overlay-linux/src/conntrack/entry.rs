@@ -79,6 +79,7 @@ impl Entry {
             original,
             reply,
             status: find_u32(attrs, CTA_STATUS)?,
+            // The kernel may leave out a mark or a zone of 0.
             mark: find_u32(attrs, CTA_MARK).unwrap_or_default(),
             id: find_u32(attrs, CTA_ID)?,
             zone: find_u16(attrs, CTA_ZONE).unwrap_or_default(),
@@ -248,6 +249,7 @@ fn byte(bytes: &[u8], kind: u16) -> Option<u8> {
     find(bytes, kind)?.first().copied()
 }
 
+// Attribute types from `linux/netfilter/nfnetlink_conntrack.h`.
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;

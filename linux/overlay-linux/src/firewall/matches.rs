@@ -25,6 +25,7 @@ pub(crate) fn conditions(name: &str, revision: u32, data: &[u8]) -> Vec<Conditio
 pub(crate) fn verdict(target: &str) -> Option<Verdict> {
     match target {
         "REJECT" => Some(Verdict::Drop),
+        // These hand the packet to something that may accept it, so it is not certain to be dropped.
         "NFQUEUE" | "SYNPROXY" | "TPROXY" => Some(Verdict::Accept),
         _ => None,
     }
@@ -33,10 +34,13 @@ pub(crate) fn verdict(target: &str) -> Option<Verdict> {
 /// `struct xt_tcp`
 fn tcp(data: &[u8]) -> Option<Vec<Condition>> {
     let [option, mask, flags, inverted] = *data.get(8..)?.first_chunk()?;
+
+    // We do not model `--tcp-option`.
     if option != 0 {
         return None;
     }
 
+    // The flags are byte 13 of the TCP header. In `inverted`, 1 and 2 negate the ports and 4 negates the flags.
     let field = Field::Transport { offset: 13, len: 1 };
     let mut conditions = ports(data, inverted)?;
     conditions.push(Condition::equals(
@@ -61,6 +65,8 @@ fn ports(data: &[u8], inverted: u8) -> Option<Vec<Condition>> {
 
 /// `struct xt_multiport_v1`
 fn multiport(data: &[u8]) -> Option<Vec<Condition>> {
+    // The layout is `flags`, `count`, 15 ports at offset 2, 15 range markers at 32, and `invert` at 47. A direction of
+    // 2 means "either port", which we do not model.
     let [direction, count] = *data.first_chunk()?;
     let field = [SOURCE_PORT, DESTINATION_PORT].get(usize::from(direction))?;
 
@@ -82,6 +88,7 @@ fn conntrack(data: &[u8]) -> Option<Vec<Condition>> {
     const STATE: u16 = 1;
     const WRITTEN_AS_STATE_MATCH: u16 = 1 << 13;
 
+    // `match_flags` is at offset 146, followed by `invert_flags` and `state_mask`.
     if u16_at(data, 146)? & !WRITTEN_AS_STATE_MATCH != STATE {
         return None;
     }
@@ -92,6 +99,7 @@ fn conntrack(data: &[u8]) -> Option<Vec<Condition>> {
 }
 
 fn any_bit(field: Field, bits: &[u8], is_negated: bool) -> Vec<Condition> {
+    // "Any bit is set" is the negation of "the masked value is zero".
     vec![Condition::equals(field, &[0; 4], bits, !is_negated)]
 }
 

@@ -83,7 +83,7 @@ pub enum Tool {
     Nft,
 }
 
-/// In bytes, and enough for thousands of rules.
+/// The size limit in bytes for an untrusted iptables-legacy table, which is enough for thousands of rules.
 const MAX_UNTRUSTED_TABLE_LEN: u32 = 1 << 20;
 
 impl Firewall {

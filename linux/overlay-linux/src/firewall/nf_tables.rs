@@ -18,7 +18,7 @@ struct Decoder<'n> {
     nft: &'n mut Nft,
     table: &'n TableKey,
     position: usize,
-    /// Only the registers whose contents are known.
+    /// The field that each register holds. Registers with unknown contents are absent.
     registers: BTreeMap<u32, Loaded>,
     conditions: Vec<Condition>,
     /// A verdict map expands to one rule per element.
@@ -165,6 +165,7 @@ impl Decoder<'_> {
     }
 
     fn bitwise(&mut self, data: &[u8]) -> Option<()> {
+        // The instruction computes `(register & mask) ^ xor`, but a condition can only express the mask.
         let mut loaded = self.register(data, NFTA_BITWISE_SREG)?;
         if value(data, NFTA_BITWISE_XOR)?.iter().any(|byte| *byte != 0) {
             return None;
@@ -181,6 +182,7 @@ impl Decoder<'_> {
         let value = value(data, NFTA_CMP_DATA)?;
         let operator = find_u32(data, NFTA_CMP_OP)?;
 
+        // `>` and `<` are represented as the negations of `<=` and `>=`.
         let range = match operator {
             NFT_CMP_EQ | NFT_CMP_NEQ => ByteRange::only(value),
             NFT_CMP_LTE | NFT_CMP_GT => {
@@ -216,13 +218,15 @@ impl Decoder<'_> {
         let loaded = self.register(data, NFTA_LOOKUP_SREG)?;
         let set = find_str(data, NFTA_LOOKUP_SET)?;
 
-        // Named sets of addresses can be block lists with millions of elements.
+        // A named set of addresses can be a block list with millions of elements, so treat it as unknown. Anonymous
+        // sets, whose names start with `__`, are written inline in a rule.
         let is_address = matches!(loaded.field, Field::Network { len: 4.., .. });
         if is_address && !set.starts_with("__") {
             return None;
         }
         let elements = self.elements(&set, loaded.mask.len())?;
 
+        // Without a destination register this is a membership test, and with the verdict register it is a verdict map.
         match find_u32(data, NFTA_LOOKUP_DREG) {
             None => {
                 let flags = find_u32(data, NFTA_LOOKUP_FLAGS).unwrap_or(0);
@@ -277,6 +281,8 @@ impl Decoder<'_> {
         }
         ends.sort_unstable();
 
+        // Pair each start with the next end. A set without any ends holds single keys, and in an interval set a missing
+        // end means that the range is open.
         let elements = starts.into_iter().map(|(key, verdict)| {
             let end = match ends.get(ends.partition_point(|end| *end <= key)) {
                 Some(end) => Bound::Excluded(end.to_vec()),

@@ -89,6 +89,7 @@ impl Device {
     pub fn named(name: &str) -> Self {
         Self {
             name: name.to_owned(),
+            // A missing device must not match any rule, and index 0 would mean "no device".
             index: if_nametoindex(name).unwrap_or(u32::MAX),
         }
     }
@@ -222,6 +223,7 @@ fn octets(ip: IpAddr) -> Vec<u8> {
     }
 }
 
+// nf_tables and iptables use different bits for the same conntrack properties.
 const IPS_DST_NAT: u32 = 1 << 5;
 const NFT_UNTRACKED: u32 = 1 << 6;
 const XT_DNAT: u32 = 1 << 7;

@@ -53,6 +53,8 @@ impl KeeperProcess {
         inherit_only_stdio(&mut command);
 
         let mut launcher = command.spawn()?;
+
+        // Take the pipe now, because `wait` would close it and start the hold time.
         let stdin = launcher.stdin.take();
         let started = read_pid(&mut launcher).and_then(|pid| {
             let process = PidFd::open(pid)?;
@@ -95,6 +97,7 @@ pub(super) fn find(file: &Path) -> Option<PidFd> {
         return None;
     }
 
+    // A keeper in another network namespace holds sockets that are of no use to us.
     let keeper = id.open().ok()??;
     (NetNs::of_process(id.pid).ok()? == NetNs::current().ok()?).then_some(keeper)
 }
@@ -127,6 +130,7 @@ fn read_pid(launcher: &mut Child) -> io::Result<u32> {
 
 /// Overwrites the file in place, which works on a full disk.
 fn save(file: &Path, pid: u32) -> io::Result<()> {
+    // Fixed-width fields make every version the same length, so the file never needs truncating.
     let ProcessId { pid, start_time } = ProcessId::of(pid)?;
     let text = format!("{pid:10} {start_time:20} {}\n", boot_id()?);
 

@@ -97,6 +97,8 @@ impl Netlink {
         let mut report = Report::default();
         let mut missing = BTreeSet::new();
 
+        // The kernel waits for an RCU grace period on every link deletion, so deleting links together is much faster.
+        // If that fails, go one by one to find out which step is at fault.
         for run in ops.chunk_by(|one, next| deletes_link(one) == deletes_link(next)) {
             if run.iter().all(deletes_link) && self.delete_together(run) {
                 report.done.extend_from_slice(run);

@@ -289,6 +289,7 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     message.header.table = header_table(route.table);
     message.header.protocol = RouteProtocol::from(Ownership::PROTOCOL);
 
+    // A route through `lo` without a next hop makes its whole destination local, like `ip route add local`.
     let is_local = route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
     (message.header.kind, message.header.scope) = match route.via {
         Some(_) => (RouteType::Unicast, RouteScope::Universe),
@@ -317,6 +318,7 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     message
 }
 
+/// Whether the destination is a multicast range or the limited broadcast address.
 fn is_to_groups(dest: IpNet) -> bool {
     dest.addr().is_multicast() || dest.addr() == Ipv4Addr::BROADCAST
 }

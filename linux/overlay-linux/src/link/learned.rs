@@ -65,6 +65,7 @@ impl Netlink {
                 continue;
             }
 
+            // `ENOENT` only means that the entry has expired since the dump.
             let deletion = Message::DelNeighbour(encode::neighbour(link.index, entry.ip, None));
             match self.request(&deletion, 0) {
                 Ok(_) => count += 1,

@@ -29,6 +29,7 @@ impl LinkName {
     pub fn new(name: impl Into<String>) -> Result<Self, LinkNameError> {
         let name = name.into();
 
+        // These are the kernel's rules, plus `%`, which it would expand as a template for a number.
         let has_valid_len = (1..=Self::MAX_LEN).contains(&name.len());
         let is_reserved = name == "." || name == "..";
         let has_forbidden_char =

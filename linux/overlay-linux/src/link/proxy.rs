@@ -51,6 +51,7 @@ impl Netlink {
     }
 
     fn proxied_addresses(&self, index: u32) -> Result<BTreeSet<IpAddr>, LinkError> {
+        // Proxy entries live in a separate table, which the kernel dumps only if the request has this flag.
         let mut request = NeighbourMessage::default();
         request.header.flags = NeighbourFlags::Proxy;
 

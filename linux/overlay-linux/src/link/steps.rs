@@ -23,7 +23,7 @@ use super::route::Route;
 use super::sysctl;
 use crate::netlink::RequestError;
 
-/// Applies steps in one namespace. Caches the indexes of links.
+/// Applies steps in one namespace, caching link indexes to save a lookup per step.
 pub(super) struct Steps<'a> {
     netlink: &'a Netlink,
     indexes: BTreeMap<LinkName, u32>,
@@ -67,6 +67,7 @@ impl<'a> Steps<'a> {
         }
     }
 
+    /// Works around a failed step where possible, and otherwise returns an explanatory error.
     fn handle_error(&mut self, op: &Op, error: RequestError) -> Result<(), LinkError> {
         // Older kernels, such as 6.1, check a new macvlan's name against the requesting namespace,
         // and so reject `eth0` in a task if the host has an `eth0`.
@@ -220,8 +221,8 @@ impl<'a> Steps<'a> {
         Ok(link.index)
     }
 
-    /// Adds what the kernel does not say: which foreign link has the name or the VNI of a new
-    /// device, and that an MTU is too small for IPv6.
+    /// Converts an error, adding details that the kernel omits: which foreign link already has a new device's name or
+    /// VNI, or that the MTU is too small for IPv6.
     fn explain(&self, op: &Op, mut error: RequestError) -> LinkError {
         if let RequestError::Rejected { errno, reason } = &mut error {
             if *errno == Errno::EEXIST
@@ -274,6 +275,7 @@ impl<'a> Steps<'a> {
 
     /// The name of the new link or of its peer, if a foreign link already has it.
     fn taken_name(&self, name: &LinkName, link: &Link, group: LinkGroup) -> Option<LinkName> {
+        // A macvlan has no link in this namespace; `name` is only its key in the desired state.
         let is_macvlan = matches!(link.kind, LinkKind::Macvlan(_));
         if !is_macvlan
             && let Ok(Some(holder)) = self.netlink.link_by_name(name)

@@ -18,6 +18,8 @@ impl Attributes {
             return self;
         };
 
+        // The header is in host byte order. The numeric values of the `put_` methods are big-endian, as netfilter
+        // expects.
         self.bytes.extend(len.to_ne_bytes());
         self.bytes.extend(kind.to_ne_bytes());
         self.bytes.extend(value);

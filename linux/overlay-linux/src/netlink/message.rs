@@ -70,6 +70,8 @@ pub(crate) fn put_request(
 /// The `nfgenmsg` header that precedes the attributes in every netfilter message.
 pub(crate) fn netfilter_header(family: u8, resource: u16) -> [u8; 4] {
     let [high, low] = resource.to_be_bytes();
+
+    // The second byte is the version, `NFNETLINK_V0`.
     [family, 0, high, low]
 }
 

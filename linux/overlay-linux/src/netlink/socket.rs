@@ -38,6 +38,8 @@ impl Socket {
     pub(crate) fn open(protocol: i32) -> io::Result<Self> {
         let mut socket = netlink_sys::Socket::new(protocol as isize)?;
         socket.bind_auto()?;
+
+        // Port id 0 is the kernel.
         socket.connect(&SocketAddr::new(0, 0))?;
 
         // Ask for errors that carry an explanation and do not echo the whole request.
@@ -64,6 +66,7 @@ impl Socket {
         body: &[&[u8]],
         each: impl FnMut(Message<'_>),
     ) -> Result<(), RequestError> {
+        // Without `NLM_F_ACK`, a successful change has no reply, and nothing would mark the end of the exchange.
         self.exchange(kind, flags | NLM_F_ACK, body, each)?;
         Ok(())
     }
@@ -114,6 +117,7 @@ impl Socket {
             // Other sequence numbers are leftovers from requests whose replies were not read
             // completely.
             for message in messages(&datagram).filter(|message| message.sequence == sequence) {
+                // Keep reading an interrupted dump to its end, because the kernel rejects a new one until then.
                 interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
                 match message.kind {
                     NLMSG_DONE if interrupted => return Err(RequestError::Interrupted),
@@ -152,6 +156,8 @@ impl Socket {
             match self.socket.recv(datagram, flags) {
                 Ok(_) => return Ok(true),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+
+                // On a blocking read, `WouldBlock` means that the receive timeout has expired, which is an error.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && flags != 0 => {
                     return Ok(false);
                 }

@@ -41,6 +41,7 @@ impl Nft {
             return Err(NftError::new(operation, error));
         };
 
+        // A plain request rather than a dump, so that the kernel looks up only this element.
         let kind = (SUBSYSTEM << 8) | NFT_MSG_GETSETELEM;
         let header = netfilter_header(table.family.number(), 0);
         let mut counter = None;

@@ -11,6 +11,7 @@ pub(super) struct Fingerprint(u128);
 impl Fingerprint {
     /// The fingerprint of a set's definition, without its elements.
     pub(super) fn of_definition(set: &Set) -> Self {
+        // Destructure without `..`, so that adding a field forces a decision on whether to hash it.
         let Set {
             key,
             data,

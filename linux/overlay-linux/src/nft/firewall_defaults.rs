@@ -145,6 +145,7 @@ impl<'t> Search<'t> {
             self.defaults.insert(chain, start);
         }
 
+        // The chains that the remaining rules call unconditionally may have defaults of their own.
         for rule in rules.into_iter().rev() {
             if self.has_zones && rule.effect == Effect::DropsByOutputDevice {
                 self.defaults.insert(chain, Some(rule.handle));

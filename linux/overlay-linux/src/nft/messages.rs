@@ -220,6 +220,7 @@ impl Op {
     }
 
     fn anonymous_set_attributes(&self, set: &AnonymousSet, id: u32) -> Attributes {
+        // The size lets the kernel choose a suitable set implementation.
         let size = u32::try_from(set.elements.len()).unwrap_or(u32::MAX);
         let mut a = self.with_table(NFTA_SET_TABLE);
         a.put_str(NFTA_SET_NAME, anonymous_name(set))

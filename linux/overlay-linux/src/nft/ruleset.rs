@@ -285,6 +285,7 @@ impl Hook {
             Self::Forward => 2,
             Self::Output => 3,
             Self::Postrouting => 4,
+            // The netdev family numbers its hooks separately, whereas inet appends ingress to the five IP hooks.
             Self::Ingress { .. } if family == Family::Inet => 5,
             Self::Ingress { .. } => 0,
             Self::Egress { .. } => 1,

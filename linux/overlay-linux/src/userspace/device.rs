@@ -74,6 +74,8 @@ impl PacketSocket {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = socket(AddressFamily::Packet, SockType::Raw, flags, None)?;
 
+        // Exchange offload metadata with each frame, report VLAN tags that the kernel has stripped, and do not receive
+        // the frames that leave through the interface.
         for option in [
             libc::PACKET_VNET_HDR,
             libc::PACKET_AUXDATA,

@@ -107,16 +107,14 @@ impl EventLoop {
     pub(super) fn run(mut self) {
         self.stats.scheduling_error = self.set_scheduling().err();
 
-        while self.is_paused {
-            let wakeup = PollFd::new(self.commands.wakeup.as_fd(), PollFlags::POLLIN);
-            let _ = poll(&mut [wakeup], PollTimeout::NONE);
-            if self.handle_commands() {
-                return;
-            }
+        if self.wait_for_resume() {
+            return;
         }
 
         let mut events = [EpollEvent::empty(); MAX_EVENTS];
         let mut busy_poll = BusyPoll::new(self.busy_poll_duration(), now());
+
+        // Where a response to the last packet is likely to come from, if it looked like a request.
         let mut expected = None;
 
         loop {
@@ -176,6 +174,20 @@ impl EventLoop {
 
             self.check_ports(now);
         }
+    }
+
+    /// Handles commands, but no packets, until `Resume` arrives. Returns whether to stop instead.
+    fn wait_for_resume(&mut self) -> bool {
+        // Epoll would keep reporting the packets that we are leaving in their sockets, so wait on the
+        // eventfd alone.
+        while self.is_paused {
+            let wakeup = PollFd::new(self.commands.wakeup.as_fd(), PollFlags::POLLIN);
+            let _ = poll(&mut [wakeup], PollTimeout::NONE);
+            if self.handle_commands() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Polls the source that a response is expected from directly, saving an epoll call. Returns
@@ -249,6 +261,7 @@ impl EventLoop {
     }
 
     fn set_scheduling(&self) -> Result<(), Errno> {
+        // Pin the thread even if its priority cannot be set, and report that error afterwards.
         let prioritised = match self.config.priority {
             Priority::Inherited => Ok(()),
             Priority::Nice(value) => sys::set_nice(value),
@@ -368,6 +381,8 @@ impl EventLoop {
 
         for (id, stats) in removed {
             self.detach(id);
+
+            // Insert after `detach`, which clears any counters kept for this id.
             self.removed_ports.insert(id, stats);
         }
 

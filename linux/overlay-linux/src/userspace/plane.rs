@@ -77,6 +77,7 @@ impl UserPlane {
             .map_err(|errno| UserPlaneError::start("create an eventfd", errno))?;
         let (sender, receiver) = command_channel(wakeup);
 
+        // Open everything before spawning the thread, so that errors reach the caller.
         let underlay = Underlay::open(&config, &keeper)?;
         let epoll = EventLoop::epoll(&underlay, &receiver)
             .map_err(|error| UserPlaneError::start("poll sockets", error))?;

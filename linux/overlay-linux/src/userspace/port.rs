@@ -28,12 +28,12 @@ pub(super) struct Port {
     coalesces_udp: bool,
     /// How many more frames to send before trying BIG TCP again, or `None` if it is unsupported.
     big_tcp_pause: Option<u32>,
-    /// Whether all frames of the last batch were large.
+    /// Whether all frames of the last batch were large, in which case the next batch is limited to `large_frame_batch`.
     receives_large_frames: bool,
     large_frame_batch: usize,
-    /// Whether the interface was down when it was used last.
+    /// Whether the last attempt to use the interface found it down.
     is_down: bool,
-    /// Set if the event loop has to check this port.
+    /// Shared with the event loop, and set when an error suggests that the device is down or deleted.
     needs_check: Rc<Cell<bool>>,
     pub(super) stats: PortStats,
 }
@@ -133,6 +133,8 @@ impl Port {
         verify: VerifiedChecksum,
     ) {
         let frame = storage.get(offset..offset + len).unwrap_or_default();
+
+        // The verification mode is fixed per coalescer, but differs between encrypted and plain datagrams.
         if verify != self.verify {
             self.flush(storage);
             self.verify = verify;
@@ -145,6 +147,7 @@ impl Port {
             outcome = self.coalescer.push(0, offset, frame);
         }
 
+        // An empty coalescer has nothing to flush, so a second `FlushFirst` also means that the frame was not taken.
         if matches!(outcome, PushOutcome::BadChecksum | PushOutcome::FlushFirst) {
             self.stats.bad_checksums += 1;
         }
@@ -156,6 +159,7 @@ impl Port {
             return;
         };
 
+        // Gather the payloads straight from the receive buffers instead of copying them into one frame.
         let header = frame.offload.to_bytes();
         let headers = [header.as_slice(), frame.headers].into_iter();
         let payload = frame.payload.iter().map(|range| {
@@ -170,6 +174,7 @@ impl Port {
             *slot = IoSlice::new(slice);
             count += 1;
         }
+
         let written = writev(self.fd.as_fd(), slices.get(..count).unwrap_or_default());
 
         let header_len = frame.headers.len();
@@ -194,6 +199,7 @@ impl Port {
             self.reset_coalescer();
         }
 
+        // Count down the pause, and enable BIG TCP again when it is over.
         if let Some(pause @ 1..) = &mut self.big_tcp_pause {
             *pause -= 1;
             if *pause == 0 {
@@ -217,6 +223,7 @@ impl Port {
                 self.verify,
             );
         }
+
         self.flush(storage);
     }
 
@@ -229,6 +236,7 @@ impl Port {
         if self.big_tcp_pause == Some(0) {
             coalescer = coalescer.with_big_tcp();
         }
+
         self.coalescer = coalescer;
     }
 

@@ -9,8 +9,8 @@ use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
 
 use super::{sys, underlay};
 
-/// A non-blocking UDP socket whose datagrams are never fragmented. It ignores the path MTU that
-/// ICMP errors have reported, so that a probe finds out what the path carries now.
+/// A non-blocking UDP socket whose datagrams are never fragmented. It ignores the path MTU learned from ICMP errors, so
+/// that a probe measures what the path can carry right now.
 ///
 /// The socket receives whatever a [`tproxy` rule](crate::nft::Statement::TransparentProxy) steers
 /// to it, so it can be bound to a loopback address and still share the VXLAN port with kernel
@@ -31,6 +31,8 @@ impl ProbeSocket {
     pub fn open(local: SocketAddr, source: IpAddr) -> io::Result<Self> {
         let fd = underlay::open(local)?;
         sys::set_receive_buffer(fd.as_fd(), RECEIVE_BUFFER)?;
+
+        // `tproxy` only delivers to transparent sockets. The option also allows a non-local source address.
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
 
         if local.is_ipv4() {
@@ -68,7 +70,7 @@ impl ProbeSocket {
     ///
     /// # Errors
     ///
-    /// Those of `getsockopt`.
+    /// See `getsockopt(2)`.
     pub fn drops(&self) -> io::Result<u64> {
         sys::drops(self.fd.as_fd())
     }
@@ -79,6 +81,7 @@ impl ProbeSocket {
     ///
     /// See `sendmsg(2)`. `EMSGSIZE` means that the datagram exceeds the outgoing interface's MTU.
     pub fn send_to(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {
+        // The socket may be bound to a loopback address, so each datagram sets its source through packet info.
         match self.source {
             IpAddr::V4(source) => {
                 let info = libc::in_pktinfo {
@@ -128,5 +131,5 @@ impl AsFd for ProbeSocket {
     }
 }
 
-/// Many hosts may send their probes at the same time.
+/// Large enough for a burst of probes from many hosts at once.
 const RECEIVE_BUFFER: usize = 1 << 20;

@@ -32,7 +32,7 @@ use crate::link::Netlink;
 #[derive(Debug, Default)]
 pub struct UserPlaneNetworks {
     networks: BTreeMap<Vni, Network>,
-    /// The attached ports.
+    /// The attached ports, each with the handle that keeps its socket open across a daemon restart.
     ports: BTreeMap<PortId, Kept>,
 }
 
@@ -136,6 +136,7 @@ impl UserPlaneNetworks {
                 report.failed.extend(errors);
                 return;
             }
+
             desired = refused;
         }
     }
@@ -152,6 +153,8 @@ impl UserPlaneNetworks {
             let Some(desired) = refused.get(vni) else {
                 continue;
             };
+
+            // Already empty. Reporting that as progress would make `set_networks` loop forever.
             if *present == Network::default() {
                 continue;
             }
@@ -165,6 +168,7 @@ impl UserPlaneNetworks {
                 has_cleared = true;
             }
         }
+
         has_cleared
     }
 }

@@ -45,7 +45,7 @@ pub(super) struct OutgoingFrame<'b> {
     pub(super) ecn: Ecn,
 }
 
-/// What the queue uses to send.
+/// The parts of the event loop that the queue borrows in order to send.
 pub(super) struct TransmitContext<'c> {
     pub(super) underlay: &'c Underlay,
     pub(super) seal: &'c mut Seal,
@@ -101,6 +101,8 @@ impl TransmitQueue {
         context: &mut TransmitContext<'_>,
     ) {
         let bytes = frame.bytes();
+
+        // The authentication tag protects an encrypted frame, so its inner checksums need not be computed.
         let checksums = match frame.encapsulation {
             Encapsulation::Vxlan(_) => SegmentChecksums::Complete,
             Encapsulation::Encrypted(_) => SegmentChecksums::Partial,
@@ -113,10 +115,14 @@ impl TransmitQueue {
         let header_len = segments.header_len();
         let max_datagram_len =
             Seal::HEADER_LEN + header_len + segments.segment_len() + Seal::TAG_LEN;
+
+        // The source port is a hash of the inner flow, so a flow always uses the same socket and stays in order.
         let socket = usize::from(frame.source_port) % context.underlay.senders.len().max(1);
 
         let mut headers = [0; MAX_HEADER_LEN];
         while let Some(payload) = segments.next_into(&mut headers) {
+            // Flush before writing the datagram, because flushing clears the arena. In the worst case, the datagram
+            // starts a new message for every VTEP.
             let arena_full = self.arena.len() + max_datagram_len > ARENA_LEN;
             if arena_full || self.queued + vteps.len() > MAX_MESSAGES {
                 self.flush(frame.storage, context);
@@ -149,6 +155,7 @@ impl TransmitQueue {
                 self.send_through(index, socket.as_fd(), storage, context.stats);
             }
         }
+
         self.queued = 0;
         self.arena.clear();
     }
@@ -232,7 +239,7 @@ impl TransmitQueue {
     ) {
         let len = datagram.headers.len + datagram.payload.len;
 
-        // Only the last message of a flow may grow. Otherwise its datagrams would be reordered.
+        // Only the newest message for this node and socket may grow, or datagrams would be reordered.
         let last = self
             .messages
             .iter_mut()
@@ -314,7 +321,7 @@ impl TransmitQueue {
                 Err(Errno::EAGAIN | Errno::ENOBUFS) if !waited => {
                     waited = true;
                     let mut fds = [PollFd::new(socket, PollFlags::POLLOUT)];
-                    // After an error or a timeout the next `send` fails again.
+                    // The result does not matter: if the queue is still full, the next `send` drops the rest.
                     let _ = poll(&mut fds, PollTimeout::from(QUEUE_FULL_TIMEOUT_MILLIS));
                 }
                 Err(Errno::EAGAIN | Errno::ENOBUFS) => {
@@ -417,6 +424,7 @@ impl Message {
         storage: &[u8],
         stats: &mut UnderlayStats,
     ) {
+        // Retrying only helps if the error can have been caused by GSO.
         if self.count == 1 || !matches!(errno, Errno::EMSGSIZE | Errno::EINVAL | Errno::EIO) {
             stats.count_errors(self.count, errno);
             return;

@@ -40,6 +40,9 @@ impl Underlay {
         let (receiver, kept) = keeper
             .open(&format!("underlay {local}"), || open_receiver(config))
             .map_err(|source| UserPlaneError::Listen { local, source })?;
+
+        // The kernel's UDP sockets have a fixed source port, so spreading flows over ECMP paths and receive queues
+        // takes several of them.
         let senders = (0..config.source_ports.max(1))
             .map(|_| open_sender(config))
             .collect::<io::Result<_>>()
@@ -107,6 +110,7 @@ fn open_sender(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
     if config.transparent {
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
     }
+
     bind(fd.as_fd(), local)?;
     Ok(fd)
 }
@@ -125,6 +129,7 @@ pub(super) fn open(local: SocketAddr) -> io::Result<OwnedFd> {
     )?;
 
     if local.is_ipv6() {
+        // A socket bound to `::` is dual-stack, regardless of the `bindv6only` sysctl.
         let v6_only = i32::from(!local.ip().is_unspecified());
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, v6_only)?;
 
@@ -158,8 +163,8 @@ pub(super) fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
-/// Drops datagrams whose UDP checksum is 0. The filter of a UDP socket sees packets from the UDP
-/// header on: the checksum is at offset 6.
+/// A classic BPF program that drops datagrams whose UDP checksum is 0. A UDP socket's filter sees the packet from the
+/// UDP header onwards, so the checksum is at offset 6. The return value is the number of bytes to keep.
 const DROP_WITHOUT_CHECKSUM: [FilterInstruction; 4] = [
     FilterInstruction {
         code: LOAD_HALF_WORD,
@@ -186,7 +191,7 @@ const DROP_WITHOUT_CHECKSUM: [FilterInstruction; 4] = [
         operand: u32::MAX,
     },
 ];
-/// For the sending sockets.
+/// A classic BPF program that drops everything, for the sending sockets.
 const DROP_ALL: [FilterInstruction; 1] = [FilterInstruction {
     code: RETURN,
     if_true: 0,

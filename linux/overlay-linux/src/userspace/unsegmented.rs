@@ -13,7 +13,7 @@ use overlay_core::wire::{
 /// rules out a GRO batch, and its checksum is still partial, which rules out an ordinary large
 /// packet. For inner UDP, the kernel reports the datagram size in `segment_len`.
 pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Offload> {
-    // Most messages hold one datagram.
+    // Fast path: a message no longer than one segment cannot be a super-frame.
     if payload.len() <= segment_len.map_or(MAX_SEGMENTED_LEN, usize::from) {
         return None;
     }
@@ -25,6 +25,8 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
     }
 
     let headers_len = layout.payload - EthernetHeader::LEN;
+
+    // The checksum is at offset 16 of a TCP header, and at offset 6 of a UDP header.
     let (kind, checksum_offset, size) = match (layout.protocol, layout.version) {
         // The original MSS is unknown, but any size will do because TCP has no message boundaries.
         (protocol::TCP, IpVersion::V4) => {
@@ -37,12 +39,13 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
         _ => return None,
     };
 
-    // The checksum field of an unsegmented packet still has only the sum of the pseudo header.
+    // The checksum field of an unsegmented packet still holds only the sum of the pseudo header.
     let checksum = u16_at(frame, layout.transport + checksum_offset)?;
     if checksum != pseudo_header_sum(frame, &layout)? {
         return None;
     }
 
+    // CWR belongs on the first segment only, so whoever segments the frame has to be told that it is set.
     let tcp_flags = frame
         .get(layout.transport + 13)
         .copied()

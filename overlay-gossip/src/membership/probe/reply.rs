@@ -22,11 +22,12 @@ impl Membership {
             return;
         }
 
+        // A ping from our own name comes from a `NameProbe`, or from a clone of this node.
         if ping.source.node == ping.node {
             self.event(Event::NameProbed { from });
         }
 
-        // Members with extensions leave out their name.
+        // Members with extensions omit their name, so identify them by their source address.
         let sender = match ping.source.node {
             "" => self.members.by_addr(from).cloned(),
             name => self
@@ -47,7 +48,7 @@ impl Membership {
             return;
         }
 
-        // An ack without a digest means that the digests are equal.
+        // Include our digest only if it differs, which keeps the common ack small.
         let own_digest = self.members.digest();
         let digests_differ = ping.digest.is_some_and(|digest| digest != own_digest);
         let ack = Message::Ack(Ack {
@@ -100,6 +101,7 @@ impl Membership {
     }
 
     pub(in crate::membership) fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack<'_>) {
+        // An ack with buckets answers a comparison of member lists, not a probe.
         if let Some(buckets) = ack.buckets
             && let Some(name) = self.members.by_addr(from).cloned()
         {
@@ -107,11 +109,14 @@ impl Membership {
             return;
         }
 
+        // An unknown sequence number is normal, because the ack may be late or a duplicate.
         let Some(ping) = self.probes.remove(ack.seq) else {
             return;
         };
+
         match ping.stage {
             Stage::Relayed { to, seq, .. } => {
+                // We pinged on behalf of another member, so forward the ack with its sequence number.
                 let relayed = Message::Ack(Ack {
                     payload: ack.payload,
                     ..Ack::new(seq)
@@ -173,6 +178,8 @@ impl Membership {
         else {
             return;
         };
+
+        // The ack must arrive on the connection that was opened for this probe.
         if tcp_dial != Some(id) {
             return;
         }
@@ -205,7 +212,8 @@ impl Membership {
             return;
         };
 
-        // Every live member should have replied at least once in two full probe rounds.
+        // Every live member should have replied at least once in two full probe rounds. If this one has not, leave the
+        // decision to the regular probe timeout.
         let probes_per_round = u32::try_from(self.members.up()).unwrap_or(u32::MAX).max(5);
         let max_age = self.config.probe_interval * probes_per_round * 2;
         if !self.members.has_received_within(now, &ping.target, max_age) {

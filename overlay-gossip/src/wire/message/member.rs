@@ -68,6 +68,8 @@ impl<'a> FailureReport<'a> {
     pub(super) fn emit(&self, tag: u8, out: &mut Vec<u8>) {
         out.push(tag);
         let mut w = Writer(out);
+
+        // Extension fields are only written when set, so a plain report is identical to memberlist's.
         w.map(3 + u8::from(self.refused) + u8::from(self.probed));
         w.key("From").raw(self.from.as_bytes());
         w.key("Incarnation").uint(u64::from(self.incarnation));

@@ -49,6 +49,7 @@ impl<'a> Message<'a> {
             tag::PING => Ping::parse(&mut r).map(Self::Ping),
             tag::INDIRECT_PING => IndirectPing::parse(&mut r).map(Self::IndirectPing),
             tag::ACK => Ack::parse(&mut r).map(Self::Ack),
+            // A nack has the same `SeqNo` field as an ack, so reuse that parser.
             tag::NACK => Ack::parse(&mut r).map(|ack| Self::Nack { seq: ack.seq }),
             tag::SUSPECT => FailureReport::parse(&mut r).map(Self::Suspect),
             tag::DEAD => FailureReport::parse(&mut r).map(Self::Dead),

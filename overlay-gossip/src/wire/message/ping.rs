@@ -170,6 +170,7 @@ impl<'a> Ack<'a> {
     }
 
     pub(super) fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
+        // Assume that the payload was omitted until its key turns up, since a nil payload is not the same.
         let mut ack = Self {
             omit_payload: true,
             ..Self::new(0)

@@ -19,7 +19,9 @@ pub(super) struct StoredPool {
 
 impl From<StoredPool> for IdPool {
     fn from(stored: StoredPool) -> Self {
+        // This conversion cannot fail, so out-of-range values are clamped or skipped.
         let mut pool = Self::between(stored.first, stored.last);
+
         pool.cursor = stored.cursor.clamp(pool.first, pool.last);
 
         for (from, to) in stored.used {
@@ -29,6 +31,7 @@ impl From<StoredPool> for IdPool {
             }
         }
 
+        // This must follow `used`, because only an identifier that is in use can be quarantined.
         for (id, free_at_ms, release_seq) in stored.quarantined {
             let quarantine = Quarantine {
                 free_at_ms,

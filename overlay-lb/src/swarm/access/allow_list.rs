@@ -114,6 +114,8 @@ impl Permission<IpNet> {
         } else {
             other.peer.contains(&self.peer).then_some(self.peer)?
         };
+
+        // An entry without ports allows all of them, so the other entry's range decides.
         let ports = match (self.ports, other.ports) {
             (Some(one), Some(other)) => Some(one.intersection(other)?),
             (one, other) => one.or(other),

@@ -126,6 +126,7 @@ impl Query {
         if flags & IS_RESPONSE != 0 {
             return Err(QueryError::NotAQuery);
         }
+
         if flags & OPCODE != 0 {
             return Err(QueryError::Unsupported {
                 reply: header.reply(ResponseCode::NotImp).to_bytes(),
@@ -147,6 +148,7 @@ impl Query {
         let _class = reader.number()?;
         let section = body.get(..body.len() - reader.0.len())?.to_vec();
 
+        // The EDNS record may follow other records, so walk through all of them.
         let records = u32::from(header.answers)
             + u32::from(header.authorities)
             + u32::from(header.additional);
@@ -220,7 +222,7 @@ impl Query {
             Answer::Ports { targets, ttl_s } => {
                 for (name, port) in targets {
                     let Some(name) = encode(name) else { continue };
-                    // All targets have the same priority and weight.
+                    // An SRV record starts with a priority and a weight, which are zero for every target.
                     reply.push(Kind::Srv, *ttl_s, &[&[0; 4], &port.to_be_bytes(), &name]);
                 }
             }
@@ -400,6 +402,8 @@ impl Reply {
         let len: usize = data.iter().map(|part| part.len()).sum();
         let fits = self.packet.len() + RECORD_HEADER_LEN + len <= self.max_len;
         let [flags, _] = &mut self.header.flags;
+
+        // Once one record has been left out, omit the rest too, even if a shorter one would fit.
         if !fits || *flags & IS_TRUNCATED != 0 {
             *flags |= IS_TRUNCATED;
             return;
@@ -454,6 +458,8 @@ impl<'p> Reader<'p> {
             if len == 0 {
                 return Some(name);
             }
+
+            // This also rejects compression pointers, whose first byte is 0xc0 or higher.
             if len > MAX_LABEL_LEN {
                 return None;
             }
@@ -470,7 +476,7 @@ impl<'p> Reader<'p> {
                 }
             }
 
-            // A character takes up to 4 bytes in UTF-8.
+            // Replacement characters take several bytes in UTF-8, so allow more than the limit on the wire.
             if name.len() > 4 * MAX_NAME_LEN {
                 return None;
             }

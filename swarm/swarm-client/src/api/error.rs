@@ -87,8 +87,8 @@ pub fn with_own_commands(message: &str) -> String {
     result.extend(parts.next());
 
     for part in parts {
-        // A command is quoted, has a line of its own, or follows another one. Elsewhere the word may
-        // be the name of a service or a node.
+        // Only rewrite `docker` after a quote, at the start of a line or after `&&`. Anywhere else it could be the name
+        // of a service or a node.
         let starts_command =
             result.is_empty() || result.ends_with(['"', '`', '\n']) || result.ends_with("&& ");
         let group = part.split(|c: char| !c.is_ascii_lowercase()).next();

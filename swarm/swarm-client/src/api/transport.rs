@@ -52,6 +52,7 @@ fn tls_config(files: &TlsFiles) -> io::Result<ClientConfig> {
             .add(root)
             .map_err(|error| invalid(&files.ca, &error))?;
     }
+
     let chain = read_certificates(&files.certificate)?;
     let key =
         PrivateKeyDer::from_pem_file(&files.key).map_err(|error| invalid(&files.key, &error))?;
@@ -78,6 +79,8 @@ fn invalid(path: &Path, reason: &dyn std::error::Error) -> io::Error {
 /// stdout. Stderr is inherited, so the user sees any errors from `ssh`.
 fn start_ssh(address: &SshAddress) -> io::Result<UnixStream> {
     let mut ssh = Command::new("ssh");
+
+    // `-T` disables the pseudo-terminal, which would mangle the HTTP stream.
     ssh.args(["-T", "-o", "ConnectTimeout=30", "--"]);
     ssh.arg(format!("ssh://{}", address.authority))
         .arg("swarm-bin");
@@ -86,6 +89,7 @@ fn start_ssh(address: &SshAddress) -> io::Result<UnixStream> {
     }
     ssh.args(["system", "dial-stdio"]);
 
+    // Unlike two pipes, a socket pair gives us one stream for both directions.
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ssh.stdin(OwnedFd::from(theirs.try_clone()?));
     ssh.stdout(OwnedFd::from(theirs));

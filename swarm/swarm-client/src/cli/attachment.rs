@@ -178,6 +178,7 @@ impl AddArgs {
             }
             None => json!({"Tap": self.tap}),
         };
+
         let host_ports = self
             .publish
             .iter()
@@ -198,7 +199,8 @@ impl AddArgs {
 }
 
 impl Selection {
-    /// Fails if one of the arguments matches nothing, so that a mistyped command changes nothing.
+    /// Returns the selected attachments. Fails if any argument matches nothing, so that a mistyped command changes
+    /// nothing.
     async fn find(&self, client: &Client) -> Result<Vec<Value>, ClientError> {
         let all = client.get("/attachments").await?;
         let mut candidates = items(&all, "").to_vec();

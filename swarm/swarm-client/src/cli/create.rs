@@ -84,6 +84,7 @@ impl CreateArgs {
         let id = text(&created, "/ID");
         out::line(id);
 
+        // A service without an image has no tasks to wait for.
         if !self.detach && self.image.is_some() {
             wait::until_converged(client, id).await?;
         }
@@ -98,6 +99,7 @@ impl CreateArgs {
             .map(|text| parse_ports(text))
             .collect::<Result<Vec<_>, _>>()?
             .concat();
+
         let mode = match self.mode {
             Mode::Replicated if self.image.is_none() => json!({"Replicated": {"Replicas": 0}}),
             Mode::Replicated => json!({"Replicated": {"Replicas": self.replicas.unwrap_or(1)}}),
@@ -145,6 +147,7 @@ impl CreateArgs {
             "Mode": mode,
             "EndpointSpec": {"Mode": "vip", "Ports": ports},
         });
+
         self.options.apply(&mut spec);
         Ok(spec)
     }

@@ -12,34 +12,38 @@ use crate::api::{ApiError, Client, items, number, text, with_own_remedies};
 use crate::clock;
 use crate::daemon_address::DaemonAddress;
 
-/// Time for the daemon's own report.
+/// Timeout for the local daemon's own report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for the whole check.
+/// Timeout for the whole check, chosen so that the command finishes within 10 s.
 const TIMEOUT: Duration = Duration::from_millis(9500);
-/// A daemon that restarts, or an election, gets this time.
+/// How long an incomplete check is retried, to ride out a daemon restart or a leader election.
 const RETRY_TIME: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Further findings with the same cause are only counted.
+/// The number of findings printed per cause. The rest are only counted.
 const MAX_PER_CAUSE: usize = 8;
-/// Further nodes with the same finding are only counted.
+/// The number of nodes named per finding. The rest are only counted.
 const MAX_NAMES: usize = 4;
 
-/// What the nodes of a swarm observe. It is displayed as a text for the operator.
+/// The result of checking a swarm. Its `Display` output is the report that the operator reads.
 #[derive(Clone, Debug)]
 pub struct SwarmCheck {
     /// The entries of `nodes` in the answer to `GET /diagnosis`.
     nodes: Vec<Value>,
-    /// Those of the swarm and of all nodes, each with the field `node`.
+    /// The findings of the swarm and of all nodes, each with an added `node` field.
     findings: Vec<Value>,
-    /// Why at most the daemon's own node was checked.
+    /// Set if the swarm could not be checked, in which case the findings cover only the local node, if any.
     error: Option<String>,
 }
 
 impl SwarmCheck {
-    /// Checks the swarm of the daemon within 10 s; without a leader, only the daemon's node.
-    /// `None` if it is not in a swarm, or if this computer has no daemon and none was named.
+    /// Checks the daemon's swarm, or only its own node if there is no leader. This takes at most 10 s.
+    ///
+    /// Returns `None` if the daemon is not in a swarm, or if the default socket is selected and does not exist.
     pub async fn run(client: &Client) -> Option<Self> {
         let start = clock::now();
+
+        // Fetch the local report first. It needs no leader, so there is something to show if the swarm-wide diagnosis
+        // fails.
         let Ok(report) = timeout(REPORT_TIMEOUT, client.get("/diagnosis/node")).await else {
             let error = "the daemon does not answer; read its log, and restart it";
             return Some(Self::without_daemon(error));
@@ -172,7 +176,7 @@ impl SwarmCheck {
         )
     }
 
-    /// Writes each text once, with the nodes that report it.
+    /// Writes each distinct problem once, with the nodes that report it. Problems sort before notes.
     fn write_findings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut causes: BTreeMap<_, BTreeMap<&str, Vec<&Value>>> = BTreeMap::new();
         for finding in &self.findings {
@@ -185,7 +189,8 @@ impl SwarmCheck {
         }
 
         for ((is_note, _), problems) in causes {
-            // The longest text names the most objects: that of the node that all others miss.
+            // Show the longest message first, because it lists the most objects. If one node is cut off, that is its
+            // own report, while each of the others mentions only that node.
             let mut problems = Vec::from_iter(problems);
             problems.sort_by_key(|(problem, _)| std::cmp::Reverse(problem.len()));
 
@@ -239,13 +244,13 @@ impl fmt::Display for SwarmCheck {
     }
 }
 
-/// Whether the error means that there is no node, and not that one has failed.
+/// Whether the error means that there is no daemon to check, as opposed to one that has failed.
 fn is_no_node(error: &ApiError) -> bool {
     if let ApiError::Unreachable { host, source } = error {
         return *host == DaemonAddress::default() && source.kind() == io::ErrorKind::NotFound;
     }
 
-    // An older daemon does not know the request.
+    // An older daemon does not have this endpoint.
     error.is_not_found()
 }
 

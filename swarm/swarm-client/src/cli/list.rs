@@ -62,6 +62,7 @@ impl ListArgs {
         } else {
             self.format.as_str()
         };
+
         if self.json || format == "json" {
             out::line(answer);
         } else if format == "table" {
@@ -86,7 +87,7 @@ fn expand<const N: usize>(template: &str, table: &Table<N>) -> Result<Vec<String
         return Err(invalid());
     }
 
-    // Parse first, so that an empty list does not hide a mistake.
+    // Parse the template before looking at any row, so that a mistake is reported even if the list is empty.
     let unescaped = template.replace("\\t", "\t").replace("\\n", "\n");
     let mut parts = unescaped.split("{{");
     let start = parts.next().unwrap_or_default();

@@ -15,7 +15,7 @@ pub(super) async fn update_swarm(
     query: &str,
     change: impl FnOnce(&mut Value),
 ) -> Result<Value, ClientError> {
-    // An update replaces the specification, so the current one is sent back.
+    // The API replaces the whole spec, so start from the current one to keep the other settings.
     let swarm = client.get("/swarm").await?;
     let mut spec = swarm.get("Spec").cloned().unwrap_or_default();
     change(&mut spec);
@@ -101,6 +101,7 @@ pub(super) async fn unlock(client: &Client) -> Result<(), ClientError> {
 pub(super) async fn ca(client: &Client, rotate: bool, detach: bool) -> Result<(), ClientError> {
     let mut swarm = if rotate {
         update_swarm(client, "", |spec| {
+            // Any change of this counter starts a rotation.
             let next = number(spec, "/CAConfig/ForceRotate").wrapping_add(1);
             set_field(spec, &["CAConfig", "ForceRotate"], next.into());
         })

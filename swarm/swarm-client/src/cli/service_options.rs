@@ -59,6 +59,7 @@ impl NetworkOption {
                 _ => return Err(SYNTAX),
             }
         }
+
         if option.name.is_empty() {
             return Err(SYNTAX);
         }

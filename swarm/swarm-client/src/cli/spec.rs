@@ -85,10 +85,9 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
 /// Parses a size in bytes such as `512M` or `2GiB`. As in Docker, all units are powers of 1024.
 pub(super) fn parse_size(text: &str) -> Result<u64, &'static str> {
     let text = text.to_ascii_lowercase();
-    let (number, unit) = text.split_at(
-        text.find(|it: char| !it.is_ascii_digit())
-            .unwrap_or(text.len()),
-    );
+    let unit_start = text.find(|it: char| !it.is_ascii_digit());
+    let (number, unit) = text.split_at(unit_start.unwrap_or(text.len()));
+
     let factor = match unit.trim_end_matches("ib").trim_end_matches('b') {
         "" => Some(1),
         "k" => Some(1 << 10),
@@ -115,6 +114,8 @@ pub(super) fn split_words(text: &str) -> Result<Vec<String>, ClientError> {
             (_, None) if character.is_whitespace() => words.extend(word.take()),
             ('\'' | '"', None) => {
                 quote = Some(character);
+
+                // Start the word now, so that `""` yields an empty argument.
                 word.get_or_insert_default();
             }
             (_, Some(open)) if character == open => quote = None,
@@ -141,6 +142,8 @@ pub(super) fn parse_host_port(text: &str) -> Result<Value, ClientError> {
 
 fn host_port_object(text: &str) -> Option<Value> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+
+    // Split from the right, because an IPv6 address contains colons too.
     let mut parts = ports.rsplitn(3, ':');
     let target: u16 = parts.next()?.parse().ok()?;
     let port: u16 = parts.next()?.parse().ok()?;

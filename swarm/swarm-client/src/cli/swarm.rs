@@ -259,7 +259,7 @@ async fn init(client: &Client, body: &Value) -> Result<(), ClientError> {
 async fn join(client: &Client, body: &Value) -> Result<(), ClientError> {
     client.post("/swarm/join", body).await?;
 
-    // The token decides the role, so only the daemon knows it.
+    // The role depends on which token was used, which the client cannot tell, so ask the daemon.
     let info = client.get("/info").await?;
     let is_manager = info.pointer("/Swarm/ControlAvailable") == Some(&Value::Bool(true));
     let role = if is_manager {

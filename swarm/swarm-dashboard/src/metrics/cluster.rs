@@ -61,7 +61,8 @@ fn write_replicas(out: &mut Writer<'_>, state: &State) -> fmt::Result {
 fn write_tasks(out: &mut Writer<'_>, state: &State) -> fmt::Result {
     let mut samples = Vec::new();
     for service in state.services().values() {
-        // Only `running` is reported when it is zero. The other states are usually empty.
+        // Always report `running`, even if it is zero. Omit the other states while they are empty, which they usually
+        // are.
         let mut counts = BTreeMap::from([(TaskState::Running, 0_u32)]);
         for task in state.tasks_of(service.id) {
             *counts.entry(state.known_state(task)).or_default() += 1;

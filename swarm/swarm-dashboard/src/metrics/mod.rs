@@ -113,6 +113,8 @@ pub fn encode(node: &RawNode) -> Result<String, fmt::Error> {
 /// Panics if called outside a tokio runtime.
 pub fn router<S: Clone + Send + Sync + 'static>(node: RawNode) -> Router<S> {
     let mut turns = interval(MIN_SCRAPE_INTERVAL);
+
+    // By default an interval catches up on missed ticks, which would allow a burst of scrapes after an idle period.
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let turns = Arc::new(Mutex::new(turns));
 

@@ -62,6 +62,7 @@ pub(super) async fn recent(
         logs.gaps.push("a node has not answered in time".to_owned());
     }
 
+    // Lines from different tasks arrive in no particular order.
     logs.lines.sort_by_key(|line| line.at);
     Ok(logs)
 }

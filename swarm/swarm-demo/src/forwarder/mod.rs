@@ -156,6 +156,7 @@ impl Forwards {
             }
             is_needed
         });
+
         while self.tasks.try_join_next().is_some() {}
 
         let mut failures = String::new();
@@ -169,6 +170,7 @@ impl Forwards {
         for (port, forward) in &self.open {
             list += &format!("{port} -> localhost:{}\n", forward.local_port);
         }
+
         list += &failures;
         if list != self.list && fs::write(self.demo.dir.join(PORTS_FILE), &list).is_ok() {
             self.list = list;

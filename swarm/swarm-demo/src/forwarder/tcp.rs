@@ -50,6 +50,8 @@ fn connect(route: &Route) -> io::Result<std::net::TcpStream> {
     for node in candidates.take(CONNECT_ATTEMPTS.max(nodes.len())) {
         let target = SocketAddr::from((node.addr, route.port));
         let client = &route.demo.client;
+
+        // A socket stays in the namespace where it was created, so only the connect has to run on the client host.
         let connected =
             client.run(|| std::net::TcpStream::connect_timeout(&target, CONNECT_TIMEOUT));
 
@@ -67,6 +69,6 @@ fn connect(route: &Route) -> io::Result<std::net::TcpStream> {
 
 /// A node that does not accept a connection within this time is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-/// Until the swarm has noticed a power cut, the other nodes forward some connections to the dead
-/// tasks.
+/// Until the swarm notices a power failure, the surviving nodes still forward some connections to the dead tasks, so
+/// one attempt per node is not enough.
 const CONNECT_ATTEMPTS: usize = 16;

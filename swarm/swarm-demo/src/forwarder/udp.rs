@@ -23,6 +23,8 @@ pub(super) async fn serve(socket: std::net::UdpSocket, route: Arc<Route>) -> io:
     let mut buffer = vec![0; MAX_DATAGRAM_LEN];
     loop {
         let (len, sender) = local.recv_from(&mut buffer).await?;
+
+        // Forget the flows that have timed out or failed, so that their senders can start new ones.
         while flows.try_join_next().is_some() {}
         queues.retain(|_, queue| !queue.is_closed());
 
@@ -36,6 +38,8 @@ pub(super) async fn serve(socket: std::net::UdpSocket, route: Arc<Route>) -> io:
             flows.spawn(relay(datagrams, local, sender, Arc::clone(&route)));
             queue
         });
+
+        // Drop the datagram if the queue is full, because waiting would hold up all other flows.
         let _ = queue.try_send(buffer.get(..len).unwrap_or_default().to_vec());
     }
 }

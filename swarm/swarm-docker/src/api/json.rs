@@ -83,6 +83,8 @@ pub(crate) fn restore_case(value: &mut Value) {
                 if !USER_MAPS.contains(&name.as_str()) {
                     restore_case(&mut value);
                 }
+
+                // If a field appears in several spellings, only the first one in the map is kept.
                 fields.entry(name).or_insert(value);
             }
         }

@@ -116,6 +116,7 @@ fn check_health_check(container: &ContainerSpec) -> Result<(), RequestError> {
             return Err(invalid(text));
         }
     }
+
     if check.retries < 0 {
         return Err(invalid(
             "ContainerSpec: Retries in HealthConfig cannot be negative",
@@ -134,6 +135,7 @@ fn check_update(kind: &str, config: Option<&UpdateConfig>) -> Result<(), Request
     let Some(config) = config else { return Ok(()) };
     check_duration(&format!("{kind}-delay"), Some(config.delay))?;
     check_duration(&format!("{kind}-monitor"), config.monitor)?;
+
     if !(0.0..=1.0).contains(&config.max_failure_ratio()) {
         let text =
             format!("TaskSpec: {kind}-maxfailureratio cannot be less than 0 or bigger than 1");

@@ -147,6 +147,7 @@ impl Engine {
         mut connection: SendRequest<Body>,
         mut request: Request,
     ) -> Result<Response, ApiError> {
+        // HTTP/1.1 requires a `Host` header even on a unix socket, and hyper's low-level client does not add one.
         request.headers_mut().insert(header::HOST, HOST);
 
         tokio::select! {
@@ -158,6 +159,7 @@ impl Engine {
         }
     }
 
+    /// Returns once the engine fails to respond to a ping. The first ping is delayed, so quick requests cause none.
     async fn until_silent(&self) {
         loop {
             sleep(PING_INTERVAL).await;

@@ -27,6 +27,7 @@ pub(crate) async fn combine(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
+    // Run our own handler first. It validates the parameters, so a bad request never reaches the engine.
     let (parts, body) = request.into_parts();
     let own = next.run(Request::from_parts(parts.clone(), body)).await;
     if app.engine().is_none() || !own.status().is_success() {
@@ -96,6 +97,7 @@ impl Source {
                 self.copy(response.into_body()).await;
             }
 
+            // With `until`, the client expects the stream to end, so don't reconnect.
             if self.has_end {
                 return;
             }
@@ -118,6 +120,7 @@ impl Source {
     async fn copy(&mut self, body: Body) {
         let mut events = std::pin::pin!(objects(body));
         while let Some(event) = events.next().await {
+            // Advance even past events that are not shown, so that a reconnect does not replay them.
             if let Some(time) = event.at("/timeNano").as_i64() {
                 self.since_ns = time.saturating_add(1);
             }

@@ -26,7 +26,8 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
     let mut processes = app.node.own_tasks();
     processes.retain(|it| it.is_process && matches(it, term));
 
-    // A short prefix may also be the name of one of the engine's containers.
+    // A short ID prefix could also be the name of an engine container, which takes precedence. With a longer match we
+    // skip the engine, so that process tasks can be found even while it is down.
     let is_certain = !processes.is_empty() && term.len() >= SHORT_ID_LEN;
     if !is_certain
         && let Some(engine) = app.engine()
@@ -61,7 +62,8 @@ pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
     matches!(found, Ok(Ok(network)) if is_local(&network))
 }
 
-/// The engine may be in a swarm of its own, whose networks would be mistaken for ours.
+/// Whether an engine network is local to this host. The engine may be in a swarm of its own, whose networks would
+/// otherwise be mistaken for ours.
 pub(super) fn is_local(network: &Value) -> bool {
     network.text("/Scope") != "swarm"
 }

@@ -53,6 +53,8 @@ pub(crate) async fn combine(
             attached::catch_up(&app).await;
             forward_without_pause_containers(&app, &engine, request).await
         }
+
+        // A container that has just exited may still be attached, which would make the removal fail.
         (Method::DELETE, ["networks", _]) => {
             attached::catch_up(&app).await;
             Ok(next.run(request).await)
@@ -60,7 +62,8 @@ pub(crate) async fn combine(
         (Method::POST, ["networks", term, action @ ("connect" | "disconnect")]) => {
             let term = &decoded(term);
 
-            // Podman has no networks with these names, but its containers have such modes.
+            // Always send these to the engine. The lookup would not find them in Podman, where they are network modes
+            // rather than networks.
             let is_mode = matches!(term.as_str(), "host" | "none");
             if !is_mode && !is_of_engine(&app, term).await {
                 return attached::change_network(&app, term, action, request).await;
@@ -103,6 +106,7 @@ async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, 
         .then_some([(header::WARNING, INCOMPLETE_LIST)]);
     let of_engine = of_engine.unwrap_or_default();
 
+    // Hide the networks of the engine's own swarm, and its `docker_gwbridge` if we list one with the same name.
     let has_gateway = app.node.gateway_network().is_some();
     let mut all = of_engine.items("").to_vec();
     all.retain(|it| is_local(it) && !(has_gateway && it.text("/Name") == GATEWAY_BRIDGE));
@@ -123,6 +127,7 @@ async fn create(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
+    // Rebuild the request before normalizing the field names, so that it is passed on as the client spelled it.
     let (parts, mut body) = read_request(request).await?;
     let request = json_request(parts, &body);
     crate::api::json::restore_case(&mut body);
@@ -141,8 +146,8 @@ async fn create(
     engine.forward(request).await
 }
 
-/// The engine avoids the subnet of our gateway bridge when it chooses one, but it does not check a
-/// subnet that the client has chosen. Docker refuses an overlap with its own `docker_gwbridge`.
+/// Rejects subnets that overlap with our gateway bridge, as Docker does for its own `docker_gwbridge`. The engine
+/// avoids our subnet when it picks one itself, but does not check one that the client has chosen.
 fn check_subnets(app: &AppState, body: &Value) -> Result<(), ApiError> {
     let Some(gateway) = app.node.gateway_network() else {
         return Ok(());

@@ -178,8 +178,8 @@ impl Table {
             return;
         }
 
-        // Take the active connection out of the table meanwhile. It is kept in `own`, because dropping it
-        // would close it.
+        // Take the active connection out of the table so that it cannot be evicted. Hold on to its entry, because
+        // dropping it would close the connection.
         let own = self.entries.remove(&active);
         while self.memory() > MAX_MEMORY {
             if !self.close_slowest(|entry| entry.memory() > 0) {

@@ -112,6 +112,7 @@ pub async fn serve_all(
         accept_connections(listener, server)
     });
 
+    // Dropping the sender tells the listeners to stop, and the join then waits for their running requests.
     tokio::join!(join_all(servers), async {
         tokio::select! {
             () = shutdown => {}
@@ -164,6 +165,7 @@ async fn accept_connections(listener: Listener, mut server: HttpServer) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            // Reap finished connections, and propagate a handler's panic instead of losing it.
             Some(ended) = tasks.join_next() => match ended.map_err(JoinError::try_into_panic) {
                 Err(Ok(panic)) => resume_unwind(panic),
                 Ok(()) | Err(Err(_)) => continue,

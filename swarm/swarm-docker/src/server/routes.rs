@@ -138,6 +138,7 @@ fn network_routes(app: &AppState) -> Router<AppState> {
         .route("/ipam/audit", get(ipam::audit)) // extension
         .route("/ipam/explain", get(ipam::explain)) // extension
         .route_layer(from_fn_with_state(app.clone(), read_barrier))
+        // The last layer runs first, so requests for the engine's networks never wait for the barrier.
         .route_layer(from_fn_with_state(app.clone(), engine::networks::combine))
 }
 

@@ -40,6 +40,8 @@ pub(super) async fn wait_for_turn(path: &Path) -> Turn {
 }
 
 fn enqueue(path: &Path) -> (Turn, Vec<watch::Receiver<()>>) {
+    // Find the earlier operations and register this one under the same lock, so that two concurrent callers cannot miss
+    // each other.
     let mut queue = queue();
     let earlier = queue
         .values()

@@ -82,23 +82,22 @@ impl ConnectionMap {
     pub(crate) fn new(state: &State, answers: &BTreeMap<NodeId, Vec<Connections>>) -> Self {
         let mut totals: BTreeMap<Edge, Counts> = BTreeMap::new();
         for seen in answers.values().flatten() {
-            let Some((client, server)) =
-                MapPeer::new(state, &seen.client).zip(MapPeer::new(state, &seen.server))
-            else {
+            let Some(client) = MapPeer::new(state, &seen.client) else {
+                continue;
+            };
+            let Some(server) = MapPeer::new(state, &seen.server) else {
                 continue;
             };
 
-            let total = totals.entry((client, server, seen.protocol, seen.port, seen.rule));
-            for (total, count) in
-                total
-                    .or_default()
-                    .iter_mut()
-                    .zip([seen.opened, seen.audited, seen.denied])
-            {
-                *total = total.saturating_add(count);
-            }
+            // The counts come from untrusted nodes, so the sums must not overflow.
+            let edge = (client, server, seen.protocol, seen.port, seen.rule);
+            let [opened, audited, denied] = totals.entry(edge).or_default();
+            *opened = opened.saturating_add(seen.opened);
+            *audited = audited.saturating_add(seen.audited);
+            *denied = denied.saturating_add(seen.denied);
         }
 
+        // A node that reports the maximum number of entries has probably had to drop some.
         let is_complete = |id| {
             answers
                 .get(id)
@@ -152,22 +151,24 @@ impl MapPeer {
     }
 }
 
-/// The other ends and the ports of the connections that one list of one service has to allow.
+/// The peers and ports that one allow list of a service has to permit.
 type Needs<'t> = BTreeSet<(&'t MapPeer, PortRange)>;
 
 fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
     let mut needs: BTreeMap<(&str, AccessRule), Needs<'_>> = BTreeMap::new();
     for ((client, server, protocol, port, rule), [opened, audited, _]) in totals {
+        // `allow-to` is a label of the client, whereas the other two belong to the server.
         let (owner, other) = match rule {
             AccessRule::AllowTo => (client, server),
             AccessRule::AllowFrom | AccessRule::PublishFrom => (server, client),
         };
 
-        // The members of a service reach each other anyway.
+        // Connections within a service are always allowed, so they need no entry.
         if let MapPeer::Service(name) = owner
             && owner != other
             && (*opened > 0 || *audited > 0)
         {
+            // Port 0 stands for all the ports that were not counted individually, so allow the whole range.
             let ports = match *port {
                 0 => PortRange {
                     protocol: *protocol,
@@ -183,6 +184,7 @@ fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
         }
     }
 
+    // Services in the host's network cannot have a policy.
     let services = state.services().values();
     let services =
         services.filter(|it| !it.spec.task_networks().iter().any(NetworkTarget::is_host));
@@ -218,11 +220,11 @@ impl MapService {
             suggested = suggested.publish_from(subnets(outside_clients));
         }
 
-        let [labels, suggested_labels] = [service.spec.access(), suggested].map(|policy| {
-            let mut labels = Labels::new();
-            set_access(&mut labels, &policy);
-            labels
-        });
+        let mut labels = Labels::new();
+        set_access(&mut labels, &service.spec.access());
+        let mut suggested_labels = Labels::new();
+        set_access(&mut suggested_labels, &suggested);
+
         Self {
             name: service.spec.name.clone(),
             labels,
@@ -231,11 +233,11 @@ impl MapService {
     }
 }
 
-/// Leaves out the entries that a wider one covers.
+/// Builds an allow list of addresses, leaving out entries that a wider one already covers.
 fn subnets(needs: &Needs<'_>) -> AllowList<IpNet> {
     let mut list = AllowList::default();
 
-    // In this order, "many addresses" comes before the single ones of its IP version.
+    // The set is sorted, so `0.0.0.0/0` and `::/0` come before the individual addresses that they cover.
     for (peer, ports) in needs {
         let MapPeer::Address(peer) = **peer else {
             continue;

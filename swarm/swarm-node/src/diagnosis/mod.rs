@@ -84,7 +84,7 @@ impl Diagnosis {
     }
 }
 
-/// Further findings of a node are dropped.
+/// The maximum number of findings accepted from one node.
 const MAX_FINDINGS: usize = 50;
 
 #[cfg(test)]

@@ -80,6 +80,7 @@ pub(super) async fn welcome(
     {
         refusal = Some(Refusal::Version(error));
     } else if hello.required_role() == Some(CertRole::Manager) {
+        // Check for a clone first, or we would record its address in place of the original's.
         if manager.is_duplicate(node, greeting.addr).await {
             refusal = Some(Refusal::Duplicate);
         } else {

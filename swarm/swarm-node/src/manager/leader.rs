@@ -119,7 +119,7 @@ async fn lead(manager: &Arc<ManagerCore>) -> Result<(), FailedCommand> {
             continue;
         }
 
-        // Nothing is to be done until the log changes or the next timeout expires.
+        // Sleep until the Raft status changes or the next timeout expires.
         let deadline = manager
             .decide(|leader| leader.poll_timeout())
             .unwrap_or(now + RETRY_INTERVAL);
@@ -149,7 +149,7 @@ async fn execute(manager: &Arc<ManagerCore>, output: Output) -> Result<(), Faile
             Input::AbsentMembers(absent.unwrap_or_default())
         }
         Output::RemoveManager(node) => {
-            // Without a quorum this fails, and the leader asks again.
+            // This fails without a quorum. The error can be ignored, because the state machine will ask again.
             let _ = control::remove_member(manager, node).await;
             Input::RemovalFinished
         }

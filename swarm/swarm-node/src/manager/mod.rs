@@ -62,7 +62,8 @@ pub(crate) async fn start(
         Arc::clone(&core).apply_snapshot_settings(),
     );
 
-    // These return when Raft stops, which the monitor reports if it is unexpected.
+    // Unlike the loops above, these tasks may return, which they do when Raft stops. The Raft monitor reports it if
+    // that was unexpected.
     tasks.spawn(
         "Raft transport",
         raft_transport::run(Arc::clone(&core), outgoing),

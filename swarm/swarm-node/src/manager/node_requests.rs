@@ -54,7 +54,7 @@ impl NodeRequests {
     pub(super) fn close(&self, session: SessionId) {
         let mut by_node = self.by_node();
 
-        // A newer session of the node may have replaced this one.
+        // If the node has already reconnected, the entry belongs to its new session and must stay.
         let is_present = by_node
             .get(&session.node())
             .is_some_and(|requests| requests.session == session);

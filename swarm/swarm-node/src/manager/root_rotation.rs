@@ -98,6 +98,7 @@ fn all_renewed(state: &State) -> bool {
     let Some(cluster) = state.cluster() else {
         return false;
     };
+
     let wanted = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
     state.nodes().values().all(|node| {
         let tls_info = node.description.tls_info.as_ref();

@@ -31,13 +31,12 @@ use crate::{
 /// A control connection without a request is closed after this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A Raft connection in which nothing arrives for this long is closed; heartbeats are far more
-/// frequent.
+/// An idle Raft connection is closed after this long. Heartbeats are far more frequent.
 const RAFT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Grace period for a removed member to finish its message, so that Raft can reply that it was removed.
 const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Each connection has its own buffers, so this bounds the memory that a worker can occupy. A healthy
-/// one has its session, and briefly one or two other connections.
+/// Each connection has its own buffers, so this bounds the memory that a worker can make us allocate. A healthy worker
+/// needs one connection for its session, and briefly one or two more.
 const MAX_CONNECTIONS_PER_WORKER: usize = 16;
 
 /// Accepts connections until the manager stops.
@@ -91,7 +90,7 @@ async fn serve_while_trusted(manager: Arc<ManagerCore>, Accepted { connection, h
     let config = connection.accepted_with().cloned();
     let remote = connection.remote_addr();
     let is_distrusted = async {
-        // A peer without a certificate has never been trusted.
+        // A peer without a certificate has no trust to lose, so a rotation does not affect it.
         if certificates.is_empty() {
             pending::<()>().await;
         }
@@ -112,7 +111,7 @@ async fn serve(manager: Arc<ManagerCore>, mut connection: Connection, hello: Hel
         return;
     }
 
-    // In a Raft connection, each message is checked instead.
+    // Raft connections are authorized per message instead, so that a removed member can be told of its removal.
     let is_raft = matches!(hello, Hello::Raft);
     if !is_raft && !is_allowed(&manager, peer, &hello) {
         return;
@@ -200,7 +199,7 @@ fn locate(manager: &ManagerCore, connection: &Connection) -> Location {
 
 /// Passes the messages of another manager to Raft.
 async fn serve_raft(manager: &ManagerCore, mut connection: Connection) {
-    // The listener accepts this purpose only from peers with the certificate of a manager.
+    // The listener has already checked that the peer has a manager certificate.
     let Some(peer) = connection.peer().cloned() else {
         return;
     };
@@ -238,6 +237,8 @@ async fn receive_raft_messages(
         manager.raft.receive(message);
     }
 
+    // The connection has closed or gone silent. If it was the leader's and its process has exited, we can start an
+    // election without waiting for the timeout.
     raft_transport::check_process(manager, peer.node_id).await;
 }
 
@@ -316,7 +317,7 @@ fn is_allowed(manager: &ManagerCore, peer: Option<NodeId>, hello: &Hello) -> boo
     allowed
 }
 
-/// What the state says about the rights of a node.
+/// The facts in the cluster state that determine what a node may do.
 struct Standing {
     removed: bool,
     /// Whether the node's desired role is `worker`.
@@ -373,7 +374,7 @@ async fn issue(
         ));
     };
 
-    // The token decides the role.
+    // The node does not ask for a role. It is implied by which of the two tokens it presents.
     let role = if is_token(&tokens.manager, &token) {
         NodeRole::Manager
     } else if is_token(&tokens.worker, &token) {
@@ -390,7 +391,7 @@ async fn issue(
         return refuse(&error.to_string());
     }
 
-    // This follows the token check, so that strangers cannot make the manager open connections.
+    // Call back only after the token check, so that strangers cannot make the manager open connections.
     if let Some(port) = request.callback_port {
         let public = connection.remote_addr().ip().to_canonical();
         let target = manager
@@ -402,7 +403,7 @@ async fn issue(
         }
     }
 
-    // Signing comes first, so that a bad request adds no node.
+    // Sign before proposing, so that an invalid CSR does not leave a node behind in the cluster state.
     let cert_role = CertRole::from(role);
     let issued = match sign(manager, id, cert_role, &request.csr_pem) {
         Ok(issued) => issued,

@@ -88,6 +88,8 @@ async fn update_attachments(
 
     let (allows_reservations, uses_reservations) =
         manager.read(|state| (state.allows_reservations(), state.uses_reservations()));
+
+    // These two flags came with reservations, so clear them while any manager is too old to apply them.
     for request in &mut attach {
         request.check()?;
         request.is_running &= allows_reservations;
@@ -182,7 +184,8 @@ async fn start_again(
         return Ok(Response::Tasks(Vec::new()));
     }
 
-    // The steps are skipped if one of the reconciler's plans overtakes them.
+    // The plan is skipped without an error if one of the reconciler's plans is applied first, so check that the new
+    // task exists.
     manager.propose(Operation::Plan { steps }).await?;
     if manager.read(|state| state.task(new).is_none()) {
         let text = format!("cannot start task {ended} again: the swarm is busy; try again");

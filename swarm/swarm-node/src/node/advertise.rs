@@ -224,10 +224,10 @@ pub(super) async fn on_this_host(stored: &StateFile) -> Result<StateFile, Reques
     })
 }
 
-/// What the selection needs to know about this host.
+/// The facts about this host that address selection depends on.
 struct Host<'a> {
     interfaces: Vec<Interface>,
-    /// The source address that the routes select for a destination.
+    /// Looks up the source address that the routing table selects for a destination.
     source_for: &'a dyn Fn(IpAddr) -> Option<IpAddr>,
     /// The manager through which the node joins.
     manager: Option<IpAddr>,
@@ -248,6 +248,8 @@ impl Host<'_> {
             _ => self.mapped_addr(advertise, only_at, self.manager)?,
         };
 
+        // The data path shares the control address unless told otherwise. Repeating the advertised address also reuses
+        // its mapping, so that the local side of a NAT does not have to be given twice.
         let data_path = match AddressOption::parse(options.data_path) {
             _ if options.data_path.is_empty() => control,
             AddressOption { port: Some(_), .. } => return Err(invalid_argument(DATA_PATH_PORT)),
@@ -309,6 +311,7 @@ impl Host<'_> {
             Err(_) => self.own_address(option.advertised)?,
         };
 
+        // An advertised address that is not on any interface is taken to be the public side of a 1:1 NAT.
         let is_own = interface_with(advertised, &self.interfaces).is_some();
         let local = match (option.local, listen) {
             (Some(local), _) => self.own_address(local)?,
@@ -490,7 +493,7 @@ fn usable_addresses(interface: &Interface) -> impl Iterator<Item = IpAddr> {
 
 /// Splits `addr:port`, `addr`, `[v6]:port`, `eth1:2377`.
 pub(super) fn split_port(text: &str) -> (&str, Option<u16>) {
-    // An IPv6 address has colons, but no port.
+    // Check for a bare IP address first, or the last group of an IPv6 address could be mistaken for a port.
     if text.parse::<IpAddr>().is_ok() {
         return (text, None);
     }
@@ -539,6 +542,8 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
 /// Recognizes Docker's and Podman's bridges by their names.
 fn is_container_bridge(interface: &Interface) -> bool {
     let name = interface.name.as_str();
+
+    // Docker names the bridge of a user-defined network `br-` plus the first 12 hex digits of its id.
     let has_network_id = name
         .strip_prefix("br-")
         .is_some_and(|id| id.len() == 12 && id.chars().all(|it| it.is_ascii_hexdigit()));

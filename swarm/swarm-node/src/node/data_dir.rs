@@ -43,7 +43,7 @@ pub enum StartError {
     },
 }
 
-/// How far the node that holds a directory is from releasing it.
+/// The shutdown progress of the node that holds a directory.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Stage {
     Running,
@@ -67,7 +67,7 @@ struct DirId(u64, u64);
 static HOLDERS: Mutex<BTreeMap<DirId, watch::Receiver<Stage>>> = Mutex::new(BTreeMap::new());
 
 impl Stage {
-    /// Moves a node to this stage, unless it is already further.
+    /// Advances a node to this stage. A node never goes back to an earlier one.
     pub(super) fn announce(self, stage: &watch::Sender<Self>) {
         stage.send_modify(|current| *current = self.max(*current));
     }
@@ -88,6 +88,8 @@ impl DataDirLock {
             Err(source) => return Err(StartError::DataDir { path, source }),
         };
 
+        // If a node in this process is still shutting down, give it time to release the lock. We don't wait for one
+        // that is running, so `try_lock` fails immediately in that case.
         let holder = lock(&HOLDERS).get(&id).cloned();
         if let Some(mut holder) = holder {
             let has_stopped = holder.wait_for(|stage| *stage != Stage::Stopping);
@@ -111,7 +113,8 @@ impl Drop for DataDirLock {
         let mut holders = lock(&HOLDERS);
         holders.remove(&self.id);
 
-        // Closing is not enough: a child process that is just starting has a copy of the descriptor.
+        // Unlock explicitly. A child process between fork and exec holds a copy of the descriptor, which would keep the
+        // lock alive after we close ours.
         let _ = self.file.unlock();
     }
 }

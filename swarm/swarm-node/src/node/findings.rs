@@ -78,7 +78,7 @@ async fn watch_disk(node: RawNode) {
     let turn = data_dir.join("disk-check");
 
     for round in 1_u64.. {
-        // An idle worker writes nothing else, and would not notice that its disk hangs.
+        // Write from time to time, because an idle worker would otherwise never notice that its disk hangs.
         let dir = data_dir.clone();
         let access = files::with(&turn, move |_| {
             let is_write_due = round.is_multiple_of(CHECKS_PER_WRITE);
@@ -86,11 +86,9 @@ async fn watch_disk(node: RawNode) {
             (write_time, disk::examine(&dir))
         });
 
+        let report_hang = |finding| set_finding(Some(finding));
         let (write_time, finding) =
-            disk::report_if_hanging(data_dir, HANG_TIME, pin!(access), |it| {
-                set_finding(Some(it))
-            })
-            .await;
+            disk::report_if_hanging(data_dir, HANG_TIME, pin!(access), report_hang).await;
 
         if let Some(duration) = write_time {
             write_times.record(duration);

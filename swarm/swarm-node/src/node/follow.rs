@@ -11,6 +11,7 @@ use super::{
     state_file::delete_membership,
 };
 
+/// An event that requires a transition.
 enum Occasion {
     Removed,
     NewRole,
@@ -63,6 +64,8 @@ impl RawNode {
             }
 
             self.react(&node, occasion).await;
+
+            // The node keeps running after a failed role change, so pause before the next attempt.
             role_pause = ROLE_RETRY_INTERVAL;
         }
     }

@@ -41,6 +41,7 @@ pub(super) async fn inform(worker: &Worker, is_manager: bool) {
             let mut managers = rival_managers(&gossip, epoch);
             managers.extend(&assignment.replaced_managers);
 
+            // The epochs are exchanged in the handshake, so the connections themselves are not needed.
             let greetings = managers
                 .iter()
                 .map(|addr| credentials.dial(*addr, &Hello::Greet));
@@ -49,6 +50,7 @@ pub(super) async fn inform(worker: &Worker, is_manager: bool) {
     }
 }
 
+/// Publishes our epoch in this node's gossip metadata.
 fn show(gossip: &Agent, epoch: Epoch) {
     let json = serde_json::to_vec(&epoch).unwrap_or_default();
     if let Ok(metadata) = Metadata::try_from(json.as_slice()) {

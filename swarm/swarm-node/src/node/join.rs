@@ -116,6 +116,8 @@ impl RawNode {
         self.membership().check_not_in_swarm()?;
         check_hostname(&self.inner.config.hostname)?;
 
+        // Generate the key once for all attempts. The manager derives the node id from the CSR, so a retry after a lost
+        // reply does not add a second node.
         let key = NewKey::generate()?;
         match join_patiently(&self.launch(), &request, &key).await {
             Ok(node) => self.activate(node),
@@ -239,7 +241,7 @@ async fn manager_addresses(text: &str, default_port: u16) -> Result<Vec<SocketAd
     }
 }
 
-/// The request of a node for its first certificate.
+/// A joining node's request for its first certificate.
 struct Enrollment<'a> {
     config: &'a NodeConfig,
     options: AddressOptions<'a>,
@@ -252,7 +254,7 @@ struct Enrollment<'a> {
 struct Enrolled {
     identity: NodeIdentity,
     state: StateFile,
-    /// The advertised address of the manager that has issued the certificate.
+    /// The advertised address of the manager that issued the certificate.
     manager: SocketAddr,
 }
 
@@ -280,7 +282,8 @@ impl Enrollment<'_> {
         let first_guess = self.resolve(addr).await?.addresses.control.local;
         let failed = |error| join_error(addr, first_guess, error);
 
-        // The token is sent only to a manager whose root certificate has the token's digest.
+        // The token contains the digest of the root certificate. Verify the manager against it before revealing the
+        // token's secret.
         let ca_pem = enrollment::fetch_root_ca(addr, &self.token)
             .await
             .map_err(failed)?;
@@ -332,6 +335,7 @@ impl Enrollment<'_> {
         state.swarm_networks.clone_from(&location.used_gateways);
         check_ip_versions(&state.addresses, location)?;
 
+        // Connect from the selected address to learn which source address the manager sees, which reveals any NAT.
         let source = state.addresses.control.local;
         let seen = match enrollment::locate(target(&state.addresses, location), ca_pem).await {
             Ok(location) => location.client,

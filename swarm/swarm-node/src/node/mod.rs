@@ -152,6 +152,7 @@ impl RawNode {
     }
 
     fn set_membership(&self, membership: Membership) {
+        // Both belong to the swarm that the node has left, and must not carry over to the next one.
         if matches!(membership, Membership::Inactive | Membership::Closed(_)) {
             *lock(&self.inner.data_key) = None;
             *lock(&self.inner.clone_finding) = None;

@@ -65,7 +65,7 @@ impl RawNode {
         own.filter(|it| !it.container.id.is_empty()).collect()
     }
 
-    /// The output of one of the [`own_tasks`](Self::own_tasks). It needs no leader.
+    /// Returns the output of one of the [`own_tasks`](Self::own_tasks). This works without a leader.
     ///
     /// # Errors
     /// `NotFound` if the node has no log of this task.

@@ -94,6 +94,8 @@ impl RawNode {
 
         self.change_in_turn(async move |node| {
             node.read_barrier().await?;
+
+            // Removal is idempotent, so a node that is already gone is not an error.
             match node
                 .propose(Operation::RemoveNode { id, force: true })
                 .await

@@ -19,6 +19,7 @@ impl RawNode {
     /// Resumes the stored membership, retrying in the background on failure. The cause is often transient,
     /// such as the previous daemon still holding the port.
     pub(super) async fn resume_or_retry(&self) {
+        // A `Failed` membership already has a retry loop, so don't start a second one.
         let is_retrying = matches!(self.membership(), Membership::Failed(_));
         if !self.resume().await && !is_retrying {
             self.inner.tasks.spawn("resume", self.unowned().retry());
@@ -65,7 +66,7 @@ impl RawNode {
         true
     }
 
-    /// Whether the last attempt to start has failed for this reason.
+    /// Whether the previous attempt to start failed for the same reason.
     pub(super) fn has_failed_with(&self, reason: &str) -> bool {
         matches!(self.membership(), Membership::Failed(known) if known.message == reason)
     }

@@ -18,8 +18,8 @@ pub struct NodeStats {
     pub gossip: Option<GossipStats>,
     /// DNS queries and dropped packets.
     pub data_plane: DataPlaneStats,
-    /// The traffic of this node's tasks and attachments, by the name of their service. It does not
-    /// decrease when a task ends. Virtual machines and tasks in the host's network are not counted.
+    /// The traffic of this node's tasks and attachments, by service name. The totals do not decrease when a task exits.
+    /// Virtual machines and tasks in the host's network are not counted.
     pub services: BTreeMap<String, Traffic>,
 }
 

@@ -127,7 +127,7 @@ pub struct RootCaReply {
 pub struct Location {
     /// The address that the manager advertises.
     pub manager: SocketAddr,
-    /// The address that the manager advertises for its tunnels.
+    /// The manager's advertised data path address.
     pub data_path: IpAddr,
     /// The client's source address as the manager sees it.
     pub client: IpAddr,

@@ -24,8 +24,8 @@ use crate::{
 pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
 pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;
 
-/// The longest message that a worker may send in a cluster with this number of nodes. Only its
-/// report on the links to the other nodes grows with the cluster; task states are sent in batches.
+/// The size limit for a worker's messages: 4 MiB, plus 4 KiB per node. Only a worker's report on its links to the other
+/// nodes grows with the cluster, since task states are sent in batches.
 pub(crate) const fn worker_message_limit(nodes: usize) -> usize {
     nodes.saturating_mul(4 << 10).saturating_add(4 << 20)
 }

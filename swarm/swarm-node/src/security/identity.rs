@@ -110,6 +110,7 @@ impl PeerIdentity {
     /// # Errors
     /// The peer is a worker and a manager is required.
     pub fn require(&self, required: CertRole) -> Result<(), RoleError> {
+        // This relies on the order of the variants: a manager has every right that a worker has.
         if self.role >= required {
             return Ok(());
         }
@@ -256,7 +257,7 @@ impl NodeIdentity {
         })
     }
 
-    /// The trusted root, and the authority that has issued the certificate.
+    /// Describes the trusted root and the CA that issued the certificate.
     pub fn tls_info(&self) -> TlsInfo {
         // After a root rotation, the issuer's cross-signed certificate comes second in the chain.
         let issuer = CertificateDer::pem_slice_iter(self.cert_pem.as_bytes())
@@ -299,7 +300,7 @@ pub enum IdentityError {
     /// The private key belongs to another certificate.
     #[error("the private key does not belong to node {node_id}'s certificate")]
     KeyMismatch {
-        /// The node that the certificate names.
+        /// The node that the certificate was issued to.
         node_id: NodeId,
     },
 }
@@ -324,7 +325,7 @@ fn tls_info_of(trust_root: &str, issuer: Option<CertificateDer<'_>>) -> TlsInfo 
     info
 }
 
-/// The first certificate of a PEM text, as DER.
+/// Returns the first certificate in a PEM string, as DER.
 pub(super) fn first_certificate(pem: &str) -> Result<CertificateDer<'static>, IdentityError> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| IdentityError::NotACertificate)
 }
@@ -356,7 +357,7 @@ where
     text.parse().map_err(|_| IdentityError::Subject { field })
 }
 
-/// Times before 1970 become 1970: such a certificate has expired anyway.
+/// Converts a Unix timestamp. Times before 1970 are clamped to 1970, which is long past either way.
 fn system_time(timestamp: i64) -> SystemTime {
     let seconds = u64::try_from(timestamp).unwrap_or_default();
     UNIX_EPOCH

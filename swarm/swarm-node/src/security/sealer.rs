@@ -38,6 +38,7 @@ impl Sealer {
         }
     }
 
+    /// Encrypts a record. It can only be opened under the same `name`.
     pub(crate) fn seal(&mut self, name: &[u8], record: &[u8]) -> Vec<u8> {
         self.counter += 1;
         let salt = self.salt;
@@ -59,6 +60,7 @@ impl Sealer {
         sealed
     }
 
+    /// Decrypts a record. Returns `None` if it is corrupt, or was sealed with a different key or name.
     pub(crate) fn open(&mut self, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, rest) = sealed.split_first_chunk::<SALT_LEN>()?;
         let (counter, text) = rest.split_first_chunk::<8>()?;

@@ -39,8 +39,8 @@ pub(crate) fn save_locked(
     write(dir, identity, &key.seal_node_key(identity.key_pem()))
 }
 
-/// Encrypts the private key with a new data key, which `commit` puts into use. After a crash,
-/// [`load_locked`] finds a copy for whichever data key has survived.
+/// Re-encrypts the private key with a new data key, which `commit` then activates. Both copies exist while `commit`
+/// runs, so after a crash [`load_locked`] finds one for whichever data key survived.
 pub(crate) fn change_data_key<E: From<StoreError>>(
     dir: &Path,
     identity: &NodeIdentity,
@@ -52,7 +52,8 @@ pub(crate) fn change_data_key<E: From<StoreError>>(
         .map_err(|source| write_error(dir, source))?;
 
     commit()?;
-    Ok(activate_new_key(dir).map_err(|source| write_error(dir, source))?)
+    activate_new_key(dir).map_err(|source| write_error(dir, source))?;
+    Ok(())
 }
 
 fn write(dir: &Path, identity: &NodeIdentity, key: &str) -> Result<(), StoreError> {

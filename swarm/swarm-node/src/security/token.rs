@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use subtle::ConstantTimeEq;
 
-/// SHA-256 of the root certificate's PEM text. A joining node compares it before it trusts a
+/// The SHA-256 of the root certificate in PEM form. A joining node checks the certificate against it before trusting a
 /// manager.
 ///
 /// `Display` prints 64 hexadecimal digits.
@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq;
 pub struct CaDigest(pub [u8; 32]);
 
 impl CaDigest {
-    /// The digest of a PEM text, including its line ends.
+    /// Computes the digest of a PEM string, including its line endings.
     pub fn of(ca_pem: &str) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, ca_pem.as_bytes());
         let mut bytes = [0; 32];
@@ -149,7 +149,7 @@ fn from_base36<const N: usize>(text: &str) -> Result<[u8; N], TokenError> {
             return Err(TokenError);
         }
 
-        // Multiplies the number by 36 and adds the digit.
+        // Long multiplication: number = number * 36 + digit. A carry out of the top byte is an overflow.
         let mut carry = digit.to_digit(36).ok_or(TokenError)?;
         for byte in number.iter_mut().rev() {
             let value = u32::from(*byte) * 36 + carry;

@@ -81,7 +81,7 @@ impl Worker {
         self.managers.contact.has_session()
     }
 
-    /// Changes whenever a leader has registered this node.
+    /// Notifies the receiver whenever a leader registers this node in a new session.
     pub(crate) fn watch_sessions(&self) -> watch::Receiver<()> {
         self.cluster.session_started.subscribe()
     }
@@ -100,7 +100,7 @@ impl Worker {
         self.managers.renew_certificate().await
     }
 
-    /// Why the node has had no session for a while.
+    /// Explains why the node has been without a session, if that has lasted for a while.
     pub(crate) fn session_finding(&self) -> Option<Finding> {
         self.managers
             .contact

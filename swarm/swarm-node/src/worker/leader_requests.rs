@@ -9,7 +9,7 @@ use crate::rpc::session::{Request, Response, WorkerMessage};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderRequests(watch::Sender<Option<LeaderSession>>);
 
-/// A session with the leader, which may have ended.
+/// A handle to one session with the leader. The session may already have closed.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderSession(mpsc::Sender<Queued>);
 
@@ -57,6 +57,7 @@ impl LeaderRequests {
             let Some(response) = responses.recv().await else {
                 return;
             };
+
             let _ = reply.send(response);
         }
     }

@@ -275,6 +275,7 @@ impl Worker {
 
         let routes = reports.host_routes.clone();
         group.spawn_loop("host routes", host_routes::run(network(), routes));
+
         let epoch = managers.credentials().epoch;
         let release_seq = reports.release_seq.clone();
         group.spawn_loop(

@@ -59,7 +59,7 @@ pub(super) async fn recover(
         attachments::connect(&attachments, &network).await
     };
     if let Err(error) = connected.await {
-        // The next attempt can start its data plane only when this one has stopped.
+        // Wait for this data plane to stop, or the next attempt could not start its own.
         network.data_plane.stop().await;
         return Err(error.into());
     }

@@ -18,7 +18,7 @@ pub(super) struct Reports {
     pub(super) tasks: watch::Sender<BTreeMap<TaskId, TaskStatus>>,
     /// The networks that the host has its own routes to. `None` until they have been read.
     pub(super) host_routes: watch::Sender<Option<HostNetworks>>,
-    /// The node uses no address that was released up to this release sequence.
+    /// The node no longer uses any address that was released up to this release sequence.
     pub(super) release_seq: watch::Sender<u64>,
     pub(super) restart: RestartNotice,
     /// Whether the host is shutting down, which is part of the node's description.
@@ -45,7 +45,7 @@ impl Reports {
         });
     }
 
-    /// The assigned tasks with their reported statuses, which the assignment may still lack.
+    /// Returns the assigned tasks with their locally reported statuses, which can be newer than the assignment's.
     pub(super) fn with_statuses(&self, assignment: &Assignment) -> Vec<AssignedTask> {
         let reported = self.tasks.borrow();
         let mut tasks = assignment.tasks.clone();

@@ -74,7 +74,7 @@ pub(super) fn pause_after(write: Duration, assignment: Option<&Assignment>) -> D
     (write * 50).clamp(MIN_PAUSE, MAX_PAUSE).max(for_swarm)
 }
 
-/// Saves the current assignment. Returns false if that has failed.
+/// Saves the current assignment. Returns false on failure.
 pub(super) async fn save(data_dir: &Path, cluster: &ClusterView) -> bool {
     let Some(assignment) = cluster.assignment() else {
         return true;
@@ -123,7 +123,8 @@ fn can_stand_in(saved: &Assignment, current: &Assignment) -> bool {
         .own_attachments()
         .all(|it| saved.attachment(it.id).is_some());
 
-    // These apply to members and to published ports. A missing service has neither.
+    // Service policies cover members and published ports. A service that is missing from `saved` would have neither, so
+    // it exposes nothing.
     let has_policies = current.services.iter().all(|service| {
         let saved = saved.service(service.id);
         saved.is_none_or(|it| it.access == service.access)

@@ -33,7 +33,7 @@ pub(crate) struct Standby {
 }
 
 impl Standby {
-    /// `None` if no worker has saved an assignment at this address, or if the data plane does not start.
+    /// Returns `None` if there is no saved assignment for this address, or if the data plane fails to start.
     pub(crate) async fn start(config: &WorkerConfig) -> Option<Self> {
         let assignment = Arc::new(saved::load_any(&config.node.data_dir).await.ok()??);
         if !assignment.is_for(config.addresses.control.advertised) {
@@ -70,6 +70,7 @@ impl Standby {
             join_all(drains).await;
         };
 
+        // Gossip has to run alongside the drain. Without a worker, nothing handles the peers' port probes.
         let (ignored_probes, _) = mpsc::channel(1);
         let network = Arc::clone(&self.network);
         let is_drained = tokio::select! {

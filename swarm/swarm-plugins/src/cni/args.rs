@@ -49,6 +49,8 @@ impl Args {
             .strip_prefix("default-")
             .filter(|name| name.starts_with(|first: char| first.is_ascii_alphanumeric()))
             .unwrap_or(container_id);
+
+        // A generated 64-digit ID is too long for a DNS label, so use the usual 12-digit short form.
         let is_random = id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_random {
             return format!("{id:.12}");
@@ -128,7 +130,7 @@ fn dns_label(text: &str) -> String {
     label.trim_matches(['-', '_']).to_owned()
 }
 
-/// Our own key, Podman's and nerdctl's.
+/// The keys that can hold the name, in order of preference: ours, Podman's and nerdctl's.
 const NAME_KEYS: [&str; 3] = ["NAME", "K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME"];
 
 #[cfg(test)]

@@ -33,6 +33,8 @@ pub(crate) fn main() -> ExitCode {
     };
 
     let input = read_input();
+
+    // Even an error response needs a version. Echo the caller's if there is one.
     let version = match &input {
         Ok(input) if !text(input, "/cniVersion").is_empty() => text(input, "/cniVersion"),
         Ok(_) | Err(_) => NEWEST,
@@ -138,6 +140,7 @@ fn check(daemon: &Daemon, target: &Target, input: &Value) -> Result<(), PluginEr
 }
 
 fn check_exists(namespace: &str) -> Result<(), PluginError> {
+    // If we cannot tell, leave the decision to the daemon.
     if Path::new(namespace).try_exists().unwrap_or(true) {
         return Ok(());
     }

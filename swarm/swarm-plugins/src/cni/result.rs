@@ -73,6 +73,8 @@ impl AddResult {
         let index = i64::try_from(self.interfaces.len()).ok();
         let mut other = Map::new();
         other.insert("mac".to_owned(), json!(attachment.mac));
+
+        // The `mtu` field was added in CNI 1.1.0.
         if version == "1.1.0" {
             other.insert("mtu".to_owned(), json!(attachment.mtu));
         }
@@ -85,6 +87,8 @@ impl AddResult {
         for &address in &attachment.addresses {
             let mut other = Map::new();
             other.insert("gateway".to_owned(), json!(attachment.gateway_of(address)));
+
+            // CNI 1.0.0 removed the IP version from addresses, but 0.4.0 requires it.
             if version == "0.4.0" {
                 let family = if address.addr().is_ipv4() { "4" } else { "6" };
                 other.insert("version".to_owned(), json!(family));

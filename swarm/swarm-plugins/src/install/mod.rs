@@ -129,6 +129,8 @@ impl PluginsCommand {
             Self::Install(args) => (args.run(connection, &mut report), &args.common),
             Self::Uninstall(args) => (args.run(&mut report), &args.common),
         };
+
+        // Print the report even after a failure, because the changes made until then are not rolled back.
         report.print(common.json);
         result?;
 

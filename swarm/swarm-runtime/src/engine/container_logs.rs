@@ -53,7 +53,8 @@ async fn open(client: &Client, id: &str, options: LogOptions) -> Result<BodyRead
         request = request.query("since", format!("{seconds}.{nanos:09}"));
     }
 
-    // Podman holds back the response headers until there is a first line.
+    // Podman does not send the response headers until there is a first line, so a quiet container would run into the
+    // request timeout.
     if options.follow {
         request = request.timeout(std::time::Duration::MAX);
     }
@@ -74,6 +75,7 @@ async fn next_entry(body: &mut BodyReader, has_tty: bool) -> Result<Option<LogEn
 }
 
 fn parse_entry(stream: Stream, text: &[u8]) -> LogEntry {
+    // Keep a line even if it has no valid timestamp.
     let (at_ns, line) = split_timestamp(text).unwrap_or((0, text));
     LogEntry {
         at_ns,

@@ -24,11 +24,15 @@ pub(super) async fn find(registry: &str) -> Option<RegistryAuth> {
             return None;
         }
     };
+
+    // `docker login` stores Docker Hub's credentials under this legacy URL.
     let server = match registry {
         DOCKER_HUB => "https://index.docker.io/v1/",
         _ => registry,
     };
 
+    // Use the Docker CLI's order of precedence: a helper for this registry, then the default store, then the
+    // credentials in the file itself.
     let helper = find_server(&config.cred_helpers, server).or(config.creds_store.as_ref());
     let credentials = match helper {
         Some(helper) => timeout(HELPER_TIMEOUT, ask_helper(helper, server))
@@ -67,6 +71,7 @@ async fn ask_helper(helper: &str, server: &str) -> Option<Value> {
     inherit_only_stdio(command.as_std_mut());
     let mut child = command.spawn().ok()?;
 
+    // The helper reads until EOF. Taking the pipe closes it at the end of this statement.
     child
         .stdin
         .take()?
@@ -76,6 +81,7 @@ async fn ask_helper(helper: &str, server: &str) -> Option<Value> {
     let output = child.wait_with_output().await.ok()?;
     let HelperAnswer { username, secret } = serde_json::from_slice(&output.stdout).ok()?;
 
+    // In the helper protocol, this user name marks the secret as an identity token rather than a password.
     Some(match username.as_str() {
         "<token>" => json!({"identitytoken": secret, "serveraddress": server}),
         _ => json!({"username": username, "password": secret, "serveraddress": server}),

@@ -37,6 +37,7 @@ impl MemoryDir {
     /// Creates the directory and its files. Ownership is left to the pause container, because a
     /// daemon in a user namespace cannot set it.
     pub(super) fn create(&self, files: &[TaskFile]) -> io::Result<()> {
+        // Secrets must never reach a disk, and nothing guarantees that this directory is a tmpfs.
         if !files.is_empty() && statfs(PARENT)?.filesystem_type() != TMPFS_MAGIC {
             return Err(io::Error::other(format!(
                 "{PARENT} is on a disk; run `mount -t tmpfs tmpfs {PARENT}`"
@@ -78,6 +79,7 @@ impl MemoryDir {
     }
 }
 
+/// The prefix of a node's directories, which keeps apart several nodes on one host.
 fn prefix(node: &str) -> String {
     let hash: String = container_id(node).chars().take(12).collect();
     format!("swarm-{hash}-")

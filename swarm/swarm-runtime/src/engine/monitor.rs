@@ -98,6 +98,8 @@ fn publish(shared: &Shared, engine: Engine) {
     shared.engine.send_replace(Some(engine));
 }
 
+/// Returns the error of the first failed ping. A closed event stream often means that the engine has stopped, so it
+/// triggers a ping immediately.
 async fn ping_until_failure(client: &Client, events_ended: &Notify) -> ApiError {
     loop {
         tokio::select! {
@@ -173,6 +175,7 @@ fn handle_event(shared: &Shared, event: &Event) {
         .filter(|task| task.exit().is_none());
 
     match (event.action.as_str(), task) {
+        // Docker and Podman have different names for the same events.
         ("die" | "died" | "destroy" | "remove", Some(task)) => task.inspect_soon(),
         // One of our containers has appeared without a live task: either a request that we gave up
         // on went through, or a user restarted a finished task's container.

@@ -1,4 +1,4 @@
-//! The settings of dockerd that concern the node as a whole. Podman has none of them.
+//! Reads dockerd's node-wide settings. Podman has no equivalent.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 

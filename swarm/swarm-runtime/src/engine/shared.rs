@@ -77,6 +77,7 @@ impl Shared {
     /// The engine to look for. With `Auto`, a node sticks to its previous engine as long as it has
     /// containers there. Blocks.
     pub(super) fn choice(&self) -> EngineChoice {
+        // If the directory is unreadable, assume that there are containers. Switching engines would abandon them.
         let has_containers = match fs::read_dir(self.root()) {
             Ok(mut dir) => dir.next().is_some(),
             Err(error) => error.kind() != io::ErrorKind::NotFound,

@@ -31,7 +31,7 @@ pub(super) struct Task {
     pub(super) id: String,
     /// The name of its container.
     pub(super) name: String,
-    /// The images that it needs, as its service names them.
+    /// The images that the task needs, under the names that its service uses.
     pub(super) images: Vec<String>,
     pub(super) dir: TaskDir,
     pub(super) memory: MemoryDir,
@@ -46,7 +46,7 @@ pub(super) struct State {
     /// `None` until the container has started.
     pub(super) container: Option<Container>,
     pub(super) exit: Option<TaskExit>,
-    /// Why the container must be killed, if it must.
+    /// Set once the container has to be killed. The first reason is kept.
     pub(super) kill: Option<ExitCause>,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct State {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Container {
     pub(super) id: String,
-    /// Its first process, in the PID namespace of the engine.
+    /// The PID of the container's main process, in the engine's PID namespace.
     pub(super) pid: u32,
     /// The same process, if the daemon shares that namespace.
     #[serde(default)]
@@ -75,7 +75,7 @@ pub(super) struct Process {
 }
 
 impl Task {
-    /// A task whose launch record is unavailable gets a default `launch`.
+    /// If the task's launch record is unavailable, the caller passes a default `launch`.
     pub(super) fn new(dir: TaskDir, memory: MemoryDir, launch: &LaunchSpec, state: State) -> Self {
         let id = dir.task();
         Self {
@@ -176,6 +176,7 @@ impl Process {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
+        // Check the process's identity first, since its PID may have been reused.
         if self.runs()
             && let Ok(pid) = i32::try_from(self.pid)
         {

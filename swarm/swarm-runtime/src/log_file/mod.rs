@@ -51,6 +51,7 @@ impl LogWriter {
 
     pub(crate) fn append(&mut self, at_ns: u64, stream: Stream, line: &[u8]) -> io::Result<()> {
         for piece in line.chunks(MAX_LINE_LEN) {
+            // Complete an interrupted frame before rotating, so that no frame is split across two files.
             self.finish_partial_frame()?;
             if self.len > MAX_FILE_LEN {
                 self.rotate()?;

@@ -16,7 +16,7 @@ use crate::table::Key;
 use crate::{NetworkId, NodeId, ServiceId, State, TaskId, Timestamp};
 
 impl State {
-    /// Allocates all requested addresses or none. Owners keep the addresses that they have.
+    /// Allocates all requested addresses or none. An owner that already has an address keeps it.
     pub(super) fn acquire(
         &mut self,
         mut requests: Vec<AddressRequest>,
@@ -110,7 +110,7 @@ impl State {
         Some(&attachment.name)
     }
 
-    /// The network that a key of the allocator stands for.
+    /// Looks up the network that an allocator key refers to.
     pub(crate) fn network_of(&self, key: &NetworkKey) -> Option<&Network> {
         self.network(network_id(key)?)
     }
@@ -204,7 +204,7 @@ impl State {
             return false;
         };
 
-        // Every node is a part of the routing mesh, so it stays in the ingress network.
+        // Every node takes part in the routing mesh, so it stays in the ingress network.
         let mut used = BTreeSet::new();
         if let Some(ingress) = self.ingress() {
             used.insert(ingress.id);
@@ -276,8 +276,8 @@ pub(super) struct TaskNetwork {
     pub(super) aliases: Vec<String>,
 }
 
-/// The networks of a service's tasks. The ingress network is the first one, if the routing mesh
-/// publishes a port.
+/// Returns the networks of a service's tasks, starting with the ingress network if the service publishes a port through
+/// the routing mesh.
 pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork> {
     let mut networks = Vec::new();
     if service.spec.endpoint().has_ingress_ports()
@@ -307,7 +307,7 @@ pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork
     networks
 }
 
-/// The attachments of a task with these leases.
+/// Builds a task's network attachments from its leases, skipping networks in which it has none.
 pub(super) fn attachments(networks: Vec<TaskNetwork>, leases: &[Lease]) -> Vec<NetworkAttachment> {
     let mut attachments = Vec::new();
     for network in networks {
@@ -407,7 +407,7 @@ fn net_of(lease: &Lease) -> IpNet {
     IpNet::new(lease.addr, lease.prefix_len).unwrap_or_else(|_| IpNet::from(lease.addr))
 }
 
-/// 02:42 and the IPv4 address, or the last four bytes of the IPv6 address.
+/// Derives a MAC address as Docker does: `02:42`, followed by the last four bytes of the IP address.
 fn mac_of(addr: IpAddr) -> MacAddr {
     match addr {
         IpAddr::V4(v4) => MacAddr::from_ipv4(v4),

@@ -50,8 +50,8 @@ impl State {
         };
         let mut created = vec![Change::created(ObjectKind::Cluster, cluster.id, "default")];
 
-        // The ingress network comes before the node, which gets its address there when it joins.
-        // Its subnet must already avoid the node's host.
+        // Create the ingress network before the node joins, because joining allocates the node's address in it. The
+        // host's networks must be recorded earlier still, so that the ingress subnet avoids them.
         next.set_host_networks(node.id, &node.networks);
         next.create_network(&mut created, ingress, &ingress_spec(), None)
             .map_err(explain_full_pools)?;
@@ -81,7 +81,7 @@ impl State {
         }
 
         self.change_cluster(changes, Some(version), |cluster| {
-            // A cluster that stays locked keeps its key: the operator has written it down.
+            // Keep the existing key if autolock stays enabled, because the operator has written it down.
             if !is_locked {
                 cluster.unlock_key = None;
             } else if cluster.unlock_key.is_none() {
@@ -166,12 +166,12 @@ impl State {
             cluster.tokens = tokens.clone();
         })?;
 
-        // Past managers also had the network and gossip keys.
+        // Anyone who had the old CA key also had the network and gossip keys, so replace those too.
         self.revoke_keys();
         Ok(ReplyValue::Done)
     }
 
-    /// Edits the cluster as a change of its specification. Checks `version` if there is one.
+    /// Applies `edit` and bumps the specification's version. If `version` is given, it must be the current one.
     fn change_cluster(
         &mut self,
         changes: &mut Vec<Change>,
@@ -209,7 +209,8 @@ fn ingress_spec() -> NetworkSpec {
     }
 }
 
-/// Without networks, only the first node's host can have used up the pools.
+/// Rewords the error for exhausted pools. A new cluster has no networks yet, so the cause can only be the first node's
+/// own routes.
 fn explain_full_pools(error: RequestError) -> RequestError {
     if error.kind != RequestErrorKind::ResourceExhausted {
         return error;
@@ -248,7 +249,7 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
         });
     }
 
-    // Each IP version needs a pool.
+    // Fill in a default pool for each IP version that has none.
     if !pools.iter().any(|pool| pool.base.addr().is_ipv4()) {
         let [first, reserve] = DEFAULT_POOLS.map(|base| PoolSpec {
             base: IpNet::V4(base),
@@ -266,7 +267,8 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
         });
     }
 
-    // Refuse pools from which no network can be created, with an error that names the pools.
+    // Try creating a network in a scratch allocator, so that unusable pools are reported as such rather than as a
+    // failure to create the ingress network.
     let config = overlay_ipam::Config {
         pools: pools.clone(),
         ..overlay_ipam::Config::default()

@@ -42,7 +42,8 @@ impl State {
         }
         let mut ports = inherit(common, model, new);
 
-        // The new specification may listen on fewer ports. Only its first tasks wait for those.
+        // The new specification may listen on fewer ports. Once one of its tasks has settled, stop expecting the ports
+        // that it never opened, so that only the first tasks of an update wait for them.
         let settled = serving
             .iter()
             .find(|task| task.spec_version == new.spec_version && self.has_opened_ports(task));
@@ -64,7 +65,8 @@ impl State {
         self.now.since(since) >= UNPUBLISHED_PORT_TIMEOUT
     }
 
-    /// The serving task of the same slot, or else its last one.
+    /// Finds the predecessor in the same slot, or on the same node for a global service. A serving task is preferred,
+    /// then the newest one.
     fn previous_in_slot(&self, service: &Service, new: &Task) -> Option<&Task> {
         let key = match new.node_id {
             Some(node) => Key::Node(node),
@@ -78,8 +80,8 @@ impl State {
     }
 }
 
-/// Whether a port that `task` lacks says anything about the successors of `model`. An older version
-/// of the program may never have had it.
+/// Whether a port that is closed on `task` is evidence about the successors of `model`. It is not if `task` runs an
+/// older version, which may never have had that port.
 fn is_comparable(task: &Task, model: &Task) -> bool {
     let is_older = task.spec_version < model.spec_version && task.spec != model.spec;
     !is_older && task.endpoint_spec == model.endpoint_spec

@@ -83,7 +83,8 @@ impl State {
         self.tasks.get(&key.to_string().parse().ok()?)
     }
 
-    /// Each address needs a network of the service, which has only one of each IP version.
+    /// Checks that each address is in one of the service's networks, with at most one address per network and IP
+    /// version.
     fn check_networks(
         &self,
         service: &Service,
@@ -184,7 +185,7 @@ impl State {
         }
     }
 
-    /// The ranges of all services.
+    /// Returns the `task-addresses` ranges of all services.
     pub(crate) fn fixed_task_ranges(&self) -> Vec<RangeInclusive<IpAddr>> {
         let services = self.services.find(&Key::FixedTaskAddresses);
         services

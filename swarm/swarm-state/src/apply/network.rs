@@ -251,7 +251,8 @@ impl State {
         Ok(())
     }
 
-    /// Attaches all nodes to a new ingress network. After an error, some are attached.
+    /// Attaches all nodes to a new ingress network. An error leaves some of them attached, so the caller must roll
+    /// back.
     fn attach_all_nodes(&mut self, ingress: NetworkId) -> Result<(), RequestError> {
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
@@ -368,7 +369,8 @@ fn subnet_requests(spec: &NetworkSpec) -> Result<Vec<SubnetRequest>, RequestErro
     Ok(subnet_requests)
 }
 
-/// The routing mesh numbers nodes and tasks by the host part of their IPv4 address, in 24 bits.
+/// Checks that the ingress network has an IPv4 subnet no larger than a /8. The routing mesh numbers nodes and tasks by
+/// the host part of their address, and has 24 bits for that.
 pub(super) fn check_ingress_subnets(requests: &[SubnetRequest]) -> Result<(), RequestError> {
     if requests.iter().all(is_ipv6) {
         return Err(invalid_argument("the ingress network needs an IPv4 subnet"));

@@ -30,7 +30,7 @@ impl State {
     ) -> bool {
         match step {
             PlanStep::Create(create) => {
-                // A plan that did not see the last applied plan could create the same tasks again.
+                // If another plan has been applied since this one was made, it may already have created these tasks.
                 let is_outdated = create.base_index < self.last_plan;
                 !is_outdated && self.create_task(changes, create)
             }

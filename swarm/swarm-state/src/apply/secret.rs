@@ -138,7 +138,8 @@ impl State {
 }
 
 fn check_size(kind: &str, base64: &str, limit: usize) -> Result<(), RequestError> {
-    // Four characters encode three bytes. Up to two of the last three are padding.
+    // Estimate the size without decoding. Four characters encode three bytes, and padding can make that an overestimate
+    // by up to two.
     if base64.len() / 4 * 3 <= limit + 2 {
         return Ok(());
     }

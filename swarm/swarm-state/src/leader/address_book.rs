@@ -19,7 +19,7 @@ pub struct AddressBook {
     misses: BTreeMap<NodeId, usize>,
 }
 
-/// What other sources say about the address of a manager.
+/// A manager's possible addresses, from sources other than our own connections.
 #[derive(Clone, Copy, Debug)]
 pub struct AddressHints<'a> {
     /// The manager's address in the Raft log.
@@ -52,6 +52,7 @@ impl AddressBook {
             candidates.extend(free);
         }
 
+        // Each failed attempt moves on to the next candidate.
         let misses = self.misses.get(&node).copied().unwrap_or(0);
         let next = candidates.get(misses % candidates.len());
         next.copied().unwrap_or(hints.recorded)
@@ -64,6 +65,7 @@ impl AddressBook {
 
     /// Records that `node` has authenticated itself at this address.
     pub fn found(&mut self, node: NodeId, addr: SocketAddr) {
+        // An address belongs to one node, so whoever we saw there before must have moved.
         self.seen.retain(|_, seen| *seen != addr);
         self.seen.insert(node, addr);
         self.misses.remove(&node);

@@ -1,5 +1,4 @@
-//! Decides which nodes are down, from their sessions and the verdicts of
-//! [`Liveness`](crate::worker::Liveness).
+//! Decides which nodes are down, based on their sessions and on what [`Liveness`](crate::worker::Liveness) reports.
 
 use std::time::{Duration, Instant};
 
@@ -87,8 +86,8 @@ impl Leader {
 
     /// How long a node may stay quiet before it is declared down, even if its host still responds.
     fn timeout(&self, node: NodeId, period: Duration, queueing: Duration) -> Duration {
-        // A node that has had no session in this term may have announced its restart to an
-        // earlier leader.
+        // A node without a session in this term may have announced its restart to a previous leader, so it is given the
+        // longer timeout too.
         let may_restart = self.sessions.get(&node).is_none_or(|it| it.is_restarting);
         let shortest = if may_restart {
             RESTART_TIMEOUT
@@ -100,7 +99,7 @@ impl Leader {
             .max(shortest + queueing)
     }
 
-    /// The time since the last message of a node.
+    /// The time since a node's last message, or since this manager became the leader if that is more recent.
     fn silence(&self, now: Instant, node: NodeId) -> Duration {
         let session = self.sessions.get(&node);
         let last_message =

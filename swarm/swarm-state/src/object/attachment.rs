@@ -1,4 +1,4 @@
-//! An attachment: a workload in a network that is not a task.
+//! Attachments: workloads that are connected to a network but not scheduled by the swarm.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,9 +40,8 @@ pub struct Attachment {
     /// The node's latest report on this attachment.
     #[serde(default, skip_serializing_if = "is_default")]
     pub report: AttachmentReport,
-    /// Set if the managers know of no workload that uses the addresses, and only keep them for the
-    /// node. Such attachments appear in assignments, but not in
-    /// [`State::attachments`](crate::State::attachments).
+    /// Set if the addresses are only being held for the node, and no known workload uses them. Such attachments appear
+    /// in assignments, but not in [`State::attachments`](crate::State::attachments).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reservation: Option<Reservation>,
 }
@@ -70,7 +69,7 @@ impl Attachment {
         self.reservation.is_none()
     }
 
-    /// Whether the attachment limits its clients with a policy that no current service holds.
+    /// Whether the attachment has an `allow-from` list of its own, or one left over from a removed service.
     pub fn has_own_allow_from(&self) -> bool {
         let former = self.former_access.as_deref();
         self.report.has_allow_from || former.is_some_and(|it| it.allow_from.is_some())

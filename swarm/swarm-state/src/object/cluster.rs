@@ -109,7 +109,7 @@ impl RootCa {
         self.successor.as_deref().unwrap_or(self)
     }
 
-    /// Records whether a node has a copy of the keys without being a manager.
+    /// Records whether a node is a former manager, which may still have a copy of the CA's key.
     pub(crate) fn set_former_manager(&mut self, node: NodeId, is_former: bool) {
         if is_former {
             self.former_managers.insert(node);

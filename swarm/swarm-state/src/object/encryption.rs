@@ -51,9 +51,9 @@ pub struct KeyBytes(pub Vec<u8>);
 pub struct Keyring {
     /// The cipher.
     pub cipher: Cipher,
-    /// The id of the key that seals datagrams.
+    /// The id of the key that encrypts outgoing datagrams.
     pub active: u16,
-    /// All keys that open datagrams, by id.
+    /// All keys that are accepted for decryption, by id.
     pub keys: BTreeMap<u16, KeyBytes>,
 }
 
@@ -194,6 +194,7 @@ impl NetworkKeys {
 impl Keyring {
     /// Adds a key that is accepted but not used yet. `None` if there are too few random bytes.
     pub(crate) fn install(&mut self, random: &KeyBytes) -> Option<()> {
+        // Take the first unused id after the active one, so that `use_newest` recognises the key as newer.
         let mut ids = std::iter::successors(Some(self.active), |id| Some(id.wrapping_add(1)));
         let id = ids.find(|id| !self.keys.contains_key(id))?;
         self.keys.insert(id, random.key(self.cipher)?);
@@ -204,7 +205,8 @@ impl Keyring {
     /// because they have been unused for a whole grace period.
     pub(crate) fn use_newest(&mut self) {
         let previous = self.active;
-        // Ids wrap around. Those up to half of the range ahead of the active one are newer.
+        // Ids wrap around, so compare them like TCP sequence numbers: an id is newer if it is less than half the range
+        // ahead of the active one.
         let distances = self.keys.keys().map(|id| id.wrapping_sub(previous));
         let newest = distances
             .filter(|distance| *distance < u16::MAX / 2)

@@ -29,9 +29,9 @@ pub struct Node {
     pub manager: Option<ManagerStatus>,
     /// The node's own addresses: in the ingress network, and in the networks of its tasks.
     pub attachments: BTreeMap<NetworkId, Vec<IpNet>>,
-    /// The address of its VXLAN tunnels.
+    /// The node's VXLAN tunnel endpoint.
     pub data_path_addr: Option<IpAddr>,
-    /// The start of validity of the newest certificate that the node has presented for a renewal.
+    /// The `not_before` time of the newest certificate that the node has presented for a renewal.
     pub renewed_certificate: Timestamp,
 }
 

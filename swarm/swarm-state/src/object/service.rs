@@ -173,6 +173,6 @@ keywords! {
     }
 }
 
-/// How long a task waits for a port that is not published. A new version of the program may no
-/// longer open it.
+/// How long a task waits for an expected port that is not published. The wait is limited because a new version of the
+/// application may no longer open that port.
 pub(crate) const UNPUBLISHED_PORT_TIMEOUT: Duration = Duration::from_secs(30);

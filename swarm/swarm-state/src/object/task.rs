@@ -65,8 +65,8 @@ pub struct Task {
     /// Set if one of those addresses came from `task-addresses`, even if the label is gone by now.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_fixed_address: bool,
-    /// The addresses that a finished task had, as a help in reading logs. They may have been
-    /// reassigned.
+    /// The addresses that a finished task had, kept to make logs easier to interpret. They may have been reassigned
+    /// since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_networks: Vec<NetworkAttachment>,
 }
@@ -108,7 +108,7 @@ impl Task {
         self.should_run() && self.status.state <= TaskState::Pending
     }
 
-    /// Whether the task runs and should continue to.
+    /// Whether the task is running and is meant to keep running.
     pub(crate) fn is_serving(&self) -> bool {
         self.should_run() && self.status.state == TaskState::Running
     }

@@ -10,9 +10,9 @@ use crate::{CreateTask, PlanStep, ServiceId, State, TaskId, Timestamp};
 /// Collects the steps of a plan.
 pub(super) struct PlanBuilder<'a> {
     pub(super) state: &'a State,
-    /// The time of the state.
+    /// The current time on the state's clock.
     pub(super) now: Timestamp,
-    /// The loads of the nodes, with the tasks that the plan assigns.
+    /// The load on each node, including the tasks that this plan assigns.
     pub(super) loads: Loads,
     /// The services for which the scheduler has added a step.
     pub(super) with_scheduler_steps: BTreeSet<ServiceId>,
@@ -40,7 +40,7 @@ impl<'a> PlanBuilder<'a> {
         self.steps.push(step);
     }
 
-    /// Adds a step of the scheduler.
+    /// Adds a scheduler step, and notes that the task's service is not settled yet.
     pub(super) fn schedule(&mut self, task: &Task, step: PlanStep) {
         self.with_scheduler_steps.insert(task.service_id);
         self.push(step);
@@ -81,9 +81,8 @@ impl<'a> PlanBuilder<'a> {
         }));
     }
 
-    /// Creates the successor of an updated or moved task. Tasks with the desired state
-    /// [`TaskState::Ready`] wait until the old task has stopped; `runs_alongside` continues until
-    /// the new task runs.
+    /// Creates the successor of an updated or moved task. With the desired state [`TaskState::Ready`], it waits until
+    /// the old task has stopped. The task `runs_alongside` keeps running until the new one is up.
     pub(super) fn create_successor(
         &mut self,
         service: &Service,

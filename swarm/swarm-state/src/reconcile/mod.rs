@@ -104,7 +104,7 @@ pub fn next_deadline(state: &State, now: Timestamp) -> Option<Timestamp> {
     reap::deadlines(state, &mut deadlines);
     rotate::deadlines(state, &mut deadlines);
 
-    // Deadlines are in the time of the state, which can be ahead of the leader's clock.
+    // Deadlines are on the state's clock, which can be ahead of the leader's, so convert the result back.
     let next = deadlines
         .into_iter()
         .filter(|deadline| *deadline > time)
@@ -129,7 +129,7 @@ fn plan_service(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>
     reap::plan(plan, service_tasks);
 }
 
-/// The next time at which a service can need steps although nothing has changed.
+/// The next time at which a service may need steps even if nothing changes.
 fn service_deadline(
     state: &State,
     service_tasks: &ServiceWithTasks<'_>,

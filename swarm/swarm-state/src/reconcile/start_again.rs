@@ -9,12 +9,12 @@ use crate::constraint::meets_constraints;
 use crate::object::{TaskSlot, TaskState};
 use crate::{CreateTask, NodeId, PlanStep, RequestError, RequestErrorKind, State, TaskId};
 
-/// The steps that replace the `ended` task of `node` by the task `new`, whatever the restart policy
-/// says. They are empty if its slot already has a successor.
+/// Returns the steps that replace the task `ended` on `node` with the task `new`, regardless of the restart policy. The
+/// list is empty if the slot already has a successor.
 ///
 /// # Errors
-/// `Unavailable` if the managers have not handled the end of the task yet. Other kinds if the node has no
-/// such task, or may no longer run it.
+/// `Unavailable` if the managers have not processed the task's exit yet. Other kinds if the node has no such task,
+/// or may no longer run it.
 pub fn start_again(
     state: &State,
     node: NodeId,
@@ -34,7 +34,8 @@ pub fn start_again(
         return refuse(RequestErrorKind::NotFound, "it has been removed");
     };
 
-    // The restart policy comes first. It has been applied once the task should no longer run.
+    // Let the reconciler apply the restart policy first, or both of us might fill the slot. It has done so once the
+    // task's desired state is past `Running`.
     if !task.has_ended() || task.should_run() {
         return refuse(RequestErrorKind::Unavailable, "it has not ended yet");
     }
@@ -54,7 +55,7 @@ pub fn start_again(
     let constraints = service.spec.task_template.constraints();
     let is_suitable = state
         .node(node)
-        .is_some_and(|it| it.is_schedulable() && meets_constraints(it, constraints));
+        .is_some_and(|node| node.is_schedulable() && meets_constraints(node, constraints));
     if !is_suitable {
         let reason = "its node is not active, or does not meet the constraints of the service";
         return refuse(RequestErrorKind::InvalidArgument, reason);

@@ -114,7 +114,7 @@ impl ServiceSpec {
         policy
     }
 
-    /// The stack that it belongs to.
+    /// The name of the stack that the service belongs to.
     pub fn stack(&self) -> Option<&String> {
         self.labels.get(Self::STACK_LABEL)
     }
@@ -127,12 +127,14 @@ impl ServiceSpec {
         Some(format!("{}_{name}", self.stack()?))
     }
 
-    /// How its `allow-from` should name a service. Within a stack the name has no prefix, so that the
-    /// stack file works under any name.
+    /// Returns the name to use for `client` in this service's `allow-from`. A client in the same stack is named without
+    /// the prefix, so that the stack file can be deployed under any name.
     pub(crate) fn name_for_policy<'n>(&self, client: &'n str) -> &'n str {
         let short = self
             .name_in_stack("")
             .and_then(|prefix| client.strip_prefix(&prefix));
+
+        // Without its prefix, the name might no longer parse as a single entry. Keep the full name in that case.
         let is_name = |it: &&str| {
             it.parse::<AllowList<String>>()
                 .is_ok_and(|it| it.entries().len() == 1)
@@ -146,6 +148,7 @@ impl ServiceSpec {
             return Err(AccessLabelError::HostNetwork);
         }
 
+        // Policy labels have no effect on containers, so reject them there unless the service has them too.
         let containers = self.task_template.container_spec.iter();
         let mut keys = containers.flat_map(|it| it.labels.keys());
         match keys.find(|key| meant_rule(key).is_some() && !self.labels.contains_key(*key)) {
@@ -170,9 +173,11 @@ fn mode(labels: &Labels) -> Result<PolicyMode, KeywordError> {
         .parse()
 }
 
-/// The rule whose label is at most one typo away from this key, ignoring case.
+/// Returns the rule whose label is at most one typo away from this key, ignoring case.
 fn meant_rule(key: &str) -> Option<AccessRule> {
     let key = key.trim().to_ascii_lowercase();
+
+    // Compare the lengths first, which avoids computing the edit distance for very long keys.
     AccessRule::ALL.into_iter().find(|rule| {
         key.len().abs_diff(rule.label().len()) <= MAX_CHARACTER_LEN
             && strsim::osa_distance(&key, rule.label()) <= 1

@@ -10,7 +10,7 @@ pub(crate) enum AttachableError {
     /// The label has an unknown value.
     #[error("label attachable: {value:?} is neither true nor false")]
     Value { value: String },
-    /// Each attachment has host ports of its own.
+    /// Host ports are set per attachment, so the service cannot have any.
     #[error(
         "label attachable: the service cannot have ports with mode=host; give its attachments host ports instead"
     )]

@@ -63,15 +63,17 @@ impl FixedAddresses {
 
         let mut fixed = Self::default();
         for entry in entries(Self::VIRTUAL_IP_LABEL) {
-            let addr = entry.parse().map_err(|_| FixedAddressError::Address {
-                entry: quoted(entry),
-            })?;
+            let Ok(addr) = entry.parse::<IpAddr>() else {
+                let entry = quoted(entry);
+                return Err(FixedAddressError::Address { entry });
+            };
             fixed.virtual_ips.push(addr);
         }
         for entry in entries(Self::TASKS_LABEL) {
-            let range = parse_range(entry).ok_or_else(|| FixedAddressError::Range {
-                entry: quoted(entry),
-            })?;
+            let Some(range) = parse_range(entry) else {
+                let entry = quoted(entry);
+                return Err(FixedAddressError::Range { entry });
+            };
             fixed.task_ranges.push(range);
         }
 
@@ -81,6 +83,7 @@ impl FixedAddresses {
 
     /// The addresses of the replica with this number, from 1.
     pub fn of_slot(&self, slot: u64) -> Vec<IpAddr> {
+        // Slot 0, which global services use, wraps around to an index that no range has.
         let index = usize::try_from(slot.wrapping_sub(1)).unwrap_or(usize::MAX);
         let ranges = self.task_ranges.iter();
         ranges
@@ -99,12 +102,10 @@ impl FixedAddresses {
         if !self.virtual_ips.is_empty() && spec.endpoint().mode() != EndpointMode::Vip {
             return Err(FixedAddressError::NoVirtualIp);
         }
-        let Some(len) = self
-            .task_ranges
-            .iter()
-            .map(|it| addresses(it).count())
-            .min()
-        else {
+
+        // Each replica takes one address from every range, so the shortest range is the limit.
+        let lengths = self.task_ranges.iter().map(|it| addresses(it).count());
+        let Some(len) = lengths.min() else {
             return Ok(());
         };
 
@@ -129,7 +130,7 @@ impl ServiceSpec {
     }
 }
 
-/// A single address is a range too.
+/// Parses `FIRST-LAST`, or a single address as a range of one.
 fn parse_range(entry: &str) -> Option<RangeInclusive<IpAddr>> {
     let (first, last) = entry.split_once('-').unwrap_or((entry, entry));
     let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);

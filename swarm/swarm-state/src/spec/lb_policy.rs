@@ -49,8 +49,7 @@ impl LbPolicy {
 
     /// The value of a service's label.
     ///
-    /// # Errors
-    /// The label names no policy, or one that cannot serve this service.
+    /// The label's value is unknown, or the policy does not support this service's configuration.
     pub fn of_service(spec: &ServiceSpec) -> Result<Self, LbPolicyError> {
         let Some(label) = spec.labels.get(Self::LABEL) else {
             return Ok(Self::default());

@@ -9,8 +9,7 @@ use super::{ContainerSpec, Extra, TaskSpec};
 pub enum BuiltInImage {
     /// A small HTTP server.
     Hello,
-    /// The image of Docker's tutorials. Without an engine that can get it, [`Hello`](Self::Hello)
-    /// runs in its place.
+    /// The image used in Docker's tutorials. If no engine can pull it, [`Hello`](Self::Hello) runs in its place.
     HelloWorld,
     /// `host:///bin/sh`, or `host/bin/sh` for compose files, which accept only valid image names.
     HostProgram {
@@ -20,7 +19,7 @@ pub enum BuiltInImage {
 }
 
 impl BuiltInImage {
-    /// `None` for the images of registries. Tags and digests are ignored.
+    /// Returns `None` for an ordinary registry image. Tags and digests are ignored.
     ///
     /// ```
     /// use swarm_state::spec::BuiltInImage;

@@ -1,10 +1,9 @@
 //! Evaluates Go templates within a budget.
 //!
-//! The crate `gotmpl` implements the language, but it does not limit the work that a template can
-//! cause, and one line is enough to double a string sixty times. So we add calls of two functions to
-//! the syntax tree: one pays for the steps of a block before it runs, and the other for the size of
-//! each value that passes through a function. The budget counts no time, so the result is the same
-//! on every machine.
+//! The `gotmpl` crate implements the language but does not limit how much work a template can cause, and one line is
+//! enough to double a string sixty times. We therefore instrument the syntax tree with calls to two functions: one
+//! charges for the steps of a block before it runs, and the other for the size of each value that passes through a
+//! function. The budget does not depend on time, so the result is the same on every machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use gotmpl::{MissingKey, Result, Template, TemplateError, Value};
 pub(super) struct Evaluator {
     context: Value,
     budget: Budget,
-    /// Has the functions and options, but no text.
+    /// An empty template with our functions and options, which is cloned for each evaluation.
     base: Template,
 }
 
@@ -78,7 +77,7 @@ impl Evaluator {
         let template = template.add_parse_tree(NAME, main);
         let mut output = template.execute_template_to_string(NAME, &self.context)?;
 
-        // This is the dot of `END_MARKER`.
+        // Remove the dot that `parse` appended as part of `END_MARKER`.
         output.pop();
         Ok(output)
     }
@@ -96,8 +95,8 @@ impl Budget {
     }
 }
 
-/// The library also trims after `{{- /* a comment */}}`, which would join two lines of a file. So an
-/// empty action takes over the trim marker, unless the comment is the start of a string literal.
+/// Works around the library also trimming whitespace after `{{- /* a comment */}}`, which would join two lines of a
+/// file. The trim marker is moved to an empty action, unless the comment starts a string literal.
 fn with_separate_trims(text: &str) -> String {
     const COMMENT: &str = "{{- /*";
 
@@ -117,14 +116,14 @@ fn with_separate_trims(text: &str) -> String {
 
 /// Parses a template, and makes two checks that the library's parser lacks.
 fn parse(text: &str) -> Result<(ListNode, Vec<DefineNode>)> {
-    // The parser limits nesting, but it also recurses for each `else if`.
+    // The parser limits nesting, but recurses without a limit for each `else if`, which could overflow the stack.
     if text.split("{{").filter(|it| is_chained_else(it)).count() > MAX_CHAINED_ELSES {
         return Err(error(format!(
             "the template has more than {MAX_CHAINED_ELSES} times `else if` or `else with`"
         )));
     }
 
-    // Syntax errors must refer to the user's text, without the marker below.
+    // Parse the text once as it is, so that syntax errors don't mention the marker that we append below.
     Parser::new(text, "{{", "}}")?.parse()?;
 
     // The parser accepts a missing `{{end}}`, and silently drops everything after a surplus one. In
@@ -145,7 +144,7 @@ fn is_chained_else(action: &str) -> bool {
     rest.starts_with("if") || rest.starts_with("with")
 }
 
-/// Makes a block pay for its steps and its text each time it runs.
+/// Instruments a block so that each run is charged for its steps and its literal text.
 fn meter_block(block: &mut ListNode, extra_cost: usize) {
     let mut cost = STEP_COST + extra_cost;
     for node in &mut block.nodes {
@@ -166,6 +165,7 @@ fn meter_block(block: &mut ListNode, extra_cost: usize) {
         };
     }
 
+    // Charge at the start of the block, before any of its work is done.
     let pos = block.pos;
     let cost = Number::Int(i64::try_from(cost).unwrap_or(i64::MAX));
     let pipe = call(pos, PAY_FOR_BLOCK, Expr::Number(pos, cost));
@@ -174,7 +174,7 @@ fn meter_block(block: &mut ListNode, extra_cost: usize) {
         .insert(0, Node::Action(ActionNode { pos, pipe }));
 }
 
-/// Returns the cost of the condition. The blocks pay for themselves.
+/// Instruments the blocks of a branch, which are charged only if they run. Returns the cost of the condition.
 fn meter_branch(branch: &mut BranchNode) -> usize {
     // `range` looks up its variables in each iteration.
     meter_block(&mut branch.body, names_len(&branch.pipe.decl));
@@ -185,7 +185,7 @@ fn meter_branch(branch: &mut BranchNode) -> usize {
     meter_pipeline(&mut branch.pipe)
 }
 
-/// Makes a pipeline pay for the arguments and the result of each command. Returns the cost of its
+/// Instruments a pipeline to charge for the arguments and the result of each command. Returns the fixed cost of its
 /// steps.
 fn meter_pipeline(pipe: &mut PipeNode) -> usize {
     let mut cost = names_len(&pipe.decl);
@@ -194,7 +194,8 @@ fn meter_pipeline(pipe: &mut PipeNode) -> usize {
         let pos = command.pos;
         cost += command.args.iter_mut().map(meter_expression).sum::<usize>();
 
-        // These two do not read all of their argument, which may be a large map of labels.
+        // `index` and `len` do not read their whole argument, which may be a large map of labels, so they are not
+        // charged for its size.
         let is_cheap = matches!(
             command.args.first(),
             Some(Expr::Identifier(_, name)) if name == "index" || name == "len"
@@ -292,12 +293,14 @@ fn size(value: &Value) -> usize {
     value.as_str().map_or(SCALAR_SIZE, str::len)
 }
 
-/// The library's `printf`, but paid in advance, because each verb can repeat an argument or pad it.
+/// Wraps the library's `printf` and charges for it in advance, because each verb can repeat or pad an argument.
 fn printf(budget: &Budget, args: &[Value]) -> Result<Value> {
     let Some((Value::String(format), operands)) = args.split_first() else {
         return Err(error("the first argument of printf must be a string"));
     };
 
+    // Assume the worst case for every verb: the largest operand, padded to the largest width. With `*`, the width comes
+    // from an argument and could be anything.
     let numbers = format.split(|c: char| !c.is_ascii_digit());
     let width = if format.contains('*') {
         u16::MAX
@@ -307,12 +310,14 @@ fn printf(budget: &Budget, args: &[Value]) -> Result<Value> {
         widths.max().unwrap_or(0)
     };
     let largest = operands.iter().map(size).max().unwrap_or(0);
+
     // For each `%[`, the library searches the rest of the format for the closing bracket.
     let search = if format.contains('[') {
         format.len()
     } else {
         0
     };
+
     let verbs = format.matches('%').count();
     budget.pay(verbs.saturating_mul(largest + usize::from(width) + search))?;
 
@@ -392,7 +397,8 @@ const NAME: &str = "expansion";
 // These names are not valid identifiers, so templates cannot call the functions themselves.
 const PAY_FOR_BLOCK: &str = "pay for block";
 const PAY_FOR_VALUE: &str = "pay for value";
-/// The dot keeps a brace at the end of the text apart from those of the action.
+/// Appended to a template to detect unbalanced blocks. The dot keeps a `{` at the end of the text from merging with the
+/// action's braces.
 const END_MARKER: &str = ".{{0}}";
 const STEP_COST: usize = 64;
 /// The length of the largest 64-bit integer.

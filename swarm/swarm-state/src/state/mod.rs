@@ -43,9 +43,9 @@ pub struct State {
     pub(crate) format: u32,
     pub(crate) index: u64,
     pub(crate) now: Timestamp,
-    /// The time by the leader's clock when the last entry was proposed.
+    /// The leader's clock when it proposed the last entry.
     pub(crate) leader_clock: Option<Timestamp>,
-    /// Index of the last applied plan. Plans for earlier states create no tasks.
+    /// The index of the last applied plan. A plan that was made before it may not create tasks.
     pub(crate) last_plan: u64,
     pub(crate) cluster: Option<Cluster>,
     /// The progress of gossip key rotation.
@@ -81,7 +81,7 @@ pub struct State {
     pub(crate) vnis: IdPool,
     /// The ports in use within the range for dynamically published ports.
     pub(crate) ports: BTreeMap<Protocol, IdPool>,
-    /// What the reconcilers remember.
+    /// Lets the reconciler skip services that have not changed.
     #[serde(skip)]
     pub(crate) plan_cache: PlanCache,
     #[serde(skip)]
@@ -265,7 +265,7 @@ impl Default for State {
     }
 }
 
-/// The time of the state runs slower by this fraction while it is ahead of the leader's clock.
+/// While the state's time is ahead of the leader's clock, it runs slower by one part in this many.
 const SLOWDOWN: u32 = 16;
 
 /// VNIs start at 4096, as in Docker.

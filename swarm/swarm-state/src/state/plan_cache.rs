@@ -46,7 +46,7 @@ impl PlanCache {
     pub(crate) fn record(&mut self, affected: BTreeSet<Affected>) {
         let memory = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
 
-        // Before the first plan there is nothing to remember: it examines everything.
+        // The first plan examines everything, so there is no need to track changes until then.
         if memory.conditions.is_none() {
             return;
         }
@@ -144,8 +144,8 @@ impl Memory {
         self.nodes = nodes(state);
     }
 
-    /// Adds the services that have tasks on changed nodes, and all global ones if a node has
-    /// changed.
+    /// Marks services as pending if they have tasks on a changed node. Any node change also affects all global
+    /// services.
     fn compare_nodes(&mut self, state: &State) {
         let nodes = nodes(state);
         let ids: BTreeSet<&NodeId> = nodes.keys().chain(self.nodes.keys()).collect();

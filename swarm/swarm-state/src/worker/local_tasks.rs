@@ -1,5 +1,5 @@
-//! Which tasks of a node get a [`TaskSupervisor`](super::TaskSupervisor), and when the node forgets
-//! an ended task.
+//! Decides which of a node's tasks need a [`TaskSupervisor`](super::TaskSupervisor), and when a finished task is
+//! deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,18 +10,18 @@ use crate::{Assignment, TaskId};
 #[derive(Debug)]
 pub struct LocalTasks {
     supervised: BTreeSet<TaskId>,
-    /// What is left of the earlier daemon's tasks.
+    /// The previous daemon's tasks that have not been dealt with yet.
     earlier: EarlierTasks,
-    /// The ended tasks whose logs are kept, the oldest first.
+    /// The finished tasks whose logs are kept, oldest first.
     ended: VecDeque<TaskId>,
 }
 
 /// The tasks that a starting daemon inherits from the previous one.
 #[derive(Debug, Default)]
 pub struct EarlierTasks {
-    /// The tasks whose programs still run.
+    /// The tasks that are still running.
     pub adopted: BTreeSet<TaskId>,
-    /// The ended tasks that the runtime still has, the oldest first.
+    /// The finished tasks that the runtime has not deleted yet, oldest first.
     pub ended: Vec<TaskId>,
 }
 
@@ -71,13 +71,14 @@ impl LocalTasks {
             .filter(|id| !self.supervised.contains(id) && !statuses.contains_key(id))
             .collect();
 
-        // Those that are still assigned get a supervisor, which reports their end first.
+        // Queue the tasks that finished under the previous daemon for deletion. Any that are still assigned first need
+        // a supervisor to report their exit, and are queued when it finishes.
         let ended_earlier = self.earlier.ended.drain(..);
         self.ended
             .extend(ended_earlier.filter(|id| assignment.task(*id).is_none()));
 
-        // An adopted task that is not assigned gets a supervisor too, which stops it. A saved
-        // assignment does not decide this, because the task may be newer.
+        // An adopted task that is no longer assigned needs a supervisor too, in order to stop it. Only the leader's
+        // assignment can decide that, because the task may be newer than a saved one.
         if source == AssignmentSource::Leader {
             new.append(&mut self.earlier.adopted);
         }
@@ -93,7 +94,7 @@ impl LocalTasks {
         self.ended.push_back(task);
     }
 
-    /// An ended task that the runtime has to delete, with its log. Call it until it returns `None`.
+    /// Returns a finished task that the runtime should delete along with its log. Call this until it returns `None`.
     pub fn poll_removal(&mut self) -> Option<TaskId> {
         if self.ended.len() <= MAX_KEPT_LOGS {
             return None;
@@ -108,5 +109,5 @@ impl LocalTasks {
     }
 }
 
-/// Number of ended tasks whose logs are kept.
+/// How many finished tasks keep their logs.
 const MAX_KEPT_LOGS: usize = 32;

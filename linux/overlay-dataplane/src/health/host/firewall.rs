@@ -63,7 +63,7 @@ struct Blocked<'f> {
     peers: BTreeSet<&'f HostId>,
 }
 
-/// The finding about packets that the host forwards between `uplink` and its workloads.
+/// Returns a finding if the firewall drops packets that the host forwards between `uplink` and its workloads.
 pub(super) fn examine_forwarded(
     firewall: &Firewall,
     uplink: &Device,
@@ -131,7 +131,7 @@ pub(super) fn dropped_flows(
     dropped
 }
 
-/// Explains those of the [`dropped_flows`] that the cluster needs, with one finding per rule.
+/// Describes the [`dropped_flows`] that the cluster needs, with one finding per rule and direction.
 pub(super) fn explain_flows(
     dropped: &BTreeMap<Flow, Blocker>,
     own: &HostId,
@@ -259,8 +259,8 @@ impl Flow {
 }
 
 fn forwarding_remedy(blocker: &Blocker) -> String {
-    // The data plane gets past the default of nf_tables firewalls automatically, unless their table is
-    // locked. So what remains there is most likely a rule of the administrator.
+    // The data plane automatically bypasses the default drop of an nf_tables firewall, unless its table is locked. A
+    // drop that remains is therefore most likely one of the administrator's own rules.
     let Tool::IptablesLegacy(_) = blocker.tool else {
         let devices = FORWARDED_DEVICES.replace('+', "*");
         let accept = format!("accept the packets from and to the devices {devices} before it");
@@ -333,7 +333,10 @@ const fn protocol_name(transport: Transport) -> &'static str {
     }
 }
 
+/// The devices that carry our forwarded traffic, in iptables syntax, where `+` is a wildcard.
 const FORWARDED_DEVICES: &str = "swarm-gateway swarm-ingress vg.+";
+
+/// Stands in for the gateway link of any workload.
 const WORKLOAD_LINK: &str = "vg.00000000";
 const SAVE: &str = "and add the same to the firewall's saved configuration";
 

@@ -1,4 +1,4 @@
-//! Whether the kernel's tables of connections and neighbours have room.
+//! Checks whether the conntrack and neighbour tables are running out of space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::{
     model::topology::Topology,
 };
 
-/// A counter in one of the kernel's tables of statistics.
+/// A counter in one of the kernel's statistics files, with its value at the previous reading.
 #[derive(Debug)]
 struct Counter {
     table: &'static str,
@@ -27,8 +27,7 @@ pub(super) struct KernelTables {
     neighbour_overflows: [(Counter, &'static str); 2],
 }
 
-/// Visits the conntrack tables of the workloads. Each namespace has its own, and all have the same
-/// limit.
+/// Checks the workloads' conntrack tables. Each namespace has its own entry count, but they all have the same limit.
 #[derive(Debug, Default)]
 pub(super) struct WorkloadTables {
     /// The inode of the namespace at which the next round continues.
@@ -95,6 +94,7 @@ impl WorkloadTables {
     /// Selects the suspects and a limited number of the others, so that the cost of a round does not
     /// grow with the number of workloads.
     fn select<'n, T>(&mut self, namespaces: &'n BTreeMap<u64, T>) -> Vec<(u64, &'n T)> {
+        // Go round-robin, starting where the previous round stopped.
         let in_turn = namespaces
             .range(self.next..)
             .chain(namespaces.range(..self.next));
@@ -135,7 +135,8 @@ fn conntrack_max() -> Option<u64> {
     read_number("/proc/sys/net/netfilter/nf_conntrack_max")
 }
 
-/// The kernel evicts entries only from a full table, so `evicted` shows bursts between two rounds.
+/// Reports a host table that is full or nearly full. The kernel evicts entries only when the table is full, so
+/// `evicted` reveals a burst that came and went between two rounds.
 fn full_host_table(count: u64, max: u64, evicted: u64) -> Option<Finding> {
     if !is_nearly_full(count, max) && evicted == 0 {
         return None;

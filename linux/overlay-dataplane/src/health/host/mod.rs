@@ -1,5 +1,4 @@
-//! Checks of the host: its firewall, its sysctls, the kernel's tables and the limit of open files.
-//! They only read.
+//! Read-only checks of the host's firewall, sysctls, conntrack and neighbour tables, and open-file limit.
 
 mod firewall;
 mod kernel_tables;
@@ -88,20 +87,15 @@ impl HostChecks {
                 problems.dropped_flows = firewall::dropped_flows(&firewall, topology, &uplinks);
 
                 let uplink = Device::named(device);
-                findings.extend(firewall::examine_forwarded(
-                    &firewall,
-                    &uplink,
-                    IpVersion::V4,
-                ));
+                let ipv4 = firewall::examine_forwarded(&firewall, &uplink, IpVersion::V4);
+                findings.extend(ipv4);
                 if topology.underlay.profile().has_ipv6_address {
-                    findings.extend(firewall::examine_forwarded(
-                        &firewall,
-                        &uplink,
-                        IpVersion::V6,
-                    ));
+                    let ipv6 = firewall::examine_forwarded(&firewall, &uplink, IpVersion::V6);
+                    findings.extend(ipv6);
                 }
             }
-            // Reading fails while another program changes the rules. That must not end a finding.
+            // Reading fails while another program is changing the rules. Carry the previous results over, so that an
+            // existing finding does not appear to be resolved.
             Err(_) => {
                 problems.dropped_flows = self.previous.dropped_flows.clone();
                 let previous = self.previous.findings.iter();
@@ -116,8 +110,8 @@ impl HostChecks {
             findings.extend(examine_sysctl(device));
         }
 
-        // The round that confirms a problem must not rely on routes that may have changed, and
-        // without a peer the uplinks are only a guess.
+        // Cache the uplinks only while all is well, because the round that confirms a problem must not rely on outdated
+        // routes. Without a peer they are only a guess, so they are not cached either.
         if findings.is_empty() && problems.dropped_flows.is_empty() && !topology.peers.is_empty() {
             self.uplinks = Some(uplinks);
         }
@@ -133,6 +127,7 @@ impl HostProblems {
         findings
     }
 
+    /// Keeps only the problems that `other` has too.
     fn also_in(mut self, other: &Self) -> Self {
         let keys: Vec<_> = other.findings.iter().map(Finding::key).collect();
         self.findings
@@ -156,7 +151,8 @@ pub fn check_forwarding(firewall: &Firewall, uplink: &str, version: IpVersion) -
     of_rules.or_else(|| examine_sysctl(uplink))
 }
 
-/// Follows the routes to any peer. Without one, both uplinks are the interface of the tunnels.
+/// Finds the uplinks by looking up the routes to an arbitrary peer. If there is no peer, both default to the interface
+/// that has the tunnel address.
 fn find_uplinks(topology: &Topology) -> Option<Uplinks> {
     let netlink = Netlink::open().ok()?;
     let underlay = &topology.underlay;
@@ -196,7 +192,8 @@ fn examine_sysctl(device: &str) -> Option<Finding> {
             "IP forwarding is turned off for {device}, so published ports and connections of tasks \
              to other networks fail on this node"
         ),
-        // With 1, the data plane would take the interface for one that should route for others.
+        // Suggest 2 rather than 1, which the data plane would take to mean that the interface should route other
+        // traffic as well.
         format!("Run \"sysctl -w {setting}=2\", and look for the setting in /etc/sysctl.d"),
     );
     Some(finding.about(device))

@@ -15,14 +15,14 @@ use super::{
     tunnel::{History, Tunnel, TunnelState},
 };
 
-/// The state machine of one host.
+/// The path MTU discovery state machine of one host.
 #[derive(Debug)]
 pub(crate) struct Discovery {
     interface_mtu: u16,
     peers: BTreeMap<IpAddr, Peer>,
-    /// When the rounds of the running searches end.
+    /// The peers with a search in progress, ordered by the end of their current round.
     rounds: BTreeSet<(Instant, IpAddr)>,
-    /// When the searches for all other peers start.
+    /// All other peers, ordered by the start of their next search.
     checks: BTreeSet<(Instant, IpAddr)>,
     /// The earliest time at which the next round may start.
     next_round: Instant,
@@ -58,9 +58,9 @@ pub(crate) enum Output {
 /// What is known about a peer. The MTUs are kept while it does not respond.
 #[derive(Debug)]
 struct Peer {
-    /// The MTU of the path to it.
+    /// The measured MTU of the path to this peer.
     measured: Option<u16>,
-    /// The limit in the first ack of the last search.
+    /// The smallest MTU that the peer has measured itself, from the first ack of the last search.
     limit: Option<u16>,
     /// The MTU of its interface, from its last ack.
     interface_mtu: Option<u16>,
@@ -68,7 +68,7 @@ struct Peer {
     search: Option<Search>,
     /// Its entry in `rounds` if it has a search, and otherwise in `checks`.
     deadline: Instant,
-    /// Whether the next search follows this one at once.
+    /// Whether another check was requested during the current search, and should start right after it.
     is_check_due: bool,
 }
 
@@ -80,7 +80,7 @@ struct FormerResult {
 }
 
 impl Discovery {
-    /// `path_mtu` is the result that is in use.
+    /// Creates the state machine. `path_mtu` is the result currently in use, such as one saved before a restart.
     pub(crate) fn new(path_mtu: Option<u16>, now: Instant, seed: u64) -> Self {
         let expires = now + FORMER_RESULT_LIFETIME;
         Self {
@@ -143,7 +143,7 @@ impl Discovery {
         self.update_results(now);
     }
 
-    /// Ignores messages of unknown senders.
+    /// Handles a probe or an ack. Messages from unknown senders are ignored.
     pub(crate) fn handle_input(&mut self, now: Instant, from: IpAddr, message: Message) {
         match message.kind {
             Kind::Probe => self.handle_probe(now, from, message),
@@ -152,15 +152,12 @@ impl Discovery {
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
-        if self
-            .former
-            .take_if(|former| former.expires <= now)
-            .is_some()
-        {
+        let expired = self.former.take_if(|former| former.expires <= now);
+        if expired.is_some() {
             self.update_results(now);
         }
 
-        // Running searches come first, so that few run at a time and each ends soon.
+        // Advance running searches before starting new ones, so that few run at once and each finishes quickly.
         while self.next_round <= now {
             if let Some(vtep) = pop_due(&mut self.rounds, now) {
                 self.end_round(now, vtep);
@@ -188,6 +185,7 @@ impl Discovery {
             return;
         };
 
+        // Read the state before recording the probe, which would end the silence.
         let has_returned = peer.history.state(now, interval) == TunnelState::Silent;
         peer.history.handle_probe(now);
 
@@ -221,6 +219,8 @@ impl Discovery {
         peer.history.handle_ack(now);
         peer.interface_mtu = Some(ack.interface_mtu);
 
+        // An ack shows that the peer is responding, so shorten the round from the full timeout to the time that
+        // reordered acks need.
         let is_first = !search.has_ack();
         if search.handle_ack(ack.size) {
             self.rounds.remove(&(peer.deadline, from));
@@ -315,14 +315,18 @@ impl Discovery {
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
         };
+
+        // Check again immediately if that was requested, or if a lost check has yet to be confirmed as an outage.
         peer.deadline = now;
-        if !mem::take(&mut peer.is_check_due) && !peer.history.is_in_doubt() {
+        let is_check_due = mem::take(&mut peer.is_check_due);
+        if !is_check_due && !peer.history.is_in_doubt() {
             // The jitter keeps hosts that have started together from probing together.
             peer.deadline += interval.mul_f32(self.rng.random_range(0.75..1.0));
         }
         self.checks.insert((peer.deadline, vtep));
     }
 
+    /// The time between two checks of a healthy peer. It grows with the cluster, to keep the probe rate constant.
     fn check_interval(&self) -> Duration {
         let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         CHECK_INTERVAL.max(CHECK_SPACING * count)
@@ -363,6 +367,7 @@ impl Discovery {
         }
     }
 
+    /// Recomputes this host's limit and the cluster's path MTU.
     fn update_results(&mut self, now: Instant) {
         let measured = self.peers.values().filter_map(|peer| peer.measured);
         let limit = measured
@@ -392,6 +397,7 @@ impl Discovery {
         }
     }
 
+    /// Schedules a check of the peer now, or right after the current search if there is one.
     pub(crate) fn check_soon(&mut self, now: Instant, vtep: IpAddr) {
         let Some(peer) = self.peers.get_mut(&vtep) else {
             return;
@@ -421,10 +427,12 @@ fn pop_due(queue: &mut BTreeSet<(Instant, IpAddr)>, now: Instant) -> Option<IpAd
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// In larger clusters, the interval is this time for each host.
 const CHECK_SPACING: Duration = Duration::from_secs(1);
-/// The same for hosts that are new or have a fault.
+/// The corresponding spacing for hosts that are new or are not responding.
 const SHORT_SPACING: Duration = Duration::from_millis(100);
+
+/// How many new peers are checked immediately before `SHORT_SPACING` applies.
 const FIRST_CHECKS_AT_ONCE: u32 = 16;
-/// The shortest time between two rounds, to whichever peers. It bounds the bursts after a change.
+/// The minimum time between any two rounds, across all peers, which limits the burst of probes after a change.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
 /// A round without any ack ends after this time.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);

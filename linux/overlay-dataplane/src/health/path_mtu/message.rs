@@ -1,4 +1,4 @@
-//! Probes and acks. They are UDP datagrams to the port of VXLAN, in both directions.
+//! The wire format of probes and acks. Both are UDP datagrams sent to the VXLAN port.
 //!
 //! ```text
 //!  0                   1                   2                   3
@@ -75,6 +75,8 @@ impl Message {
             interface_mtu: u16::from_be_bytes([m0, m1]),
             nonce: u64::from_be_bytes(nonce),
         };
+
+        // An ack tells the sender that `size` bytes got through, so a shorter probe must not be acknowledged.
         (payload.len() == message.payload_len(from)).then_some(message)
     }
 
@@ -97,6 +99,8 @@ impl Message {
 
     fn payload_len(self, peer: IpAddr) -> usize {
         let ip_and_udp = if peer.is_ipv4() { 20 + 8 } else { 40 + 8 };
+
+        // Only probes are padded. Acks stay small, so that each direction is measured independently.
         match self.kind {
             Kind::Probe => usize::from(self.size).saturating_sub(ip_and_udp).max(LEN),
             Kind::Ack => LEN,

@@ -25,12 +25,12 @@ pub(super) struct Search {
     /// The probes of this round, the smallest last.
     sizes: Vec<u16>,
     is_answered: bool,
-    /// The answered rounds since `passed` has grown.
+    /// The number of answered rounds that have failed to improve on `passed`.
     confirmations: u8,
     silent_rounds: u8,
 }
 
-/// What follows a round.
+/// The result of a round.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Outcome {
     NextRound,
@@ -87,6 +87,8 @@ impl Search {
             self.passed = size;
             self.confirmations = 0;
         }
+
+        // A size that we took for too large has passed after all, so its loss was random and the upper bound is void.
         if size >= self.lost {
             self.lost = self.max;
         }
@@ -94,13 +96,17 @@ impl Search {
     }
 
     pub(super) fn end_round(&mut self) -> Outcome {
+        // Not even the smallest probe was acknowledged, which says nothing about the MTU.
         if self.passed == 0 {
             return Outcome::NoAnswer;
         }
+
+        // The usual case: the first round has confirmed the previous result, or the largest size has passed.
         if self.expected.take() == Some(self.passed) || self.passed == self.max {
             return Outcome::Found(self.passed);
         }
 
+        // A lost probe suggests a size limit only if a smaller one in the same round got through.
         if mem::take(&mut self.is_answered) {
             self.silent_rounds = 0;
             self.note_losses();
@@ -127,6 +133,8 @@ impl Search {
             .filter(|size| *size > self.passed);
         self.lost = unanswered.fold(self.lost, u16::min);
 
+        // The last probe is the size that had passed when the round was planned. If that is still the best, every
+        // larger probe was lost.
         if self.sizes.last() == Some(&self.passed) {
             self.confirmations += 1;
         }
@@ -135,11 +143,14 @@ impl Search {
     fn plan_round(&mut self) {
         let step = (self.lost - self.passed).div_ceil(STEPS);
 
+        // Always retry the full size, so that random loss in an earlier round is corrected quickly.
         self.sizes = vec![self.max];
         for steps in (1..STEPS).rev() {
             let size = self.passed.saturating_add(steps * step);
             self.sizes.push(size.min(self.lost));
         }
+
+        // These two test the current candidate: the first must be lost, and the second must pass.
         self.sizes.extend([self.passed + 1, self.passed]);
     }
 }

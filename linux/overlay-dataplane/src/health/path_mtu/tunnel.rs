@@ -1,4 +1,4 @@
-//! What the probes show about the tunnel to one host, apart from its MTU.
+//! Derives the state and round-trip time of a tunnel from its probes and acks.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,7 @@ pub enum TunnelState {
     Unknown,
     /// At least one of the last three checks was answered.
     Up,
-    /// The probes of the other host arrive, but it does not answer those of this host.
+    /// The other host's probes arrive, but this host's probes go unanswered.
     ReceiveOnly,
     /// Nothing arrives from the other host.
     Silent,
@@ -45,6 +45,8 @@ pub enum TunnelState {
 impl Tunnel {
     /// Adds the results of the surveys to those of the path MTU probes.
     pub(crate) const fn with_samples(mut self, status: PeerStatus) -> Self {
+        // The probes all use one source port, so a single dead link in a bond can silence them while the tunnel still
+        // works.
         if status.answers_on_other_ports {
             self.state = TunnelState::Up;
         }
@@ -66,12 +68,12 @@ pub(super) struct History {
     outage: Option<Outage>,
 }
 
-/// The checks since the last ack.
+/// A run of consecutive checks that received no ack.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     since: Instant,
     checks: u8,
-    /// The nonce of the last one.
+    /// The nonce of the most recent check, for recognising a late ack.
     nonce: u64,
 }
 
@@ -81,6 +83,7 @@ impl History {
     }
 
     pub(super) fn end_check(&mut self, now: Instant, nonce: u64) {
+        // An ack clears `check_started`, so this check was answered.
         if self.check_started.take().is_none() {
             return;
         }

@@ -112,6 +112,7 @@ impl Pattern {
             return Self::All;
         }
 
+        // Each flow occupies four adjacent bits of a set.
         let mut flows = (0..FLOWS).map(|flow| 0b1111_u128 << (flow * PER_FLOW));
         if flows.all(|flow| lost & flow == 0 || lost & flow == flow) {
             return Self::Flows;

@@ -56,6 +56,8 @@ impl Template {
             StdRng::seed_from_u64(u64::from(id) << 8 | u64::from(index)).fill_bytes(&mut body);
         }
 
+        // The checksum is part of the destination MAC address, so that the receiver can verify the frame without
+        // parsing or decrypting it.
         let [_, _, high, low] = id.to_be_bytes();
         let tag = [LOCAL_UNICAST, index, high, low];
         let source = SAMPLE_MAC.octets();
@@ -207,7 +209,11 @@ pub(super) const FLOWS: u8 = 32;
 pub(super) const PER_FLOW: u8 = 4;
 
 pub(super) const ALL: u128 = u128::MAX;
+
+/// The first and third sample of each flow.
 pub(super) const TCP: u128 = u128::from_be_bytes([0b0101_0101; 16]);
+
+/// The third and fourth sample of each flow.
 pub(super) const FULL_SIZE: u128 = u128::from_be_bytes([0b1100_1100; 16]);
 /// One sample from each of eight flows, two of every kind.
 pub(super) const SPOT_CHECK: u128 = 0x8421_8421;

@@ -47,6 +47,8 @@ impl Responder {
     }
 
     pub(super) fn record(&mut self, peer: IpAddr, short_id: u16, sample: u128) {
+        // A sample has room for only the low 16 bits of the id. If two surveys share them, the newer one is found
+        // first.
         let mut tallies = self.0.iter_mut();
         if let Some(tally) =
             tallies.find(|it| it.peer == peer && it.id & 0xffff == u32::from(short_id))
@@ -69,12 +71,16 @@ impl Responder {
         let mut checksum_errors = 0;
         if let Some(before) = tally.errors {
             let now = env.receive_errors();
+
+            // The socket's counter also includes other drops, such as bad checksums, and the overflow counter covers
+            // the whole host. Only both together point to an overflow of our socket.
             if now.socket_drops > before.socket_drops && now.overflows > before.overflows {
                 return None;
             }
             let increase = now.bad_checksums.saturating_sub(before.bad_checksums);
             checksum_errors = u32::try_from(increase).unwrap_or(u32::MAX);
         }
+
         Some(Message::Report {
             is_final,
             arrived: tally.arrived,
@@ -88,4 +94,5 @@ impl Responder {
     }
 }
 
+/// Bounds the memory that peers can make us use. The oldest survey is dropped first.
 const MAX_SURVEYS: usize = 128;

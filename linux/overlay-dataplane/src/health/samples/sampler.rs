@@ -1,4 +1,4 @@
-//! Decides which peers to survey, and when a loss is more than an accident.
+//! Decides which peers to survey, and when a loss is persistent enough to report.
 //!
 //! Each round spot-checks one peer with eight samples, however large the cluster is. If any is lost,
 //! full surveys repeat the same flows until the loss is confirmed or has gone away.
@@ -147,6 +147,8 @@ impl Sampler {
     pub(crate) fn handle_timeout(&mut self, now: Instant, env: &impl Environment) {
         if self.next_round <= now {
             self.next_round = now + ROUND;
+
+            // Two watched peers and one in regular rotation, so that faulty tunnels cannot starve the spot checks.
             let due = [
                 rotate(&mut self.watched),
                 rotate(&mut self.watched),
@@ -183,6 +185,8 @@ impl Sampler {
         let Some(peer) = self.peers.get_mut(&vtep).filter(|it| !it.is_surveyed) else {
             return;
         };
+
+        // After a loss, repeat exactly the same flows, since the fault may affect only those.
         let Some(template) = peer.suspect.or_else(|| env.choose_template(vtep)) else {
             return;
         };
@@ -258,6 +262,7 @@ impl Peer {
             return self.clear();
         }
 
+        // A spot check only raises the suspicion. It has too few samples to count as a confirmation.
         self.suspect = Some(survey.template);
         self.confirmations = self.confirmations.saturating_add(survey.is_full.into());
         self.status.loss = (self.confirmations >= CONFIRMATIONS).then_some(Loss::Samples {
@@ -272,19 +277,18 @@ impl Peer {
                 if let (Some(sent_before), Some(received), Some(sent_after)) =
                     (self.sent_before, received, sent_after)
                 {
-                    self.traffic.record(
-                        now,
-                        Reading {
-                            sent_before,
-                            received,
-                            sent_after,
-                        },
-                    );
+                    let reading = Reading {
+                        sent_before,
+                        received,
+                        sent_after,
+                    };
+                    self.traffic.record(now, reading);
                 } else {
                     self.traffic = TrafficCheck::default();
                 }
             }
-            // Outages, restarts and lost samples explain a loss by themselves, and say more about it.
+            // An outage, a restart or lost samples already explain any missing traffic, and more precisely, so restart
+            // the comparison.
             End::Reported { .. } | End::Unanswered | End::Skipped => {
                 self.traffic = TrafficCheck::default()
             }
@@ -312,4 +316,6 @@ fn rotate(queue: &mut VecDeque<IpAddr>) -> Option<IpAddr> {
 const ROUND: Duration = Duration::from_secs(2);
 /// Three rounds outlast a short outage, and give the networks time to adapt to a smaller path MTU.
 const CONFIRMATIONS: u8 = 3;
+
+/// A full survey must lose at least this many samples to count towards a new finding.
 const MIN_LOST: u32 = 2;

@@ -129,13 +129,11 @@ impl Survey {
         };
 
         for index in packet::indexes(self.unsent).take(BATCH) {
+            // A sample that could not be sent is not retried. It stays out of `sent`, so it does not count as lost.
             self.unsent &= !(1 << index);
             let port = self.template.source_port(index / PER_FLOW);
-            if env.send(
-                Some(port),
-                self.peer,
-                &self.template.emit(self.id, index, mtu),
-            ) {
+            let sample = self.template.emit(self.id, index, mtu);
+            if env.send(Some(port), self.peer, &sample) {
                 self.sent |= 1 << index;
             }
         }
@@ -147,6 +145,8 @@ impl Survey {
         if self.sent == 0 {
             return Some(End::Skipped);
         }
+
+        // Ask right away. If samples are still missing, the retry timer sends the final query.
         self.phase = Phase::Querying;
         self.send_control(now, env, Message::Query { is_final: false })
     }

@@ -48,13 +48,14 @@ impl TrafficCheck {
         let end = (reading.sent_after, reading.received);
         let (sent_at_start, received_at_start) = *self.start.get_or_insert(end);
 
-        // A counter only decreases when its set has been created again.
+        // A counter decreases only if its nftables set was recreated, so start a new interval.
         if reading.sent_after.bytes < sent_at_start.bytes || reading.received < received_at_start {
             self.start = Some(end);
             return;
         }
 
-        // On a quiet tunnel the interval continues, so that one lost packet is not a large share.
+        // On a quiet tunnel, extend the interval until it has enough packets. Otherwise a single lost packet would be a
+        // large percentage.
         if reading.sent_before.packets < sent_at_start.packets + MIN_PACKETS {
             return;
         }
@@ -84,7 +85,7 @@ impl TrafficCheck {
         self.streak.is_some()
     }
 
-    /// The share of the bytes that is lost, once that is confirmed.
+    /// The percentage of bytes lost, once the loss has lasted long enough to report.
     pub(super) fn lost_percent(&self) -> Option<u64> {
         let streak = self.streak?;
         let has_lasted =

@@ -38,8 +38,8 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     table.chain(AS_BEFORE, as_before(topology));
     table.chain("sockets", identify_sockets(topology));
 
-    // A broadcast of a guest reaches both its router and the host's stack. It is dropped before
-    // conntrack could reassemble it with the fragments of others.
+    // A guest's broadcast reaches both its router and the host's stack. Drop the host's copy before conntrack can
+    // reassemble it with fragments from other senders.
     if let Some(from_guest) = classify::tap_devices(topology, Field::IifName) {
         let chain = Chain::base(BaseChain::filter(Hook::Prerouting, BEFORE_DEFRAGMENTATION));
         table.chain("guests", chain.rule(deny(from_guest)));
@@ -167,8 +167,8 @@ impl Checkpoint {
                 return vec![Rule::new().goto(AS_BEFORE)];
             }
 
-            // Conntrack is of no use for tunnels, because both directions go to the same port.
-            // The packet is tagged already if it has come through another program's VXLAN link.
+            // Conntrack is of no use for tunnels, because both directions go to the same port. Reset the priority,
+            // which already says `UNVERIFIED` if the packet came through another program's VXLAN link.
             (Access::Allow, Destination::Tunnel) => Rule::new()
                 .then(Statement::NoTrack)
                 .set(WritableField::Priority, 0_u32),
@@ -193,7 +193,7 @@ impl Checkpoint {
             ],
             Self::Input => vec![(Source::Neighbour, everyone_else)],
 
-            // From here on the claim is true, because impostors have been dropped.
+            // A peer's source address can be trusted here, because `Arrival` has dropped the impostors.
             Self::Forward => vec![
                 (
                     Source::Impostor,

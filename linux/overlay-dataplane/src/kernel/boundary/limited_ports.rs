@@ -92,11 +92,9 @@ fn limit_chain(publish_on: &PublishOn, topology: &Topology) -> Chain {
     }
 
     let mut chain = Chain::regular();
-    chain.rules.extend(
-        allowed
-            .into_iter()
-            .map(|rule| rule.verdict(Verdict::Accept)),
-    );
+    for rule in allowed {
+        chain.rules.push(rule.verdict(Verdict::Accept));
+    }
     chain.rule(deny(Rule::new()))
 }
 

@@ -49,6 +49,8 @@ pub(super) fn add_remote_endpoints(
     let topology = &state.topology;
 
     for (id, network) in topology.networks() {
+        // The user-space data plane has its own tables. The ingress network still needs neighbour entries in the
+        // kernel, because the host's stack routes into it.
         let ingress = topology
             .ingress
             .as_ref()
@@ -57,6 +59,7 @@ pub(super) fn add_remote_endpoints(
             continue;
         }
 
+        // If the device or the addressing differs, the states have no entries in common, even for the same endpoints.
         let except = except.filter(|it| has_same_entries(topology, &it.topology, id));
         let (known, known_vteps) = match except {
             Some(DesiredState { tables, .. }) => (tables.remote_of(id), tables.flood_list_of(id)),

@@ -279,6 +279,7 @@ pub(crate) fn add_routes(
 /// because the kernel places a rule added without a preference, as `wg-quick` does, before the
 /// existing ones.
 fn rule_preference(own_rules: &[link::Rule]) -> u32 {
+    // Rules at or below the start of our range cannot be preceded, so they are ignored.
     let mut preference = *RULE_PREFERENCES.end();
     for rule in own_rules
         .iter()

@@ -67,7 +67,7 @@ impl Destinations {
         self.ip.version
     }
 
-    /// Whether the workloads of a port have the same targets in both.
+    /// Whether `self` and `other` give every backend of this port the same DNAT target.
     pub(crate) fn has_same_targets(&self, other: &Self, port: &PortTable) -> bool {
         port.serving
             .iter()
@@ -101,6 +101,7 @@ impl Destinations {
 
 /// Adds the maps with the host ports of the local workloads, and the chains that use them.
 pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
+    // The rules refer to this set, so it must exist even if no port is published.
     ports(table);
     balancer(ip).add_chains(table, ServicePolicy::CLIENT_ADDRESS_LENS);
 

@@ -62,6 +62,8 @@ impl Pins {
 
             let dir = self.dir_of(tap);
             fs::create_dir_all(&dir)?;
+
+            // Write the record first, so that a crash in between cannot leave the device up for good.
             fs::write(dir.join(WAS_DOWN), identity(&tap.device)?)?;
             Ok(netlink.set_up(&tap.device)?)
         })?
@@ -121,6 +123,7 @@ fn release(dir: &Path, device: &LinkName, is_jailed: bool) -> io::Result<()> {
         restore_down(dir, device)?;
     }
 
+    // A mount point cannot be deleted, so unmount before removing the directory.
     for name in [ROUTER, JAIL] {
         let _ = NetNs::unpin(&dir.join(name)); // fails if nothing is mounted
     }

@@ -36,6 +36,8 @@ pub(super) fn desired(guest: Guest<'_>) -> Desired {
             ..Route::on_link(addr.into(), name(GUEST_LINK)).in_table(TABLE)
         });
 
+        // The router has the guest's addresses too, so the local table would claim these packets. Its rule normally has
+        // preference 0, and is moved back to make room for ours.
         let version = IpVersion::of(addr);
         let to_guest = Rule {
             to: Some(addr.into()),
@@ -54,6 +56,8 @@ pub(super) fn desired(guest: Guest<'_>) -> Desired {
 fn add_sysctls(desired: &mut Desired, guest: Guest<'_>) {
     let overlay_link = guest.overlay_link;
 
+    // Forward, and answer ARP on behalf of the other side. Without `proxy_delay = 0`, the kernel would delay each
+    // proxied reply by up to 0.8 s.
     set_sysctl(desired, "net/ipv4/ip_forward", "1");
     set_sysctl(
         desired,

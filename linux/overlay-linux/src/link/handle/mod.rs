@@ -174,8 +174,10 @@ impl Netlink {
             index = Some(link.map_or(u32::MAX, |link| link.index));
         }
 
+        // `Boot` is the protocol that `ip route` uses. With our own, reconciliation would consider the route owned.
         let mut message = encode::route(index, route);
         message.header.protocol = RouteProtocol::Boot;
+
         let request = RouteNetlinkMessage::NewRoute(message);
         self.request(&request, NLM_F_CREATE | NLM_F_REPLACE)
             .map_err(error)?;

@@ -45,6 +45,8 @@ impl ProgramBuilder<'_> {
             Expression::Field(field) => self.push(read(*field, dest)),
             Expression::Masked(inner, mask) => {
                 self.load(inner, types, dest)?;
+
+                // An address cannot be encoded from a plain number, so convert the mask to one.
                 let mask = match types {
                     [Type::Ipv4] => Ipv4Addr::from_bits(*mask).into(),
                     _ => Value::Number(*mask),

@@ -96,6 +96,8 @@ impl Protocol {
     }
 
     pub(super) const fn check(self, family: Family) -> ProtocolCheck {
+        // The values are IP protocol numbers, EtherTypes, `ARPHRD_ETHER` (1), `NFPROTO_IPV4` (2) and `NFPROTO_IPV6`
+        // (10).
         match (self, family) {
             (Self::Tcp, _) => ProtocolCheck::FieldValue(Field::L4Protocol, 6),
             (Self::Udp, _) => ProtocolCheck::FieldValue(Field::L4Protocol, 17),
@@ -159,6 +161,7 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::Icmp6Type => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1, dest),
         Field::NeighbourTarget => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 8, 16, dest),
         Field::TcpFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 13, 1, dest),
+        // These offsets count from the UDP header, so VXLAN starts at 8 and the inner frame at 16.
         Field::VxlanFlags => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 8, 1, dest),
         Field::VxlanVni => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 12, 3, dest),
         Field::VxlanEtherDestination => {

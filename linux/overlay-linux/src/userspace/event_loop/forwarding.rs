@@ -36,6 +36,8 @@ impl EventLoop {
                 port.stats.malformed += u64::from(received.truncated);
             }
 
+            // A truncated frame is incomplete, and the kernel strips a VLAN tag before we read the frame, so the VTEP
+            // would take either for a valid one.
             if !received.vlan_tagged && !received.truncated {
                 self.forward_frame(now, id, received.range());
             }
@@ -49,6 +51,7 @@ impl EventLoop {
         };
         self.transmit_queue
             .flush(self.frames.storage(), &mut context);
+
         count
     }
 
@@ -100,6 +103,7 @@ impl EventLoop {
             ecn,
             vteps,
         } = outer;
+
         self.receiving_vteps.clear();
         self.receiving_vteps.extend_from_slice(vteps);
 
@@ -150,6 +154,8 @@ impl EventLoop {
                 }
             };
 
+            // Test for a super-frame first, because its `segment_len` describes the inner datagrams and must not be
+            // used to split the message.
             let Range { mut start, end } = received.range();
             let message = self.messages.storage().get(start..end).unwrap_or_default();
             if let Some(offload) = unsegmented(message, received.segment_len) {
@@ -178,6 +184,7 @@ impl EventLoop {
                 port.flush(self.messages.storage());
             }
         }
+
         count
     }
 
@@ -216,6 +223,7 @@ impl EventLoop {
         let Verdict::Deliver { ports, frame } = verdict else {
             return;
         };
+
         let offset = frame.as_ptr().addr() - base;
         let len = frame.len();
         self.receiving_ports.clear();
@@ -234,6 +242,8 @@ impl EventLoop {
                 continue;
             }
 
+            // The port is flushed at the end of the batch, so that later frames of the flow can still be merged.
+            // Skipping only consecutive duplicates is enough, since flushing twice is harmless.
             port.push(self.messages.storage(), offset, len, verify);
             if self.unflushed_ports.last() != Some(id) {
                 self.unflushed_ports.push(*id);
@@ -242,6 +252,7 @@ impl EventLoop {
     }
 }
 
+/// Writes a frame from a task to other local ports. It keeps its offload header, so it needs no coalescing.
 fn deliver(
     ports: &mut BTreeMap<PortId, Port>,
     receivers: Ports<'_>,

@@ -27,6 +27,8 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
     for (to, from) in request.ifr_name.iter_mut().zip(name.as_str().bytes()) {
         *to = libc::c_char::from_ne_bytes([from]);
     }
+
+    // Exchange Ethernet frames that are prefixed with an offload header instead of the packet information header.
     let flags = libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR;
     request.ifr_ifru.ifru_flags = i16::try_from(flags).map_err(|_| Errno::EINVAL)?;
     // SAFETY: TUNSETIFF reads and writes one `ifreq`, the type of `request`.
@@ -43,7 +45,7 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
         )
     })?;
 
-    // Older kernels reject the whole request if it has the flags for UDP.
+    // Kernels before 6.2 reject the whole request if it includes the UDP flags, so retry without them.
     let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
     let udp_segmentation =
         set_offloads(file.as_fd(), tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6).is_ok();
@@ -59,7 +61,7 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
 
 /// Sets which super-frames the kernel may pass to the owner of a TAP device.
 fn set_offloads(tap: BorrowedFd<'_>, offloads: libc::c_uint) -> nix::Result<()> {
-    // SAFETY: TUNSETOFFLOAD has a number as argument.
+    // SAFETY: TUNSETOFFLOAD takes its argument by value, not as a pointer.
     Errno::result(unsafe {
         libc::ioctl(
             tap.as_raw_fd(),

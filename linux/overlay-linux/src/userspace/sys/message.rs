@@ -26,6 +26,8 @@ impl RawSocketAddr {
 
     /// The IP address. An IPv4-mapped IPv6 address is returned as IPv4.
     pub(super) fn ip(&self) -> Option<IpAddr> {
+        // Both structs start with the family and port. The next four bytes are the address in `sockaddr_in`, but the
+        // flow information in `sockaddr_in6`, whose address follows them.
         let [f0, f1, _, _, a, b, c, d, rest @ ..] = &self.bytes;
         match i32::from(u16::from_ne_bytes([*f0, *f1])) {
             libc::AF_INET if self.len >= 8 => Some(IpAddr::from([*a, *b, *c, *d])),
@@ -85,6 +87,7 @@ impl Control {
         bytes: [0; Self::LEN],
     };
 
+    /// The size of `struct cmsghdr`: a `size_t` and two `int`s.
     const HEADER_LEN: usize = size_of::<usize>() + 8;
 
     /// The data of the first control message of this level and type in the first `len` bytes.
@@ -104,6 +107,8 @@ impl Control {
             if found_level == level && found_kind == kind {
                 return Some(data);
             }
+
+            // Control messages are padded to the alignment of `size_t` (`CMSG_ALIGN`).
             rest = rest.get(total.next_multiple_of(size_of::<usize>())..)?;
         }
     }
@@ -128,6 +133,7 @@ impl Control {
         }
 
         if ecn != Ecn::NotEct {
+            // `ip` unmaps IPv4-mapped addresses. Those leave a dual-stack socket as IPv4, so they need `IP_TOS`.
             let (level, kind) = match to.ip() {
                 Some(IpAddr::V6(_)) => (libc::IPPROTO_IPV6, libc::IPV6_TCLASS),
                 Some(IpAddr::V4(_)) | None => (libc::IPPROTO_IP, libc::IP_TOS),

@@ -24,7 +24,7 @@ pub(in super::super) struct ReceiveBatch {
     controls: Vec<Control>,
 }
 
-/// The content of one buffer.
+/// Describes what was received into one buffer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in super::super) struct Received {
     /// The start of the buffer in the storage.
@@ -99,6 +99,7 @@ impl ReceiveBatch {
         fd: BorrowedFd<'_>,
         max_messages: usize,
     ) -> io::Result<usize> {
+        // The headers are rebuilt for every call, because the kernel overwrites their length fields.
         self.headers.clear();
         self.iovecs.clear();
 
@@ -154,7 +155,7 @@ impl ReceiveBatch {
     /// Fills up to `max_frames` buffers with `read`, which returns the number of bytes, or 0 if
     /// there is nothing to read.
     ///
-    /// After an error the batch ends. The error is returned only if the batch is empty.
+    /// An error ends the batch, and is returned only if no frame has been read yet.
     pub(in super::super) fn read_each(
         &mut self,
         max_frames: usize,
@@ -181,6 +182,7 @@ impl ReceiveBatch {
             }
             count += 1;
         }
+
         Ok(count)
     }
 
@@ -197,7 +199,7 @@ impl ReceiveBatch {
             let control_len = header.msg_hdr.msg_controllen as usize;
             let len = usize::try_from(header.msg_len).unwrap_or(0);
 
-            // The kernel's type is `int`.
+            // The kernel reports the GRO segment size as an `int`.
             let segment_len = control
                 .find(control_len, libc::SOL_UDP, libc::UDP_GRO)
                 .and_then(<[u8]>::first_chunk)

@@ -27,7 +27,7 @@ pub(in super::super) struct SendBatch {
 }
 
 struct PreparedMessage {
-    /// The number of its iovecs.
+    /// How many consecutive entries of `SendBatch::iovecs` belong to this message.
     slices: usize,
     to: RawSocketAddr,
     control: Control,
@@ -85,6 +85,7 @@ impl SendBatch {
                 header.msg_control = message.control.bytes.as_mut_ptr().cast();
                 header.msg_controllen = message.control_len as _;
             }
+
             self.headers.push(libc::mmsghdr {
                 msg_hdr: header,
                 msg_len: 0,

@@ -94,7 +94,7 @@ pub(crate) fn sha256_hex(parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(part);
-        // The separator keeps ("ab", "c") and ("a", "bc") apart.
+        // Without a separator, ("ab", "c") and ("a", "bc") would have the same digest.
         hash.update([0]);
     }
 

@@ -122,7 +122,8 @@ pub(crate) async fn ensure_network(
 ) -> Result<Json<Network>, ApiError> {
     check_not_predefined(&options.name)?;
 
-    // `NotManager` maps to 503, which the plugins retry, but on a worker no retry can succeed.
+    // `NotManager` maps to 503, which the plugins would retry. No retry can succeed on a worker, so report a permanent
+    // error instead.
     let network = app.node.ensure_network(options).await.map_err(|mut error| {
         if error.kind == RequestErrorKind::NotManager {
             error.kind = RequestErrorKind::PermissionDenied;

@@ -60,6 +60,7 @@ pub(crate) async fn update(
     let version = params.version("config")?;
     let config = app.find(|state| state.find_config(&term).cloned())?;
 
+    // As for secrets, empty data means "unchanged".
     let changes_data = (!spec.data.is_empty() && spec.data != config.spec.data)
         || (is_template(&spec.extra) && !is_template(&config.spec.extra));
     if changes_data || spec.name != config.spec.name {

@@ -80,6 +80,7 @@ pub(crate) async fn remove(
 /// Finds a node by ID, hostname or ID prefix. The term `self` means this node.
 pub(crate) fn find(app: &AppState, term: &str) -> Result<NodeId, ApiError> {
     match app.own_node_id() {
+        // The ID is known locally, but going through `read` makes this fail on a worker like any other lookup.
         Some(own_id) if term == "self" => app.read(|_| own_id),
         _ => app.find(|state| Ok(state.find_node(term)?.id)),
     }

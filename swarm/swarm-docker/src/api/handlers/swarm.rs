@@ -100,6 +100,7 @@ pub(crate) async fn update(
     if (tokens.is_some() || rotates_unlock_key) && spec == SwarmSpec::default() {
         spec.clone_from(&cluster.spec);
     }
+
     if rotates_unlock_key && cluster.unlock_key.is_some() {
         spec.encryption_config.auto_lock_managers = true;
     }

@@ -42,7 +42,7 @@ pub(crate) fn refuse_unsupported(value: &Value, type_name: &str) -> Result<(), A
     Ok(())
 }
 
-/// Go clients send these values for options that are not set.
+/// Whether this is a zero value, which is what Go clients send for options that are not set.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,

@@ -176,7 +176,10 @@ fn insert_update_defaults(config: &mut Option<UpdateConfig>) {
 /// check, so they must be present.
 fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
+
+    // Registry credentials are stored with the spec, but must never be returned to clients.
     spec.registry_auth = None;
+
     move_networks_into_template(&mut spec);
     spec.mode.fill_defaults();
     spec.endpoint_spec = spec.endpoint_spec.map(with_endpoint_defaults);

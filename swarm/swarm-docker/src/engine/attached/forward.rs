@@ -32,6 +32,7 @@ pub(crate) async fn forward(
         }
     }
 
+    // An empty action is a request for the container itself, which is how it is removed.
     let is_start = matches!(action, "start" | "restart");
     let is_change = matches!(action, "" | "stop" | "kill" | "rename");
     if !is_start && !is_change {
@@ -67,12 +68,17 @@ pub(crate) async fn forward(
     }
 
     let response = engine.forward(request).await;
+
+    // A start holds the record's lock throughout. Other requests take it only now, so that a slow `stop` does not block
+    // a `kill` of the same container.
     if !is_start {
         locked = app.containers.lock(&record.key).await;
     }
     if let Some(locked) = &mut locked {
         // A deliberate stop must not look like an interruption, or we would start the container again.
-        locked.record.is_up &= action != "stop" || response.is_err();
+        if action == "stop" && response.is_ok() {
+            locked.record.is_up = false;
+        }
         let _ = reconcile(app, engine, locked).await;
     }
     response
@@ -90,7 +96,11 @@ async fn start_without_pause(
         prepare_own_namespace(app, engine, locked).await?;
     }
 
+    // The engine creates the namespace and starts the process in one call, so we can only attach it afterwards. Hold
+    // back the container's first DNS lookup until then.
     let mut gate = ResolverGate::close(engine, &locked.record, details).await;
+
+    // On a restart, the old process may still need DNS while it shuts down.
     if is_running(details) {
         gate = gate.map(|gate| gate.except_present_run(details));
     }

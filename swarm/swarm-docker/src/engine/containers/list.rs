@@ -29,6 +29,8 @@ pub(crate) async fn list(
     filters.check_values("health", &["starting", "healthy", "unhealthy", "none"])?;
     let is_task = filters.boolean("is-task")?;
     let limit = params.text("limit").parse().ok().filter(|limit| *limit > 0);
+
+    // As in Docker, `--last` and a status filter imply `--all`.
     let with_ended = params.flag("all") || limit.is_some() || filters.has("status");
 
     let mut all = Vec::new();
@@ -92,6 +94,7 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
     let image = process::image(own);
     let exit_code = own.task.has_ended().then_some(own.container.exit_code);
 
+    // Docker's container names start with a slash, so filters such as `^/web` have to match too.
     (filters.substring("name", &name) || filters.substring("name", &format!("/{name}")))
         && filters.any_value("id", |it| {
             own.container.id.starts_with(it) || is_default_hostname(own, it)
@@ -109,6 +112,9 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
 
 fn matches_own(filters: &Filters, is_task: Option<bool>, container: &Value) -> bool {
     let status = container.text("/Status");
+
+    // The status ends in `(healthy)`, `(unhealthy)` or `(health: starting)`. Check `unhealthy` first, because it also
+    // ends in `healthy`.
     let health = ["unhealthy", "healthy", "starting"]
         .into_iter()
         .find(|word| status.ends_with(&format!("{word})")));

@@ -128,7 +128,7 @@ fn copy_engine_fields(info: &mut Map<String, Value>, theirs: Map<String, Value>)
         drivers.push(json!("overlay"));
     }
 
-    // Docker warns about settings of the kernel that our networks do not need.
+    // Docker warns if the `bridge-nf-call-*` sysctls are off, but our networks do not need them.
     warnings.retain(|warning: &String| !warning.contains("bridge-nf-call"));
     warnings
 }
@@ -145,6 +145,7 @@ fn unapplied_settings(engine: &Map<String, Value>) -> Vec<String> {
                 .to_owned(),
         );
     }
+
     if is_set("Plugins", "/Authorization") {
         warnings.push(
             "WARNING: the engine's authorization-plugins do not see the requests for services, \

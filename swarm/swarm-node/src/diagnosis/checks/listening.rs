@@ -89,11 +89,15 @@ impl PortWatcher {
     pub(crate) async fn changed(&mut self, is_awaited: bool) -> BTreeSet<TaskPort> {
         loop {
             let age = self.last_poll;
+
+            // Startup is over, so close the counter files and stop polling.
             if !is_awaited && age > WATCH_TIME {
                 self.counters.clear();
                 return pending().await;
             }
 
+            // Back off in proportion to the age, so that the delay stays small compared with the application's own
+            // startup time. Once a port is open and nothing is waiting, the interval doubles with every poll.
             let interval = if is_awaited {
                 (age / 32).clamp(MIN_AWAITED_INTERVAL, MAX_AWAITED_INTERVAL)
             } else if self.ports.is_empty() {
@@ -168,7 +172,8 @@ impl SocketList {
     }
 }
 
-/// Opens the socket counters of the calling thread's namespace.
+/// Opens the socket counters of the calling thread's namespace. The files stay tied to that namespace, so any thread
+/// can read them later.
 fn open_counters() -> io::Result<Vec<File>> {
     let mut counters = vec![File::open("/proc/thread-self/net/sockstat")?];
     counters.extend(File::open("/proc/thread-self/net/sockstat6"));
@@ -177,6 +182,8 @@ fn open_counters() -> io::Result<Vec<File>> {
 
 fn read_counters(file: &File) -> String {
     let mut buffer = [0; 1024];
+
+    // Reading from offset 0 makes procfs generate the contents again, so the file can stay open.
     let len = file.read_at(&mut buffer, 0).unwrap_or(0);
     String::from_utf8_lossy(buffer.get(..len).unwrap_or_default()).into_owned()
 }

@@ -49,7 +49,7 @@ pub(crate) enum Message {
 pub(crate) struct BlockedPorts {
     /// The findings about the ports of the gossip and the managers.
     pub(crate) findings: Vec<Finding>,
-    /// The peers that have kept running while their tunnel did not answer.
+    /// The peers whose tunnel does not respond even though they are running.
     pub(crate) tunnels: BTreeSet<NodeId>,
 }
 
@@ -90,6 +90,8 @@ pub(crate) async fn run(
 
         let tunnels = node.data_plane.tunnels();
         outcomes.extend(tunnel_outcomes(&tunnels, contact.has_session()));
+
+        // An overloaded node loses probes even on a healthy network, so it counts only some of its losses.
         if !prober.monitor.counts_losses(agent.stats().slowdown) {
             outcomes.retain(|outcome| outcome.is_answered);
         }
@@ -203,6 +205,7 @@ impl Prober<'_> {
                 continue;
             }
 
+            // A lost probe only points to a blocked port if the peer is running, so record how sure we are of that.
             let heard = tunnel_to(tunnels, peer).last_heard;
             let is_heard = heard.is_some_and(|at| now < at + SIGN_OF_LIFE);
             let evidence = if is_heard || alive.contains(peer.as_str()) {
@@ -274,6 +277,8 @@ impl Prober<'_> {
 
 /// A refused connection counts as a failure, because firewalls can reject as well as drop.
 async fn connect(node: &LocalNode, peer: NodeId, port: Port, addr: Option<SocketAddr>) -> Outcome {
+    // A port that the peer does not serve, such as a worker's manager port, is treated as responding. That clears any
+    // losses from before a demotion.
     let mut is_answered = true;
     if let Some(addr) = addr {
         let target = node.addresses.target(addr);

@@ -60,6 +60,8 @@ pub(crate) async fn run(
         let mut tasks = candidates(&node, &assignment, &healthy_status);
         turns.select(&mut tasks);
         let problems = visit_each(tasks.into_values().collect(), |it| examine(&it.published)).await;
+
+        // A problem has to persist for its whole grace period, so a task that looks fine starts from scratch.
         first_seen.retain(|id, _| problems.iter().any(|(task, _)| task.id == *id));
 
         let mut unreachable = BTreeMap::new();

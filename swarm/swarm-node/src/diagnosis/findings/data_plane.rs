@@ -10,11 +10,11 @@ use swarm_state::{Assignment, NodeId};
 
 use super::{Cause, Finding, from_data_plane};
 
-/// What a node knows that improves the findings of its data plane.
+/// The cluster context that lets the data plane use names in its findings and tell a blocked tunnel from a failed host.
 pub(crate) struct SwarmView<'a> {
     pub(crate) assignment: Option<&'a Assignment>,
     pub(crate) gossip_port: u16,
-    /// The peers that have kept running while their tunnel did not answer.
+    /// The peers whose tunnel does not respond even though they are running.
     pub(crate) blocked_tunnels: &'a BTreeSet<NodeId>,
 }
 

@@ -101,7 +101,7 @@ pub(crate) fn write_and_sync(data_dir: &Path) -> Duration {
     clock::instant() - start
 }
 
-/// Waits for `access`. Calls `report` if that takes longer than `time_limit`.
+/// Waits for `access` to finish, and calls `report` in the meantime if it takes longer than `time_limit`.
 pub(crate) async fn report_if_hanging<T>(
     data_dir: &Path,
     time_limit: Duration,

@@ -89,11 +89,11 @@ fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> F
     let is_rejected = failures
         .values()
         .any(|failure| matches!(failure, SessionFailure::Certificate(_)));
-
-    if failures
+    let is_incompatible = failures
         .values()
-        .any(|it| matches!(it, SessionFailure::Version(_)))
-    {
+        .any(|failure| matches!(failure, SessionFailure::Version(_)));
+
+    if is_incompatible {
         return Finding::new(
             Cause::IncompatibleVersion,
             format!("this node has no leader, because its version is rejected ({details})"),

@@ -52,6 +52,8 @@ pub(crate) fn examine(
 
     let reachable = listeners.iter().filter(|it| !it.is_loopback());
     let mut unused: BTreeSet<TaskPort> = reachable.map(Listener::port).collect();
+
+    // Ignore ephemeral ports here, because they probably belong to a UDP client or a debugger, not to a server.
     let is_loopback_only = unused.iter().all(|port| is_ephemeral_udp(*port))
         && listeners
             .iter()
@@ -211,7 +213,7 @@ fn publish_option(port: &PortConfig, target: TaskPort) -> String {
     option
 }
 
-/// Whether the port was probably assigned by the kernel, as a debugger's would be.
+/// Whether the port was probably assigned by the kernel, whose default `ip_local_port_range` starts at 32768.
 const fn is_ephemeral(port: TaskPort) -> bool {
     port.number >= 32_768
 }

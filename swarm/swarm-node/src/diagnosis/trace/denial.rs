@@ -18,7 +18,7 @@ pub(crate) struct Denial {
     owner: String,
     is_service: bool,
     rule: AccessRule,
-    /// The value of the label; `None` if it is missing, and another one closes the port.
+    /// The label's value. `None` if the port is closed by `publish-from` rather than by this label.
     label: Option<String>,
     /// Who or what is not allowed.
     subject: String,

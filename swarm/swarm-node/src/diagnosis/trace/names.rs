@@ -32,6 +32,7 @@ pub(crate) fn without_dns(state: &State, destination: &Destination) -> Option<(S
     let host = &destination.host;
     let (addr, configured) = match destination.addr() {
         Some(addr) => (addr, format!("{addr} is an address")),
+        // If a workload and a node have the same name, the workload is meant.
         None if all_names(state).iter().any(|it| it.answers(host)) => return None,
         None => {
             let addr = find_node(state, host)?.status.addr?;
@@ -105,7 +106,7 @@ pub(crate) fn judge(
             && !resolution.is_from_search
             && name.is_none_or(|it| it.text.contains('.'));
 
-        // One right address is not enough if a stranger's comes first, because that one gets used.
+        // One correct address is not enough if an address outside the swarm comes first, because that is the one used.
         let is_owned = owners.any(|it| it.owns_any(state, &resolution.addresses))
             && preferred(&resolution.addresses).is_some_and(|it| is_in_swarm(state, it));
         if name.is_none() || is_public || is_owned {
@@ -114,6 +115,7 @@ pub(crate) fn judge(
         observed += &format!(", which is not an address of {host}");
     }
 
+    // The name did not resolve, or resolved to the wrong address.
     let remedy = match name {
         Some(name) if visible.is_none() => {
             remedies::share_network(state, source, destination, name.network, name.service)
@@ -154,7 +156,8 @@ pub(crate) fn proxy_warning(source: &Source, destination: &Destination, variable
 }
 
 impl Name<'_> {
-    /// Whether a query for `asked` is about this name, in any of the forms that the server knows.
+    /// Whether a query for `asked` refers to this name, possibly with a prefix such as `tasks.` or with the network's
+    /// name appended.
     fn answers(&self, asked: &str) -> bool {
         let asked = asked.trim_end_matches('.').to_ascii_lowercase();
         let own = self.text.to_ascii_lowercase();

@@ -145,6 +145,7 @@ impl Path {
             count = (self.backends.len() * 8).clamp(count, MAX_FLOWS);
         }
 
+        // Also probe each backend at its own address, so that all are covered whichever ones the load balancer picks.
         let direct = self.backends.iter().filter_map(|backend| backend.addr);
         let mut targets = vec![self.addr; count];
         targets.extend(direct.clone().cycle().take(direct.count() * 6));
@@ -232,6 +233,7 @@ impl Path {
         self.entry = node.into();
         self.route = Route::HostProgram;
 
+        // Look for `mode=host` ports in the tasks' status, because the node may have picked the number itself.
         for task in state.tasks_on(node.id) {
             if let Some(published) = self.destination.find_published(&task.status.port_status)
                 && published.mode() == PublishMode::Host
@@ -290,7 +292,7 @@ impl Path {
         }
     }
 
-    /// `network` is the one in which the source reaches them directly.
+    /// Selects the backends to observe. `network` is the network in which the source can reach them directly, if any.
     fn set_backends(
         &mut self,
         state: &State,
@@ -298,6 +300,7 @@ impl Path {
         mut workloads: Vec<Workload>,
         network: Option<NetworkId>,
     ) {
+        // Interleave the nodes first, so that the backends within the limit cover as many of them as possible.
         spread(&mut workloads);
         self.omitted = workloads.len().saturating_sub(MAX_BACKENDS);
 

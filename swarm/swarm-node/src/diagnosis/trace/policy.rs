@@ -20,20 +20,18 @@ pub(super) fn denial(
     path: &Path,
     inspections: &BTreeMap<NodeId, Inspection>,
 ) -> Option<Denial> {
+    let source = path.source.workload.as_ref();
     let check = Check {
         state,
         path,
-        client: path
-            .source
-            .workload
-            .as_ref()
-            .and_then(|it| owner_of(state, it, inspections)),
+        client: source.and_then(|it| owner_of(state, it, inspections)),
         protocol: match path.destination.protocol {
             spec::Protocol::Tcp => Protocol::Tcp,
             spec::Protocol::Udp => Protocol::Udp,
             spec::Protocol::Sctp => Protocol::Sctp,
         },
     };
+
     let server = path
         .service
         .as_ref()
@@ -54,7 +52,8 @@ pub(super) fn denial(
     denials.into_iter().flatten().min_by_key(|it| it.is_audit)
 }
 
-/// Only its own node has the policy of an attachment that belongs to no service.
+/// Returns the policy that applies to a workload. The managers do not store the policy of an attachment outside a
+/// service, so that one comes from its node's inspection.
 fn owner_of<'a>(
     state: &'a State,
     workload: &'a Workload,
@@ -96,7 +95,8 @@ impl Check<'_> {
         self.unlisted_client(server)
     }
 
-    /// Either list closes a published port for the workloads that `allow-from` does not name.
+    /// Checks a workload that connects to a published port. If the server has either `allow-from` or `publish-from`,
+    /// only the workloads listed in `allow-from` may do that.
     fn workload_at_port(&self, server: &Owner<'_>) -> Option<Denial> {
         self.path.source.namespace()?;
         if !server.policy.restricts_published_ports() || self.is_remote_host_port() {
@@ -134,7 +134,8 @@ impl Check<'_> {
         Some(Denial::new(server, AccessRule::AllowFrom, subject, entry))
     }
 
-    /// Seen from another node, workloads and host processes have their own node's address.
+    /// Checks the client's address against `publish-from`. This also applies to workloads and processes on other nodes,
+    /// which arrive with their node's address.
     fn outside_client(&self, server: &Owner<'_>) -> Option<Denial> {
         let source = &self.path.source;
         let policy = server.policy.clone();
@@ -144,36 +145,31 @@ impl Check<'_> {
             return Some(Denial::new(server, AccessRule::AllowFrom, subject, None));
         }
 
-        let of_node = source
-            .host
-            .addr
-            .filter(|_| source.host.id != self.path.entry.id);
-        let addr = source.client.or(of_node)?;
-        let is_allowed =
-            policy
-                .publish_from?
-                .allows_address(addr, self.protocol, self.path.addr.port());
-        (!is_allowed).then(|| self.unlisted_address(server, AccessRule::PublishFrom, addr))
+        let is_remote = source.host.id != self.path.entry.id;
+        let node_addr = if is_remote { source.host.addr } else { None };
+        let addr = source.client.or(node_addr)?;
+
+        let allowed = policy.publish_from?;
+        if allowed.allows_address(addr, self.protocol, self.path.addr.port()) {
+            return None;
+        }
+        Some(self.unlisted_address(server, AccessRule::PublishFrom, addr))
     }
 
     fn allow_to(&self) -> Option<Denial> {
         let client = self.client.as_ref()?;
         let to = self.path.addr;
 
-        let is_allowed =
-            client
-                .policy
-                .allow_to
-                .as_ref()?
-                .allows_address(to.ip(), self.protocol, to.port());
-        let uses_gateway = !to.ip().is_loopback()
-            && self
-                .path
-                .restriction
-                .as_ref()
-                .is_none_or(|it| it.kind == StepKind::Port);
-        (uses_gateway && !is_allowed)
-            .then(|| self.unlisted_address(client, AccessRule::AllowTo, to.ip()))
+        let allowed = client.policy.allow_to.as_ref()?;
+        if allowed.allows_address(to.ip(), self.protocol, to.port()) {
+            return None;
+        }
+
+        // `allow-to` is enforced at the gateway. Of the restrictions, only a closed port lets packets get that far.
+        let restriction = self.path.restriction.as_ref();
+        let uses_gateway =
+            !to.ip().is_loopback() && restriction.is_none_or(|it| it.kind == StepKind::Port);
+        uses_gateway.then(|| self.unlisted_address(client, AccessRule::AllowTo, to.ip()))
     }
 
     fn unlisted_address(&self, owner: &Owner<'_>, rule: AccessRule, addr: IpAddr) -> Denial {

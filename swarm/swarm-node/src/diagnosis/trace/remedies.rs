@@ -148,10 +148,8 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
     let mut reasons: Vec<String> = Vec::new();
     for task in current.take(2).chain(last_failure) {
         let status = &task.status;
-        let detail = match [&status.err, &status.message]
-            .iter()
-            .find(|it| !it.is_empty())
-        {
+        let texts = [&status.err, &status.message];
+        let detail = match texts.iter().find(|it| !it.is_empty()) {
             Some(text) => format!(" ({text})"),
             None => String::new(),
         };
@@ -191,6 +189,8 @@ fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String
         if let Some(new) = without_loopback(arg, port) {
             let mut words = args.to_vec();
             words.splice(index..=index, [new]);
+
+            // `--args` takes all arguments as one string, so give up if any of them would need quoting.
             if !words.iter().all(|word| is_plain(word)) {
                 return None;
             }
@@ -198,6 +198,7 @@ fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String
         }
     }
 
+    // With several candidates, we cannot tell which one is the listen address.
     let [option] = <[String; 1]>::try_from(options).ok()?;
     Some(option)
 }

@@ -38,6 +38,7 @@ impl Source {
             workloads.extend(Workload::all(state).find(|it| it.addresses().any(|it| it == addr)));
         }
 
+        // Keep one workload per node. The others would only test the same tunnels again.
         let mut nodes = BTreeSet::new();
         workloads.retain(|workload| nodes.insert(workload.host.id));
         workloads.truncate(MAX_SOURCES);
@@ -53,6 +54,9 @@ impl Source {
         if let Some(node) = find_node(state, term) {
             return Ok(vec![Self::on_host(term, node.into())]);
         }
+
+        // An address that belongs to no workload or node must be a client outside the swarm. We cannot run probes
+        // there, so a node sends them instead.
         if addr.is_some()
             && let Some(host) = stand_in(state, destination)
         {
@@ -61,6 +65,7 @@ impl Source {
                 ..Self::on_host(term, host)
             }]);
         }
+
         Err(not_found(state, term))
     }
 
@@ -84,7 +89,7 @@ impl Source {
         self.workload.as_ref().map_or(&self.term, |it| &it.name)
     }
 
-    /// The networks in which it has an interface.
+    /// The overlay networks to which the source is connected, not counting the ingress network.
     pub(super) fn networks<'a>(&self, state: &'a State) -> Vec<&'a Network> {
         let Some(workload) = &self.workload else {
             return Vec::new();
@@ -107,7 +112,7 @@ impl Source {
         self.networks(state).iter().any(|it| it.id == network)
     }
 
-    /// Whether it has no way out of the swarm.
+    /// Whether all of the source's networks are internal, so that it cannot reach anything outside the swarm.
     pub(super) fn is_internal(&self, state: &State) -> bool {
         let networks = self.networks(state);
         !networks.is_empty() && networks.iter().all(|it| it.spec.internal)
@@ -132,7 +137,7 @@ impl Source {
         }
     }
 
-    /// The first step of its trace. `all` are the sources of the request.
+    /// Builds the first step of this source's trace. `all` lists every source of the request.
     pub(crate) fn step(&self, state: &State, all: &[Self]) -> Step {
         let host = &self.host.name;
         if let Some(client) = self.client {
@@ -172,12 +177,13 @@ impl fmt::Display for Source {
     }
 }
 
-/// The node that connects in place of an outside client. If possible, it is not the destination:
-/// a host's own connections do not pass its firewall for incoming ones.
+/// Picks the node that connects on behalf of an outside client. We avoid the destination node if possible, because a
+/// host's connections to itself bypass its firewall rules for incoming traffic.
 fn stand_in(state: &State, destination: &Destination) -> Option<Host> {
     let entry = find_node(state, &destination.host).map(|node| node.id);
 
-    // A policy would judge the address of the other node instead of the client's.
+    // If an access policy restricts the port, prefer the destination node after all. From any other node, the policy
+    // would be applied to that node's address rather than the client's.
     let mut services = state.services().values();
     let has_policy = services.any(|it| {
         destination.find_published(&it.endpoint.ports).is_some()

@@ -31,7 +31,7 @@ use super::{
 pub(crate) trait Swarm: Sync {
     fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R;
 
-    /// Has a node run a probe; `None` if it does not answer.
+    /// Asks a node to run a probe. Returns `None` if the node does not respond.
     fn probe(
         &self,
         node: NodeId,
@@ -63,6 +63,7 @@ impl<S: Swarm> Tracer<'_, S> {
             })
         });
 
+        // `false` sorts first, so a failed trace is preferred, and after that one that suggests a fix.
         let traces = try_join_all(traces).await?.into_iter();
         let worst = traces.min_by_key(|it| {
             (
@@ -136,6 +137,8 @@ impl<S: Swarm> Tracer<'_, S> {
             is_encrypted: path.is_encrypted,
         };
         let id = flows.id;
+
+        // The captures must be running before the first packet is sent.
         let watching = self.watch(&path, &flows).await;
 
         let probe = Probe::Connect {
@@ -147,6 +150,8 @@ impl<S: Swarm> Tracer<'_, S> {
             Some(ProbeResult::Attempts(attempts)) if !attempts.is_empty() => attempts,
             result => return Ok(vec![cannot_probe(source, result)]),
         };
+
+        // The list comes from a worker, so its length cannot be trusted.
         attempts.truncate(MAX_FLOWS);
 
         let inspections = self.inspect(&path, id, &attempts, watching).await;
@@ -160,6 +165,7 @@ impl<S: Swarm> Tracer<'_, S> {
             examinations: Vec::new(),
         };
 
+        // Now that the captures show where packets were lost, ask those hosts why.
         let answers = evidence.questions().into_iter().map(|question| async move {
             let probe = Probe::Examine(question.packet.clone());
             let ProbeResult::Examination(answer) =
@@ -219,6 +225,8 @@ impl<S: Swarm> Tracer<'_, S> {
     /// other they ask the nodes in its subnet.
     async fn node_with(&self, source: &Source, addr: IpAddr) -> Option<NodeId> {
         let own = source.host.id;
+
+        // Inside a workload's namespace, a loopback address is the workload itself rather than its node.
         if addr.is_loopback() {
             return source.namespace().is_none().then_some(own);
         }
@@ -267,6 +275,7 @@ impl<S: Swarm> Tracer<'_, S> {
         }
 
         let answers = nodes.into_iter().map(|(node, workloads)| async move {
+            // `None` stands for the host's own namespace.
             let namespaces = workloads.iter().copied().map(Some).chain([None]).collect();
             let probe = Probe::Watch {
                 flows: flows.clone(),
@@ -285,6 +294,7 @@ impl<S: Swarm> Tracer<'_, S> {
         attempts: &[Attempt],
         nodes: Vec<(NodeId, Vec<TaskId>)>,
     ) -> BTreeMap<NodeId, Inspection> {
+        // Only the flows with a slow or missing reply need a closer look.
         let suspects: BTreeSet<u16> = attempts
             .iter()
             .filter(|it| !it.replies.values().all(Reply::is_prompt))
@@ -333,6 +343,7 @@ fn client_ports(count: usize, server_ports: [u16; 2]) -> RangeInclusive<u16> {
         };
         *next = first + count;
 
+        // Skip a range that contains a server port, or a port number would no longer tell requests from replies.
         let ports = first..=*next - 1;
         if !server_ports.iter().any(|it| ports.contains(it)) {
             return ports;

@@ -33,7 +33,7 @@ pub(crate) struct Host {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) addr: Option<IpAddr>,
-    /// The address of its tunnels.
+    /// The node's VXLAN tunnel endpoint.
     pub(crate) vtep: Option<IpAddr>,
 }
 
@@ -151,11 +151,11 @@ pub(super) fn find_node<'a>(state: &'a State, term: &str) -> Option<&'a Node> {
         node.display_name() == term || node.id.as_str() == term || has_addr
     });
 
-    // A host that has joined again is listed twice.
+    // A host that has left and rejoined has two nodes with the same name, so prefer the live one.
     found.max_by_key(|node| node.may_be_running())
 }
 
-/// Workloads on different nodes come first, so that a limited number covers most nodes.
+/// Orders workloads round-robin by node, so that truncating the list still covers as many nodes as possible.
 pub(super) fn spread(workloads: &mut [Workload]) {
     let mut counts = std::collections::BTreeMap::<NodeId, usize>::new();
     workloads.sort_by_cached_key(|workload| {

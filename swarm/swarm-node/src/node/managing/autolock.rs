@@ -33,6 +33,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 impl RawNode {
     /// Returns the key that encrypts the manager's files, or `None` if the key or the log is corrupt.
     pub(in crate::node) async fn data_key(&self) -> Result<Option<DataKey>, ResumeError> {
+        // The cached key lets a manager that was unlocked once restart in-process without asking again.
         if let Some(key) = lock(&self.inner.data_key).clone() {
             return Ok(Some(key));
         }
@@ -103,8 +104,9 @@ fn replace_exposed(
 
     // The node's private key is encrypted with the data key, so the two have to change together.
     let identity_dir = identity_dir(data_dir);
-    let identity = store::load_locked(&identity_dir, Some(&data_key))?;
-    let identity = identity.ok_or("the node's certificate is missing")?;
+    let Some(identity) = store::load_locked(&identity_dir, Some(&data_key))? else {
+        return Err("the node's certificate is missing".into());
+    };
 
     let new = DataKey::generate();
     let commit = || Ok(data_key.replace(&dir, &new, unlock_key)?);
@@ -169,7 +171,7 @@ pub(in crate::node) async fn wait_until_saved(manager: &Manager, former: Option<
     let mut saved = manager.saved_unlock_key.subscribe();
     let is_saved = saved.wait_for(|saved| *saved == unlock_key(manager));
 
-    // The command has taken effect in any case, and `maintain` logs its failures.
+    // Ignore a timeout: the command has taken effect either way, and `maintain` logs its own failures.
     let _ = tokio::time::timeout(SAVE_TIMEOUT, is_saved).await;
 }
 
@@ -183,6 +185,7 @@ async fn change_lock(
     let save = move |dir: &Path| data_key.save(dir, unlock_key.as_ref());
     files::with(&raft_dir(&config.data_dir), save).await?;
 
+    // Rewrite the identity as well, because the node's private key is encrypted only while the manager is locked.
     let identity = worker.credentials().identity;
     certificate::save(config, Some(manager), &identity).await?;
     Ok(())

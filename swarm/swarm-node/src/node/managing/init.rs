@@ -67,6 +67,7 @@ async fn init(launch: &Launch, request: &InitRequest) -> Result<ActiveNode, Requ
     check_data_path_port(config, request.data_path_port)?;
     advertise::check_gossip_port(&state.addresses, config.gossip_port).await?;
 
+    // An interrupted attempt may have left a certificate or a Raft log, which the new swarm must not pick up.
     delete_incomplete(&config.data_dir).await?;
     let node = create_swarm(launch, request, state, availability).await;
     if node.is_err() {
@@ -82,6 +83,7 @@ fn check_data_path_port(config: &NodeConfig, port: u16) -> Result<(), RequestErr
     } else {
         port
     };
+
     let gossip = config.gossip_port;
     if port == u16::MAX || port == gossip || port + 1 == gossip {
         return Err(invalid_argument(format!(
@@ -131,6 +133,8 @@ async fn create_swarm(
         addr: Some(state.addresses.control.advertised),
         networks: Box::new(networks),
     };
+
+    // On failure, wait for the manager to close its port and its log, which the caller is about to delete.
     if let Err(error) = store_cluster(&manager, cluster, first, member).await {
         manager.stop().await;
         return Err(error);

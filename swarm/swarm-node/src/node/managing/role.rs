@@ -45,7 +45,7 @@ pub(in crate::node) async fn wait_for_new_role(node: &ActiveNode) {
     }
 }
 
-/// `None` if the node has the desired role, or the managers have not prepared the change yet.
+/// Returns `None` if the node already has the desired role, or the managers have not prepared the change yet.
 fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
     let assignment = node.worker.assignment()?;
     let manager = node.manager.as_deref();
@@ -117,6 +117,7 @@ pub(in crate::node) async fn change_role(
         None
     };
 
+    // A demoted manager must not keep its log, which contains the swarm's secrets. Stop Raft before deleting it.
     node.stop().await;
     if !is_promotion {
         let _ = files::remove(&raft_dir(data_dir)).await;

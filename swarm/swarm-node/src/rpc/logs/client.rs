@@ -32,7 +32,7 @@ pub(crate) struct LogOutbox {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogInbox(Arc<Mutex<BTreeMap<u64, mpsc::Sender<LogBatch>>>>);
 
-/// The batches of one request. Dropping it ends the request.
+/// The batches of one request. Dropping this cancels the request.
 #[derive(Debug)]
 pub(crate) struct RemoteLogs {
     request: u64,
@@ -99,6 +99,8 @@ impl LogOutbox {
     /// The next message to send; `None` when no client and no request is left. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<LogRequest> {
         let Queued { request, batches } = self.queue.recv().await?;
+
+        // Register the reader before `Start` goes out, so that the first batch cannot arrive without one.
         match (&request, batches) {
             (LogRequest::Start { request, .. }, Some(batches)) => {
                 self.inbox.readers().insert(*request, batches);

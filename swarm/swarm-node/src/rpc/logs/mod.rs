@@ -138,7 +138,8 @@ impl LogItem {
     }
 }
 
-/// Output need not be UTF-8, and as a JSON array of numbers it would take four times its size.
+/// Encodes lines as base64. Task output need not be UTF-8, and a JSON array of numbers would be up to four times as
+/// large.
 mod base64_text {
     use base64::{Engine, engine::general_purpose::STANDARD};
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
@@ -150,9 +151,8 @@ mod base64_text {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<u8>, D::Error> {
-        STANDARD
-            .decode(String::deserialize(deserializer)?)
-            .map_err(Error::custom)
+        let text = String::deserialize(deserializer)?;
+        STANDARD.decode(text).map_err(Error::custom)
     }
 }
 

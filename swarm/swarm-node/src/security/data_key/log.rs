@@ -70,6 +70,7 @@ fn finish_replacement(dir: &Path) -> Result<(), DataKeyError> {
         return Ok(());
     }
 
+    // A rename cannot replace a directory that is not empty. After a crash, the old one may already be gone.
     let _ = fs::remove_dir_all(dir);
     files::sync::rename(&complete, dir).map_err(|source| io_error(&complete, source))
 }

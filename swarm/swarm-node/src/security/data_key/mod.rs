@@ -120,6 +120,7 @@ impl DataKey {
         dir: &Path,
         unlock_key: Option<&UnlockKey>,
     ) -> Result<(), DataKeyError> {
+        // Remember if this key has ever been on disk in plaintext, so that the next unlock replaces it.
         let was_exposed =
             matches!(Self::read(dir), Ok(Some(former)) if former.exposed || !former.locked);
         let key = match unlock_key {
@@ -157,7 +158,7 @@ impl DataKey {
             .unwrap_or_default()
     }
 
-    /// Whether the key in `dir` is encrypted.
+    /// Whether the key in `dir` is encrypted with an unlock key.
     pub(crate) fn is_locked(dir: &Path) -> bool {
         matches!(Self::load(dir, None), Err(DataKeyError::Locked))
     }

@@ -38,12 +38,15 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         let is_recent = |time: Instant| now < time + SETUP_TIME;
 
         // `podman network connect` creates a link on the host, and the addresses follow a little later.
+        // Without working notifications, we have to assume that the links have changed.
         let drained = notifications.as_ref().ok().and_then(|it| it.drain().ok());
-        if drained.is_none_or(|it| it.links) || servers != known_servers {
+        let have_links_changed = drained.is_none_or(|it| it.links);
+        if have_links_changed || servers != known_servers {
             last_change = Some(now);
             has_unvisited_change = true;
         }
 
+        // Only connected attachments can be inspected. Note when each of them first appeared.
         let mut entries = attachments.all();
         entries.retain(|it| it.status().is_some());
         first_seen = entries
@@ -75,6 +78,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         let pause = if is_starting { FAST_POLL } else { SLOW_POLL };
         let _ = timeout(pause, changes.changed()).await;
 
+        // Forget removed attachments now, so that a container that restarts with the same id counts as new.
         let present = changes.borrow();
         first_seen.retain(|id, _| present.contains_key(id));
     }
@@ -97,6 +101,8 @@ async fn find(entry: &Entry, of_host: &[IpAddr]) -> bool {
     let Some(netns) = entry.device.netns().cloned() else {
         return false;
     };
+
+    // Don't enter the namespace if there is nothing to find or clear, or if the caller has listed the servers itself.
     let has_none = of_host.is_empty() && entry.state.borrow().bridge_dns_servers.is_empty();
     if has_none || !entry.options.namespace_dns_servers.is_empty() {
         return false;

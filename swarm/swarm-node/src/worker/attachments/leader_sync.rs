@@ -24,8 +24,8 @@ use crate::{
 #[derive(Default)]
 struct Pauses(BTreeMap<Id, Pause>);
 
-/// A workload that restarts keeps its id, so a pause applies only to the same change of the same
-/// version of a grant.
+/// The delay before one change may be sent again. A workload keeps its id when it restarts, so the delay applies only
+/// to the same change of the same grant version.
 struct Pause {
     change: GrantChange,
     version: Option<u64>,

@@ -27,8 +27,8 @@ pub(crate) struct Turn {
 type Queues = BTreeMap<String, BTreeSet<u64>>;
 
 impl CallOrder {
-    /// Takes the last place in the owner's queue. Call it before spawning a task for the call, because
-    /// tasks start in any order.
+    /// Joins the back of the owner's queue. Do this before spawning a task for the call, because tasks start in any
+    /// order.
     pub(crate) fn enqueue(&self, owner: &str) -> Turn {
         let mut ticket = 0;
 
@@ -54,7 +54,7 @@ impl CallOrder {
 }
 
 impl Turn {
-    /// Waits until all earlier calls for the owner have ended.
+    /// Waits until all earlier calls for the owner have finished.
     pub(crate) async fn wait(&self) {
         let mut queues = self.queues.subscribe();
         let is_first = queues.wait_for(|queues| {
@@ -71,6 +71,7 @@ impl Drop for Turn {
                 return false;
             };
 
+            // Notify only if another call is waiting behind this one.
             queue.remove(&self.ticket);
             if queue.is_empty() {
                 queues.remove(&self.owner);

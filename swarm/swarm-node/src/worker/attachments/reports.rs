@@ -21,9 +21,10 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         let session = attachments.leader.session().await;
         entries.mark_unchanged();
         let assignment = assignments.borrow_and_update().clone();
-        let reports = assignment
-            .as_ref()
-            .map_or(Vec::new(), |it| outdated(&attachments, it));
+        let reports = match &assignment {
+            Some(assignment) => outdated(&attachments, assignment),
+            None => Vec::new(),
+        };
 
         if reports.is_empty() {
             tokio::select! {
@@ -39,7 +40,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             grant.is_some_and(|it| !has_same_options(&it.report, report))
         });
 
-        // The next round finds out from the assignment whether the reports have arrived.
+        // Ignore the result. If the reports were lost, the assignment will still differ in the next round.
         let _ = session.ask(Request::ReportAttachments(reports)).await;
         if has_new_options {
             let _ = timeout(REPORT_INTERVAL, assignments.changed()).await;
@@ -89,6 +90,8 @@ fn report(entry: &Entry, grant: &Attachment) -> AttachmentReport {
     let status = state.status.as_ref();
     let is_ready = status.map_or(entry.options.is_ready_at_first(), |it| it.is_ready);
 
+    // Readiness only matters for members of a service. The others always report `Ready`, so that a change costs no Raft
+    // entry.
     let readiness = if grant.service_id.is_none() {
         Readiness::Ready
     } else if !is_ready {

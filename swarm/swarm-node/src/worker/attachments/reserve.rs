@@ -1,5 +1,5 @@
-//! Checks a new attachment against this host, and reserves its interface name and its host ports.
-//! This comes before the request to the leader, so that bad input allocates nothing.
+//! Validates a new attachment against this host, and reserves its interface name and host ports. This happens before
+//! the request to the leader, so that invalid input allocates nothing.
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
@@ -105,7 +105,7 @@ fn select_id(
     Ok(id)
 }
 
-/// The error for a workload that can get addresses neither from the leader nor from the node.
+/// The error for a workload that cannot get addresses from either the leader or the node's reserve.
 pub(super) fn no_address(options: &AttachOptions) -> RequestError {
     let AttachOptions { name, network, .. } = options;
     let text = format!(

@@ -26,7 +26,7 @@ use crate::{
     worker::{cluster::ClusterView, network::NodeNetwork},
 };
 
-/// Follows the sockets of one member.
+/// Watches the listening sockets of one service member.
 pub(super) struct SocketFollower {
     id: TaskId,
     cluster: ClusterView,
@@ -39,7 +39,7 @@ pub(super) struct SocketFollower {
 }
 
 impl SocketFollower {
-    /// `None` unless the attachment has asked for a service and follows its sockets.
+    /// Returns `None` unless the attachment joins a service and derives its readiness from its sockets.
     pub(super) fn new(attachments: &Attachments, entry: &Entry, is_adopted: bool) -> Option<Self> {
         if !entry.options.follows_sockets || entry.options.service.is_none() {
             return None;
@@ -163,16 +163,18 @@ fn other_members(
 fn encode(ports: &BTreeSet<TaskPort>) -> Bytes {
     let mut value = Vec::new();
     for port in ports.iter().take(MAX_PORTS) {
-        value.push(if port.protocol == Protocol::Udp {
+        let protocol = if port.protocol == Protocol::Udp {
             UDP
         } else {
             TCP
-        });
+        };
+        value.push(protocol);
         value.extend(port.number.to_be_bytes());
     }
     value.into()
 }
 
+/// Parses a peer's record, skipping any entry that is truncated or has an unknown protocol.
 fn decode(value: &[u8]) -> BTreeSet<TaskPort> {
     let ports = value.chunks(3).take(MAX_PORTS).filter_map(|chunk| {
         let (protocol, high, low) = match *chunk {

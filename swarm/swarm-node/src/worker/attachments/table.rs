@@ -37,7 +37,7 @@ pub(crate) struct Attachments {
     pub(super) entries: watch::Sender<Entries>,
     pub(super) records: Records,
     grants: Mutex<Grants>,
-    /// The owners whose attachments a call or the sweep is changing.
+    /// The owners whose attachments are being changed by a call or by the sweep.
     busy_owners: watch::Sender<BTreeSet<String>>,
 }
 
@@ -50,7 +50,7 @@ pub(in crate::worker) struct Entry {
     pub(super) options: AttachOptions,
     pub(super) device: OpenDevice,
     pub(super) slot: Slot,
-    /// The attachment of the same owner that is removed when this one is granted.
+    /// The owner's previous attachment, which is removed once this one is granted.
     pub(super) replaces: Option<TaskId>,
     pub(super) state: watch::Sender<EntryState>,
 }
@@ -82,7 +82,7 @@ pub(super) struct EntryState {
     pub(super) bridge_dns_servers: Vec<IpAddr>,
 }
 
-/// Excludes other operations for the same owner.
+/// A guard that blocks other operations for the same owner until it is dropped.
 pub(super) struct OwnerLock<'a> {
     busy_owners: &'a watch::Sender<BTreeSet<String>>,
     owner: String,
@@ -107,7 +107,7 @@ impl Attachments {
         }
     }
 
-    /// Waits until an attachment was added or removed after this call.
+    /// Waits for the next change to the table. The baseline is taken at the call, not at the first poll.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut entries = self.entries.subscribe();
         async move {
@@ -151,6 +151,7 @@ impl Attachments {
     }
 
     pub(super) async fn lock_owner(&self, owner: &str) -> OwnerLock<'_> {
+        // Subscribe before the first attempt, so that a release right after a failed attempt is not missed.
         let mut changes = self.busy_owners.subscribe();
         while !self
             .busy_owners
@@ -195,9 +196,12 @@ impl Attachments {
 
     pub(super) fn set_saved_status(&self, entry: &Entry, status: AttachmentStatus) {
         entry.state.send_modify(|state| {
+            // Becoming ready again invalidates the other nodes' confirmation of the drain.
             state.is_drained &= !status.is_ready;
             state.status = Some(status);
         });
+
+        // The set of entries is the same, but its watchers also need to hear about status changes.
         self.entries.send_modify(|_| ());
     }
 }

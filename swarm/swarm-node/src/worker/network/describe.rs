@@ -23,6 +23,8 @@ pub(super) fn set_ports(state: &mut State, assignment: &Assignment, config: &Wor
         PortKey::new(Protocol::Tcp, config.node.gossip_port),
         PortKey::new(Protocol::Udp, config.node.gossip_port),
     ];
+
+    // Other managers may listen on a different port than this node would.
     for (_, addr) in &assignment.managers {
         if let Ok(addr) = addr.parse::<SocketAddr>() {
             ports.push(PortKey::new(Protocol::Tcp, addr.port()));

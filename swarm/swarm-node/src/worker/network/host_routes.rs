@@ -74,7 +74,7 @@ pub(crate) fn read(config: &WorkerConfig, gateway: Ipv4Net) -> Result<HostNetwor
     })
 }
 
-/// The address and subnet that the gateway bridge has or will get.
+/// Returns the gateway bridge's current address and subnet, or selects them if it doesn't exist yet.
 pub(crate) fn select_gateway(config: &WorkerConfig) -> Ipv4Net {
     let mut avoided = config.swarm_networks.clone();
     avoided.extend(config.addresses.all().into_iter().map(IpNet::from));

@@ -30,6 +30,7 @@ pub(in crate::worker) async fn introduce(cluster: &ClusterView, network: &NodeNe
     }
     peers.remove(&assignment.node);
 
+    // A peer that gossip doesn't list as up cannot confirm anything.
     let stopped_peers = || {
         let mut stopped = peers.clone();
         for member in members(&agent).iter().filter(|it| it.is_up) {
@@ -44,7 +45,7 @@ pub(in crate::worker) async fn introduce(cluster: &ClusterView, network: &NodeNe
             .wait(change, peers.clone(), stopped_peers)
             .await;
 
-        // The same for servers on this node.
+        // Servers on this node must recognise the workload too, so wait for our own tables and data plane.
         let mut tables = network.changes();
         while !network.is_known_everywhere(id) && tables.changed().await.is_ok() {}
         network.data_plane.sync().await;
@@ -62,15 +63,10 @@ fn nodes_with_protected_servers(
     let mut nodes = BTreeSet::new();
 
     let services = assignment.services.iter();
-    for task in services
-        .filter(|it| it.access.allow_from.is_some())
-        .flat_map(|it| &it.tasks)
-    {
-        if task
-            .networks
-            .iter()
-            .any(|it| networks.contains(&it.network_id))
-        {
+    let protected = services.filter(|it| it.access.allow_from.is_some());
+    for task in protected.flat_map(|it| &it.tasks) {
+        let mut interfaces = task.networks.iter();
+        if interfaces.any(|it| networks.contains(&it.network_id)) {
             nodes.insert(task.node);
         }
     }

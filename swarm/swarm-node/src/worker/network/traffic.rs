@@ -89,7 +89,7 @@ impl TrafficMeter {
         accounts.last_request = Some(clock::instant());
         let totals = accounts.totals.clone();
 
-        // A service that this node no longer knows is reported for the last time.
+        // Prune only after copying, so that a service that has left this node is reported one last time.
         let assigned = assignment.services.iter().map(|service| &service.name);
         let running = accounts.namespaces.values().flat_map(|it| &it.service);
         let known: BTreeSet<&String> = assigned.chain(running).collect();

@@ -24,7 +24,7 @@ pub(crate) struct ManagerAccess {
     pub(in crate::worker) contact: Arc<LeaderContact>,
 }
 
-/// No manager has issued a certificate.
+/// Why the node could not renew its certificate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenewError {
     #[error("no manager address is known")]

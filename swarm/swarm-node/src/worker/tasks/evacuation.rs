@@ -40,7 +40,7 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shutdown {
     began: Instant,
-    /// How long the node has left it to the leader to stop the tasks.
+    /// How long the node has waited so far for the leader to stop the tasks.
     waited: Duration,
 }
 
@@ -78,7 +78,7 @@ impl Worker {
         }
     }
 
-    /// `sessions` changes when a leader has received the announcement, which takes a new session.
+    /// The announcement is sent by opening a new session, so `sessions` changes once a leader has received it.
     async fn stop_tasks(&self, mut shutdown: Shutdown, sessions: &watch::Receiver<()>) {
         let Some(tasks) = &self.tasks else { return };
 
@@ -96,6 +96,9 @@ impl Worker {
                 && (is_announced || began.elapsed() < LEADER_TIMEOUT)
                 && self.assigned_tasks().iter().any(|it| it.task.should_run())
         };
+
+        // Each task has its own handover timeout. Step through them in ascending order, and publish each one as it
+        // passes so that the tasks with that timeout stop.
         let limits = BTreeSet::from_iter(assigned.iter().map(|it| handover_timeout(&it.task)));
         for limit in limits {
             wait_until(limit.saturating_sub(began.elapsed()), || !is_handing_over()).await;
@@ -112,8 +115,8 @@ impl Worker {
         let limit = longest.unwrap_or_default().saturating_add(STOP_MARGIN);
         wait_until(limit, || self.started_tasks().is_empty()).await;
 
-        // Replacements wait for these tasks to end. Without our reports, they would start only when the
-        // leader notices that this host is gone.
+        // Give the final statuses time to reach the leader. Replacement tasks wait for them, and would otherwise start
+        // only when the leader notices that this host is gone.
         wait_until(REPORT_TIMEOUT, || {
             !self.has_session() || self.assigned_tasks().is_empty()
         })
@@ -139,7 +142,7 @@ impl Tasks {
     }
 }
 
-/// Stops the tasks that no worker looks after, for example on a manager that is still locked.
+/// Stops the tasks when no worker is running to supervise them, for example on a manager that is still locked.
 pub(crate) async fn stop_unsupervised(config: &NodeConfig, shutdown: Shutdown) {
     let Some(runtime) = &config.runtime else {
         return;
@@ -178,7 +181,7 @@ async fn record_interrupted(config: &NodeConfig, mut tasks: BTreeSet<TaskId>) {
     };
 
     let save = async {
-        // An earlier entry matters for as long as the runtime has that task's exit status.
+        // Keep the entries from a previous shutdown for as long as the runtime remembers those tasks' exit statuses.
         for earlier in load_interrupted(config).await {
             if runtime.past_exit(earlier.as_str()).await.is_some() {
                 tasks.insert(earlier);

@@ -55,6 +55,8 @@ pub(super) fn task_files(
         };
 
         let (uid, gid) = source.target.owner()?;
+
+        // Drop the setuid, setgid and sticky bits.
         let mode = source.target.mode & 0o777;
         let file = TaskFile {
             path: path.clone(),

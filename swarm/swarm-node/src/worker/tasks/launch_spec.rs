@@ -166,7 +166,8 @@ fn overlay_addresses(assigned: &AssignedTask, assignment: Option<&Assignment>) -
         .collect()
 }
 
-/// The C library does not care about the encoding, so a comment in Latin-1 must not cost a task the whole file.
+/// Reads one of the host's name resolution files. Decoding is lossy because libc accepts any encoding, and one Latin-1
+/// comment must not make us discard the whole file.
 fn read_host_file(path: &str) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }

@@ -52,7 +52,7 @@ pub(super) fn queries_host_servers(launch: &LaunchSpec) -> bool {
         && own.is_none_or(|it| it.nameservers.is_empty())
 }
 
-/// Copies each change of the host's DNS servers into the `resolv.conf` of such a task.
+/// Keeps the `resolv.conf` of a task that queries the host's DNS servers in sync with the host's.
 pub(super) async fn follow_host_servers(runtime: Arc<dyn TaskRuntime>, task: TaskId) -> Infallible {
     let mut applied = Vec::new();
     loop {
@@ -93,6 +93,8 @@ fn override_settings(
     let mut lines: Vec<String> = host.lines().filter(is_kept).map(str::to_owned).collect();
 
     lines.extend(servers.iter().map(|server| format!("nameserver {server}")));
+
+    // As in Docker, a search domain of `.` clears the list.
     if search.iter().any(|domain| domain != ".") {
         lines.push(format!("search {}", search.join(" ")));
     }

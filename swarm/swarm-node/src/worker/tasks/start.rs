@@ -25,7 +25,7 @@ use crate::{
     worker::network::{LocalWorkload, endpoint_io::connect, introduction::introduce},
 };
 
-/// A task that can start.
+/// A task that has been validated and whose image is available.
 pub(super) struct Prepared {
     pub(super) launch: LaunchSpec,
     /// A remark from the runtime, shown as the task's status message.
@@ -71,6 +71,7 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
     };
     let prepared = result.map_err(|error| error.to_string())?;
 
+    // The engine's DNS settings apply only to containers, not to host processes.
     let mut defaults = NameDefaults::default();
     if prepared.is_container {
         let found = tasks.network.config.node.name_defaults().await;
@@ -135,6 +136,7 @@ pub(super) async fn start(
         introduce(&tasks.cluster, &tasks.network, assigned.task.id).await;
     }
 
+    // Both of these need the task's gateway address, which is known only once it is connected.
     add_own_name(launch, &tasks.cluster, &tasks.network, assigned);
     name_resolution::resolve_host_gateway(launch, &tasks.network);
     let running = tasks.runtime.start(launch, &netns).await;

@@ -74,7 +74,7 @@ impl Mount {
         }
     }
 
-    /// Whether it binds the socket at which tasks expect the API of the swarm.
+    /// Whether this bind mounts the Docker socket, where tasks expect to find the swarm's API.
     pub(in crate::engine) fn is_api_socket(&self) -> bool {
         let source = Path::new(&self.source);
         self.kind() == Some(MountKind::Bind) && API_SOCKETS.map(Path::new).contains(&source)

@@ -107,39 +107,33 @@ fn add_interface(table: &mut Table, protected: ProtectedInterface<'_>) {
     let name = &protected.interface.name;
     let refuse = refusal::rule(table, Path::Overlay, protected.is_audit);
 
-    let (mut from, mut to) = (Chain::regular(), Chain::regular());
+    let mut from = Chain::regular();
+    let mut to = Chain::regular();
     for ip in IpFields::BOTH {
         let [senders, clients] = add_maps(table, name, ip);
-        from.rules.push(look_up(
-            Expression::concat([Field::EtherSource, ip.source]),
-            senders,
-        ));
+        let sender = Expression::concat([Field::EtherSource, ip.source]);
+        from.rules.push(look_up(sender, senders));
         to.rules.push(look_up(ip.client.into(), clients));
     }
-    let from = from.rule(refusal::rule(
-        table,
-        Path::UnknownSender,
-        protected.is_audit,
-    ));
+
+    // A sender that is in neither map belongs to no endpoint that we know of.
+    let refuse_unknown = refusal::rule(table, Path::UnknownSender, protected.is_audit);
+    let from = from.rule(refuse_unknown);
     table
         .chain(format!("from-{name}"), from)
         .chain(format!("to-{name}"), to.rule(refuse.clone()));
 
     for (ports, chain_name) in Verdicts::new(protected.clients, name).chains {
         let mut chain = Chain::regular();
-        chain.rules.extend(
-            ports
-                .into_iter()
-                .map(|it| accept_ports(Rule::new(), Some(it))),
-        );
+        for range in ports {
+            chain.rules.push(accept_ports(Rule::new(), Some(range)));
+        }
 
+        // A client that is limited to some ports may still use ICMP.
         let ping = Rule::new().when_in(Field::L4Protocol, [classify::ICMP, classify::ICMPV6]);
-        table.chain(
-            chain_name,
-            chain
-                .rule(ping.verdict(Verdict::Accept))
-                .rule(refuse.clone()),
-        );
+        chain.rules.push(ping.verdict(Verdict::Accept));
+        chain.rules.push(refuse.clone());
+        table.chain(chain_name, chain);
     }
 }
 
@@ -174,6 +168,7 @@ pub(crate) fn add_client_elements(
                 .as_deref()
                 .and_then(|it| verdicts.by_service.get(it));
 
+            // Denied members have an element too, so that they can be told apart from unknown senders.
             let sender = Value::concat([mac.into(), addr.into()]);
             insert(table, &senders, sender, allowed.unwrap_or(&refuse));
             if let Some(verdict) = allowed {

@@ -53,11 +53,10 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
         // invalid packets are checked too.
         let from_bridge = Rule::new().when(Field::IifName, GATEWAY_BRIDGE);
         for rule in &discovery {
-            forwarded.rules.extend(dispatch(
-                both(&from_bridge, rule),
-                ip.source,
-                by_address.clone(),
-            ));
+            let routed = both(&from_bridge, rule);
+            forwarded
+                .rules
+                .extend(dispatch(routed, ip.source, by_address.clone()));
         }
         requests
             .rules
@@ -129,12 +128,10 @@ fn add_namespace_chains(table: &mut Table, topology: &Topology) -> BTreeMap<Ipv4
             table.chain(name.clone(), Chain { base: None, rules });
             name
         });
-        by_address.extend(
-            namespace
-                .bridge_addresses()
-                .into_iter()
-                .map(|addr| (addr, name.clone())),
-        );
+
+        for addr in namespace.bridge_addresses() {
+            by_address.insert(addr, name.clone());
+        }
     }
     by_address
 }

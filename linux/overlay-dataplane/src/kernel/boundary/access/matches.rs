@@ -62,8 +62,9 @@ pub(super) fn at_bridge_addresses(
 
     let gateway = &topology.gateway;
     let rules = gateway.ip_versions().iter().map(|ip| {
-        let addresses = addresses.iter();
-        let addresses = addresses.map(|it| gateway.interface(*it, ip.version).addr());
+        let addresses = addresses
+            .iter()
+            .map(|it| gateway.interface(*it, ip.version).addr());
         Rule::new().when_in(address(*ip), addresses)
     });
     rules.collect()
@@ -119,4 +120,5 @@ pub(super) fn dispatch(
     })
 }
 
+/// Conntrack runs at priority -200, and DNAT at -100.
 const BETWEEN_CONNTRACK_AND_DNAT: i32 = -120;

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// The chain of each port, for both kinds of clients.
+/// Maps each restricted port to its chain, once for local workloads and once for outside clients.
 #[derive(Default)]
 struct PortChains {
     for_workloads: BTreeMap<Value, Verdict>,
@@ -62,6 +62,8 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
         chains.select(&from_workload, &to_this_host),
     );
 
+    // Replies are checked in the forward hook. Their destination is the client by then, so a connection to this host is
+    // recognised by its DNAT instead.
     let to_workload = classify::destination(Destination::Workload, topology);
     let was_to_this_host = Rule::new().when_any_bit(Field::CtStatus, Field::DNAT);
     let reply = both(&replies(), &is_restricted).goto("port-replies");
@@ -121,6 +123,7 @@ impl PortChains {
             for_any_host.push(Rule::new().when_in_set(ip.server, ip.name(HOSTS)));
         }
 
+        // Workloads come first, because the last rule treats every remaining client as an outside one.
         for client in of_workload {
             for server in &for_any_host {
                 let rule = dispatch(both(client, server), port(), self.for_workloads.clone());

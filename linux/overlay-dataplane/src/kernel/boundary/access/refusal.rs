@@ -57,6 +57,7 @@ fn refuse(table: &mut Table, path: Path) -> Vec<Rule> {
     if path == Path::UnknownSender {
         rules.push(Rule::new().verdict(Verdict::Drop));
     } else {
+        // The reset rule only matches TCP, so other protocols fall through to the ICMP error.
         let errors = [Reject::TcpReset, Reject::PortUnreachable];
         rules.extend(errors.map(|error| Rule::new().then(Statement::Reject(error))));
     }
@@ -64,6 +65,8 @@ fn refuse(table: &mut Table, path: Path) -> Vec<Rule> {
 }
 
 fn audit(table: &mut Table, path: Path) -> Vec<Rule> {
+    // Conntrack confirms an entry once its first packet has passed all hooks, so an unconfirmed entry identifies that
+    // packet.
     let is_confirmed = Expression::from(Field::CtStatus).masked(Field::CONFIRMED);
     let first = requests().when(is_confirmed.clone(), 0_u32);
     let later = requests().unless(is_confirmed, 0_u32);

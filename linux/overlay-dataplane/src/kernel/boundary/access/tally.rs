@@ -169,10 +169,14 @@ pub(crate) fn delete(nft: &mut Nft, counters: &[Observation]) -> Result<(), NftE
         ]);
 
         let ip = IpFields::of(seen.client);
-        let set = table.sets.entry(ip.name(seen.path.set()));
-        let set = set.or_insert_with(|| Set::tally(key_type(ip), TIMEOUT));
+        let set = table
+            .sets
+            .entry(ip.name(seen.path.set()))
+            .or_insert_with(|| Set::tally(key_type(ip), TIMEOUT));
         set.elements.insert(key, ElementData::Nothing);
     }
+
+    // Updating from a ruleset that lists only these elements to an empty one deletes exactly them.
     nft.update(&present, &Ruleset::default()).map(drop)
 }
 

@@ -85,6 +85,7 @@ pub(super) fn find(
 
 /// Resolves a service's network to the form stored in the cluster state: a network ID, or `host`.
 pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiError> {
+    // Try an exact match in the cluster state first, which avoids building the views of all networks.
     let in_swarm = app.read(|state| {
         let network = state.find_network(term).ok()?;
         (network.id.as_str() == term || network.spec.name == term).then_some(network.id)

@@ -89,6 +89,8 @@ pub(crate) async fn create(
     State(app): State<AppState>,
     Spec(spec): Spec<NetworkSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
+    // As in Docker, creating this bridge by hand is how an operator chooses its subnet. It is local to the node, so
+    // nothing is proposed to the managers.
     if spec.name == lookup::GATEWAY_BRIDGE && matches!(spec.driver.as_str(), "" | "bridge") {
         let id = gateway::create(&app, &spec).await?;
         let created = CreateResponse {
@@ -310,11 +312,13 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
             format!("network with name {name} already exists"),
         ));
     }
+
     if matches!(spec.scope.as_str(), "local" | "global") {
         return Err(ApiError::bad_request(
             "the scope of an overlay network is always swarm; leave out --scope",
         ));
     }
+
     if let Some(ipam) = &spec.ipam
         && !matches!(ipam.driver.as_str(), "" | "default")
     {
@@ -356,6 +360,7 @@ fn remove_request_fields(spec: &mut NetworkSpec) -> Result<(), ApiError> {
     let source = config_from
         .as_ref()
         .and_then(|from| from.get("Network")?.as_str());
+
     if config_only || source.is_some_and(|source| !source.is_empty()) {
         return Err(ApiError::unimplemented(
             "configuration-only networks are not supported; leave out --config-only and --config-from",
@@ -382,6 +387,7 @@ fn check_mtu(spec: &NetworkSpec) -> Result<(), String> {
     let Some(mtu) = max_mtu(&spec.options)? else {
         return Ok(());
     };
+
     let has_ipv6_subnet = spec
         .subnets()
         .iter()

@@ -1,5 +1,5 @@
-//! Words the findings about control ports. A lost probe does not reveal why it was lost, so they state what
-//! was observed and what to check. Peers with the same symptom share one finding.
+//! Builds the findings about control ports. A lost probe does not reveal why it was lost, so they state what was
+//! observed and what to check. Peers with the same symptom share one finding.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

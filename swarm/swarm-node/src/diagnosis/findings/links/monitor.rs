@@ -76,8 +76,8 @@ impl LinkMonitor {
         selected
     }
 
-    /// Whether the losses of this round count. An overloaded swarm answers late or drops probes, so a
-    /// node that is slowed down by some factor needs that many times as long to call a port blocked.
+    /// Whether the losses of this round count. An overloaded swarm responds late or drops probes, so only one round in
+    /// `slowdown` counts, and it takes that many times longer to declare a port blocked.
     pub(crate) fn counts_losses(&self, slowdown: u32) -> bool {
         self.round.is_multiple_of(slowdown.max(1).into())
     }
@@ -100,6 +100,7 @@ impl LinkMonitor {
         match evidence {
             Evidence::Answers => losses.while_answering = losses.while_answering.saturating_add(1),
             Evidence::Ready => losses.while_ready = losses.while_ready.saturating_add(1),
+            // The peer may simply be down, so the losses so far prove nothing.
             Evidence::None => *losses = Losses::default(),
         }
     }
@@ -157,9 +158,9 @@ const LOSSES_WHILE_ANSWERING: u8 = 4;
 /// More than the 15 s after which the leader marks a silent daemon as down.
 const LOSSES_WHILE_READY: u8 = 9;
 
-/// The cost of a round is the same in any swarm. With the rounds that prove a block, a finding takes
-/// at most 26 s for up to 19 nodes. In larger swarms that holds only for a node that is cut off from
-/// many others, because one of them probes it soon.
+/// The number of responsive peers probed per round, which keeps the cost independent of the swarm's size. Including the
+/// rounds that confirm a block, a finding takes at most 26 s for up to 19 nodes. In larger swarms that holds only for a
+/// node that is cut off from many others, because one of them probes it soon.
 const IN_TURN: usize = 2;
 const IN_TURN_AFTER_LOSS: usize = 12;
 const MAX_IN_DOUBT: usize = 16;

@@ -94,6 +94,7 @@ fn obstacle(state: &State, tasks: &[&Task], now: Timestamp) -> Option<Reason> {
         });
     }
 
+    // No task is meant to run. Wait before reporting that as final, because a replacement may be about to appear.
     let failed = tasks
         .iter()
         .filter(|task| has_failed(task) && state.is_up_to_date(task));
@@ -125,6 +126,8 @@ fn restart_loop(
             && state.is_up_to_date(task)
     });
     ended.sort_by_key(|task| task.status.timestamp);
+
+    // It takes at least two exits to make a loop.
     let [.., _, last] = ended.as_slice() else {
         return None;
     };

@@ -8,7 +8,7 @@ use crate::diagnosis::trace::{
     text::list,
 };
 
-/// The step that translates the address; `None` if the source connects to the backends directly.
+/// Returns the step for the VIP or published port, or `None` if the source connects to the backends directly.
 pub(super) fn judge_address(evidence: &Evidence) -> Option<Step> {
     let path = &evidence.path;
     let service = &path.service.as_ref()?.name;

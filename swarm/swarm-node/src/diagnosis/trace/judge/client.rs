@@ -20,6 +20,9 @@ pub(super) fn questions(path: &Path, client_port: u16) -> Vec<Question> {
     };
 
     let source = &path.source;
+
+    // Also ask about the node that sent the probes in the client's place. We know what happened to its packets, so
+    // comparing the two results exposes rules that only appear to drop them.
     let stand_in = if source.host.id == path.entry.id {
         None
     } else {
@@ -31,11 +34,11 @@ pub(super) fn questions(path: &Path, client_port: u16) -> Vec<Question> {
         (Topic::Client, source.client, Passage::Expected),
         (Topic::StandIn, stand_in, arrival),
     ];
+
     let questions = subjects.into_iter().filter_map(|(topic, addr, passage)| {
-        let client = SocketAddr::new(
-            addr.filter(|it| it.is_ipv4() == path.addr.is_ipv4())?,
-            client_port,
-        );
+        let ip = addr.filter(|it| it.is_ipv4() == path.addr.is_ipv4())?;
+        let client = SocketAddr::new(ip, client_port);
+
         let (from, to) = if passage == Passage::Replied {
             (path.addr, client)
         } else {
@@ -67,6 +70,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let entry = &path.entry.name;
     let configured = format!("{} connects to {}", path.source.client?, path.addr);
     let step = Step::new(StepKind::Client, &configured);
+
     if matches!(path.route, Route::Outside) {
         let advice = "Only the stand-in's own connection is tested. If this is a load balancer, trace to the nodes behind it";
         return Some(
@@ -74,6 +78,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
                 .warning(Remedy::advice(advice)),
         );
     }
+
     let mut step = step.on(entry).seen(&format!(
         "{entry} checked its own configuration for this client, and found an obstacle"
     ));

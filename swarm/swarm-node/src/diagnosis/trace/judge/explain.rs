@@ -21,19 +21,18 @@ use crate::diagnosis::trace::{
     text::{is_plain, list, shell_word},
 };
 
-/// What to ask the hosts in the gap about a lost packet.
+/// Returns the questions about a lost packet for the hosts between its last sighting and the first stop that missed it.
 pub(super) fn questions(path: &Path, journey: &Journey<'_>) -> Vec<Question> {
     let gap = journey.gap();
     let mut questions = Vec::new();
 
     for (from, to) in gap.iter().zip(gap.iter().skip(1)) {
-        if let Some(header) = from
-            .header
-            .cloned()
-            .or_else(|| expected_header(path, journey, from))
-        {
+        let captured = from.header.cloned();
+        if let Some(header) = captured.or_else(|| expected_header(path, journey, from)) {
             questions.extend(questions_at_hop(path, journey, from, to, header));
         }
+
+        // The host sends the encapsulated packet itself, so it also has to pass the host's routes and output rules.
         if to.tap == Tap::TunnelOut
             && let Some(header) = expected_header(path, journey, to)
         {
@@ -82,6 +81,7 @@ fn questions_at_hop(
         (None, Tap::In) if is_first => arrival,
         (None, Tap::Sent) if is_first && is_request && to.tap != Tap::TunnelOut => Passage::Sent,
         (Some(_), Tap::Out) if is_first && is_request && uses_gateway => {
+            // To its host, a packet that leaves a workload for the outside arrives on the gateway bridge.
             header.device = Some(GATEWAY_BRIDGE.to_owned());
             arrival
         }
@@ -146,11 +146,14 @@ fn vtep(journey: &Journey<'_>, direction: Direction, tap: Tap) -> Option<IpAddr>
 
 /// The cause of the losses at one hop with its remedy, if there is evidence for one.
 pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'static str, Remedy)> {
+    // After a prompt reply there is no drop to explain: either the captures lost track of the packet, or another
+    // machine responded.
     let journey = lost.first().filter(|it| !it.reply.is_prompt())?;
     let [last, .., missed] = journey.gap() else {
         return None;
     };
 
+    // Only blame corruption if it explains most of the losses.
     let corrupt = lost
         .iter()
         .filter(|it| it.gap().iter().any(|stop| stop.is_corrupt))
@@ -170,6 +173,7 @@ pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'sta
         }
     }
 
+    // The hosts found nothing, which leaves the kernel's drop counters as the last source of evidence.
     let is_syn =
         journey.kind == PacketKind::Opening && evidence.path.destination.protocol == Protocol::Tcp;
     let cause = if last.tap == Tap::TunnelIn {
@@ -227,6 +231,7 @@ pub(super) fn clues(evidence: &Evidence, gap: &[Stop<'_>]) -> Vec<String> {
             )),
             Some(_) => {}
         }
+
         let drops = stop.recording.into_iter().flat_map(|it| &it.drops);
         clues.extend(
             drops.map(|(name, count)| format!("{name} rose by {count} in {}", stop.name())),
@@ -243,6 +248,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
     let gap @ [last, .., missed] = journey.gap() else {
         return Remedy::advice("Run the trace again");
     };
+
     if let Some(silent) = gap
         .iter()
         .find(|it| !evidence.inspections.contains_key(&it.host.id))
@@ -309,7 +315,9 @@ fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -
     let mut filters = Vec::from_iter(&evidence.namespace(last.workload?)?.filters);
     filters
         .retain(|it| it.is_inbound == (missed.tap == Tap::Delivered) && it.family != other_family);
-    filters.first()?;
+    if filters.is_empty() {
+        return None;
+    }
 
     let protocol = path.destination.protocol;
     let field = if last.direction == Direction::Reply {
@@ -317,6 +325,8 @@ fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -
     } else {
         "dport"
     };
+
+    // The source's rules see the port that it connects to, whereas the backend's see the target port.
     let port = if last.checkpoint <= Checkpoint::ClientInterface {
         path.addr.port()
     } else {
@@ -367,5 +377,5 @@ fn enter(stop: &Stop<'_>) -> String {
 }
 
 const MAX_COMMANDS: usize = 4;
-/// The real port is a hash of the inner flow. This is the first of the possible ones.
+/// The real source port is a hash of the inner flow, so use the first port of the range as a stand-in.
 const TUNNEL_SOURCE_PORT: u16 = overlay_linux::link::Vxlan::SOURCE_PORTS.start;

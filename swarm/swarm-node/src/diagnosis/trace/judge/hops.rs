@@ -9,7 +9,7 @@ use swarm_state::spec::Protocol;
 use super::Evidence;
 use crate::diagnosis::trace::{
     Checkpoint, Direction,
-    path::{Backend, Route},
+    path::{Backend, Path, Route},
     probe::{Attempt, Header, PacketId, PacketKind, Recording, Reply, Tap},
     workload::{Host, Workload},
 };
@@ -55,6 +55,8 @@ pub(super) fn journeys(evidence: &Evidence) -> Vec<Journey<'_>> {
 
     for attempt in &evidence.attempts {
         let backend = intended_backend(evidence, &serving, attempt);
+
+        // A backend that is not ready receives no real traffic, so ignore the flows that addressed it directly.
         let is_idle =
             backend.is_some_and(|it| !serving.iter().any(|other| std::ptr::eq(*other, it)));
         if is_idle && attempt.to != evidence.path.addr {
@@ -62,6 +64,7 @@ pub(super) fn journeys(evidence: &Evidence) -> Vec<Journey<'_>> {
         }
 
         for (&kind, reply) in &attempt.replies {
+            // A missing echo only means something if the backend's node was able to send one.
             if kind != PacketKind::Opening
                 && !backend.is_some_and(|it| can_echo(evidence, it, attempt))
             {
@@ -121,6 +124,7 @@ impl<'a> Journey<'a> {
     }
 
     fn find_fate(&self, protocol: Protocol) -> Fate {
+        // The reply passes the same checkpoints as the request, so each takes up half of the stops.
         let (requests, replies) = self.stops.split_at(self.stops.len() / 2);
 
         // A response to a request that never reached the backend has come from somewhere else.
@@ -136,7 +140,7 @@ impl<'a> Journey<'a> {
                 .unwrap_or(Fate::Completed);
         }
 
-        // The replies that such a stranger sent say nothing about how far the request got.
+        // If some other machine responded, its replies say nothing about how far the request got.
         let credible = if self.reply.is_answered() {
             requests
         } else {
@@ -172,12 +176,8 @@ impl<'a> Journey<'a> {
         }
 
         let mut later = self.stops.iter().enumerate().skip(last + 1);
-        Fate::Lost(
-            last,
-            later
-                .find(|(_, it)| it.count.is_some())
-                .map_or(end, |it| it.0),
-        )
+        let next_observed = later.find(|(_, it)| it.count.is_some());
+        Fate::Lost(last, next_observed.map_or(end, |(index, _)| index))
     }
 }
 
@@ -210,12 +210,14 @@ fn intended_backend<'a>(
         direction: Direction::Request,
     };
 
-    // A VIP is translated before the packet leaves its source.
+    // The DNAT of a VIP happens inside the source's namespace, so the capture there already shows the backend's
+    // address.
     let translated = captured_destination(
         evidence.recording(path.source.host.id, path.source.namespace()),
         packet,
         Tap::Out,
     );
+
     let addressed = path.backends.iter().find(|it| {
         it.addr
             .is_some_and(|it| it == attempt.to || Some(it) == translated)
@@ -248,7 +250,8 @@ fn captured_destination(
     Some(recording?.sighting(packet, tap)?.header.as_ref()?.to)
 }
 
-/// Echoes are not answered for a virtual machine, or for a workload that forwards the port.
+/// Whether this flow can expect replies to its echoes. There are none from a virtual machine, or from a workload that
+/// forwards the port, which shows as packets that are answered without being delivered to a local socket.
 fn can_echo(evidence: &Evidence, backend: &Backend, attempt: &Attempt) -> bool {
     let Some(recording) = evidence.recording_of(backend).filter(|it| !it.cannot_echo) else {
         return false;
@@ -257,11 +260,10 @@ fn can_echo(evidence: &Evidence, backend: &Backend, attempt: &Attempt) -> bool {
     if attempt.opening().is_some() {
         return evidence.has_seen(backend, attempt, Tap::Delivered);
     }
-    recording
-        .sightings
-        .iter()
-        .any(|((_, tap), _)| *tap == Tap::Delivered)
-        || !evidence.has_answered(backend)
+
+    let mut sightings = recording.sightings.iter();
+    let has_delivered_any = sightings.any(|((_, tap), _)| *tap == Tap::Delivered);
+    has_delivered_any || !evidence.has_answered(backend)
 }
 
 fn stops<'a>(
@@ -271,6 +273,55 @@ fn stops<'a>(
     kind: PacketKind,
 ) -> Vec<Stop<'a>> {
     let path = &evidence.path;
+    let places = places(path, backend);
+
+    let there = places.iter().map(|it| (Direction::Request, it));
+    let back = places.iter().rev().map(|it| (Direction::Reply, it));
+
+    let mut stops: Vec<Stop<'_>> = Vec::new();
+    for (direction, &(checkpoint, host, workload)) in there.chain(back) {
+        let tap = tap_at(checkpoint, direction);
+        let recording = evidence.recording(host.id, workload.map(|it| it.id));
+        let packet = PacketId {
+            port,
+            kind,
+            direction,
+        };
+        let sighting = recording.and_then(|it| it.sighting(packet, tap));
+
+        let count = match tap {
+            // A reply is due for each request that was delivered.
+            Tap::Sent => stops.last().map_or(Some(1), |it| it.count),
+            Tap::TunnelIn | Tap::TunnelOut
+                if path.is_encrypted && !recording.is_some_and(|it| it.has_decrypted) =>
+            {
+                None
+            }
+            Tap::In | Tap::Out | Tap::TunnelIn | Tap::TunnelOut | Tap::Delivered => {
+                recording.map(|_| sighting.map_or(0, |it| it.count))
+            }
+        };
+
+        stops.push(Stop {
+            checkpoint,
+            direction,
+            tap,
+            host,
+            workload,
+            recording,
+            count,
+            is_corrupt: sighting.is_some_and(|it| it.count == 0),
+            header: sighting.and_then(|it| it.header.as_ref()),
+        });
+    }
+    stops
+}
+
+/// The checkpoints that a request passes, in order, each with its host and the workload that it is in, if any.
+fn places<'a>(
+    path: &'a Path,
+    backend: Option<&'a Backend>,
+) -> Vec<(Checkpoint, &'a Host, Option<&'a Workload>)> {
     let client = path.source.namespace().and(path.source.workload.as_ref());
     let source = &path.source.host;
     let entry = &path.entry;
@@ -285,6 +336,7 @@ fn stops<'a>(
     if entry.id != source.id {
         places.push((Checkpoint::EntryHost, entry, None));
     }
+
     if let Some(Backend { workload, .. }) = backend {
         if workload.host.id != entry.id {
             places.push((Checkpoint::EntryTunnel, entry, None));
@@ -295,50 +347,7 @@ fn stops<'a>(
     } else if matches!(path.route, Route::HostProgram) {
         places.push((Checkpoint::ServerSocket, entry, None));
     }
-
-    let there = places.iter().map(|it| (Direction::Request, it));
-    let back = places.iter().rev().map(|it| (Direction::Reply, it));
-
-    let mut stops: Vec<Stop<'_>> = Vec::new();
-    for (direction, &(checkpoint, host, workload)) in there.chain(back) {
-        let tap = tap_at(checkpoint, direction);
-        let recording = evidence.recording(host.id, workload.map(|it| it.id));
-        let sighting = recording.and_then(|it| {
-            it.sighting(
-                PacketId {
-                    port,
-                    kind,
-                    direction,
-                },
-                tap,
-            )
-        });
-
-        let count = match tap {
-            // A reply is due for each request that was delivered.
-            Tap::Sent => stops.last().map_or(Some(1), |it| it.count),
-            Tap::TunnelIn | Tap::TunnelOut
-                if path.is_encrypted && !recording.is_some_and(|it| it.has_decrypted) =>
-            {
-                None
-            }
-            Tap::In | Tap::Out | Tap::TunnelIn | Tap::TunnelOut | Tap::Delivered => {
-                recording.map(|_| sighting.map_or(0, |it| it.count))
-            }
-        };
-        stops.push(Stop {
-            checkpoint,
-            direction,
-            tap,
-            host,
-            workload,
-            recording,
-            count,
-            is_corrupt: sighting.is_some_and(|it| it.count == 0),
-            header: sighting.and_then(|it| it.header.as_ref()),
-        });
-    }
-    stops
+    places
 }
 
 const fn tap_at(checkpoint: Checkpoint, direction: Direction) -> Tap {

@@ -60,6 +60,8 @@ impl Evidence {
         if let Some(journey) = hops::worst_hop(&journeys).first() {
             questions.extend(explain::questions(&self.path, journey));
         }
+
+        // Don't wait again for nodes that have already failed to respond.
         questions.retain(|it| self.inspections.contains_key(&it.host.id));
         questions
     }
@@ -67,6 +69,8 @@ impl Evidence {
     /// The steps after DNS, up to the first one that failed.
     pub(crate) fn judge(&self) -> Vec<Step> {
         let [request, reply] = traffic::judge(self, &hops::journeys(self));
+
+        // Each of these explains the failure on its own, so the other steps would only distract from it.
         if let Some(step) = self
             .denial()
             .or_else(|| self.silent_entry())
@@ -96,6 +100,8 @@ impl Evidence {
     /// The failed step, if a policy denies the connection and no packet got through.
     fn denial(&self) -> Option<Step> {
         let denial = self.path.denial.as_ref().filter(|it| !it.is_audit)?;
+
+        // The probes came from a stand-in, so their success says nothing about the real client.
         if self.path.source.client.is_some() {
             return Some(denial.step("no probe can use this client's address"));
         }
@@ -136,9 +142,13 @@ impl Evidence {
         } else {
             *reply == Reply::Refused
         };
-        if self.has_any_passed()
-            || (step.kind == StepKind::Port && (!fits || request.cause.is_some()))
-        {
+
+        if self.has_any_passed() {
+            return None;
+        }
+
+        // Don't blame a closed port if the symptoms do not fit, or if there is evidence for a different cause.
+        if step.kind == StepKind::Port && (!fits || request.cause.is_some()) {
             return None;
         }
         Some(step.seen(&format!("{}: {reply}", self.path.addr)))

@@ -185,10 +185,12 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
     let published = service.and_then(|it| path.destination.find_published(&it.ports));
     let first_open = open.iter().find(|it| it.0 == protocol).map(|it| it.1);
 
+    // Outside clients use the published port, so it is the mapping that has to change.
     if path.is_published() {
         return Some(republish(&service?.name, published?, first_open?));
     }
 
+    // A common mistake is to use the published port from inside the swarm.
     if let Some(published) = published
         && open.contains(&(protocol, published.target_port))
     {
@@ -201,6 +203,7 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
         ));
     }
 
+    // Otherwise suggest another open port, or the same number with the other protocol.
     let meant = match first_open {
         Some(open) => path.destination.with_port(open),
         None => Destination {

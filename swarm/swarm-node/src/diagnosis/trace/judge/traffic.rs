@@ -37,6 +37,7 @@ pub(super) fn judge(evidence: &Evidence, journeys: &[Journey<'_>]) -> [Step; 2] 
         path.addr.port(),
         path.destination.protocol
     );
+
     let mut request =
         Step::new(StepKind::Request, &configured).seen(&counts(journeys, Direction::Request));
 
@@ -127,10 +128,12 @@ fn with_loss(
     let flows = flow_count(same_way);
     let affected = flow_count(lost.iter().copied());
 
-    let (packets, pattern) = if all
+    // The pattern of the loss narrows down the suspects. Losing only large packets suggests an MTU problem, and losing
+    // only some flows suggests one bad path among several.
+    let loses_only_full_size = all
         .iter()
-        .all(|it| it.gap().is_empty() || it.kind == PacketKind::FullSizeEcho)
-    {
+        .all(|it| it.gap().is_empty() || it.kind == PacketKind::FullSizeEcho);
+    let (packets, pattern) = if loses_only_full_size {
         (
             "small packets got through. The full-size ones",
             "the MTU of each link, and ",
@@ -143,6 +146,7 @@ fn with_loss(
     } else {
         ("packets", "")
     };
+
     let absence = if last.direction == missed.direction {
         "not"
     } else if *journey.reply == Reply::Refused {
@@ -150,15 +154,7 @@ fn with_loss(
     } else {
         "no reply was seen"
     };
-    let result = match journey.reply {
-        Reply::Answered { .. } if journey.reply.is_prompt() => {
-            "an answer that was not seen to come from the backend".to_owned()
-        }
-        Reply::Answered { .. } => "an answer after a retransmission".to_owned(),
-        reply @ (Reply::Refused | Reply::TimedOut | Reply::NoRoute | Reply::Error(_)) => {
-            reply.to_string()
-        }
-    };
+    let result = describe_reply(journey.reply);
 
     let mut observed = vec![format!(
         "{}. In {affected} of {flows} flows, {packets} were seen {last}, but {absence} {missed}. Result: {result}",
@@ -191,13 +187,22 @@ fn with_loss(
     let alike = all
         .iter()
         .filter(|it| it.kind == journey.kind && it.fate == Fate::Completed);
-    if flow_count(all.iter().filter(|it| !it.gap().is_empty())) == 1
-        && flows > 1
-        && alike.count() >= MANY_FLOWS
-    {
+    let lossy_flows = flow_count(all.iter().filter(|it| !it.gap().is_empty()));
+    if lossy_flows == 1 && flows > 1 && alike.count() >= MANY_FLOWS {
         step.outcome = Outcome::Warning;
     }
     step
+}
+
+/// What the client observed of a packet that the captures show as lost.
+fn describe_reply(reply: &Reply) -> String {
+    match reply {
+        Reply::Answered { .. } if reply.is_prompt() => {
+            "an answer that was not seen to come from the backend".to_owned()
+        }
+        Reply::Answered { .. } => "an answer after a retransmission".to_owned(),
+        Reply::Refused | Reply::TimedOut | Reply::NoRoute | Reply::Error(_) => reply.to_string(),
+    }
 }
 
 /// Whether NAT could explain the `lost` packets, given that the server answered every time. Echoes
@@ -255,4 +260,5 @@ fn flow_count<'j, 'a: 'j>(journeys: impl Iterator<Item = &'j Journey<'a>>) -> us
     BTreeSet::from_iter(journeys.map(|it| it.attempt.client_port)).len()
 }
 
+/// With at least this many successful flows, a single lossy one is only a warning.
 const MANY_FLOWS: usize = 30;

@@ -72,11 +72,9 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
                 flow.receive(&packet, &captured.bytes);
             }
         }
-        attempts.extend(
-            running
-                .extract_if(.., |flow| flow.poll(now))
-                .map(Flow::close),
-        );
+
+        let finished = running.extract_if(.., |flow| flow.poll(now));
+        attempts.extend(finished.map(Flow::close));
 
         // Flows run one at a time unless replies are late, which keeps the server's SYN queue short.
         if (running.is_empty() || now >= last_start + FLOW_INTERVAL)
@@ -85,6 +83,7 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
         {
             match Flow::open(flows, port, to, !contacted.contains(&to)) {
                 Ok(flow) => running.push(flow),
+                // Another socket has this client port, so skip the flow.
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => continue,
                 Err(error) => return Err(error),
             }
@@ -155,6 +154,8 @@ impl<'a> Flow<'a> {
         };
 
         let socket = bind(flows.protocol, SocketAddr::new(any, client_port))?;
+
+        // The socket must not see the SYN-ACK, or the kernel would complete the handshake. The capture still sees it.
         if !is_real {
             capture::discard_input(socket.as_fd())?;
         }
@@ -171,11 +172,10 @@ impl<'a> Flow<'a> {
             is_real,
             syn_ack: None,
         };
-        let reply = match flow
-            .socket
-            .connect(&to.into())
-            .map_err(|it| (it.raw_os_error(), it))
-        {
+
+        // The socket is non-blocking, so a TCP connect normally returns `EINPROGRESS` and `poll` finds out the result.
+        let connected = flow.socket.connect(&to.into());
+        let reply = match connected.map_err(|it| (it.raw_os_error(), it)) {
             Ok(()) if is_udp => {
                 flow.send_datagrams();
                 return Ok(flow);
@@ -190,12 +190,14 @@ impl<'a> Flow<'a> {
 
     fn send_datagrams(&mut self) {
         if self.is_real || !self.flows.has_echoes {
+            // A DNS server only responds to a valid query.
             let payload = match self.attempt.to.port() {
                 resolve::DNS_PORT => resolve::query(0, "localhost", resolve::TYPE_A),
                 _ => b"\n".to_vec(),
             };
             self.send_datagram(PacketKind::Opening, &payload);
         } else {
+            // A UDP header has 8 bytes.
             for (kind, len) in self.echoes(8, None) {
                 self.send_datagram(kind, &packet::echo(Direction::Request, len));
             }
@@ -218,6 +220,8 @@ impl<'a> Flow<'a> {
             Ok(_) | Err(_) => 1500,
         };
 
+        // The IP header takes 20 or 40 bytes. The two echoes are told apart by their length, so the full-size one must
+        // always be longer than the small one.
         let fitting = mtu.saturating_sub(header_len + if ip.is_ipv4() { 20 } else { 40 });
         let full_size = fitting.min(mss.unwrap_or(fitting)).max(SMALL_ECHO_LEN + 1);
         [
@@ -233,6 +237,7 @@ impl<'a> Flow<'a> {
         if packet.has_flag(RST) && self.syn_ack.is_none() {
             return self.settle(PacketKind::Opening, Reply::Refused);
         }
+
         let Some(id) = packet
             .identify(self.flows)
             .filter(|id| packet.is_intact(*id))
@@ -240,7 +245,7 @@ impl<'a> Flow<'a> {
             return;
         };
 
-        // A real flow is only answered once its own socket says so.
+        // The opening of a real flow only counts as answered once its socket reports that, in `poll`.
         if !self.is_real || id.kind != PacketKind::Opening {
             self.settle(id.kind, self.answered());
         }
@@ -266,6 +271,7 @@ impl<'a> Flow<'a> {
         } else if let Ok(Some(error)) = self.socket.take_error() {
             Err(error)
         } else {
+            // This fails with `ENOTCONN` until the handshake is complete.
             self.socket.peer_addr().map(drop)
         };
 
@@ -277,19 +283,17 @@ impl<'a> Flow<'a> {
             }
             // Path MTU discovery is working as it should. Later flows use the new MTU.
             Err((Some(libc::EMSGSIZE), _)) => {
-                drop(self.attempt.replies.remove(&PacketKind::FullSizeEcho))
+                self.attempt.replies.remove(&PacketKind::FullSizeEcho);
             }
             Err((_, error)) => self.settle(PacketKind::Opening, failure(&error)),
         }
-        now >= self.start + TIMEOUT
-            || self
-                .attempt
-                .replies
-                .values()
-                .all(|it| *it != Reply::TimedOut)
+
+        let mut replies = self.attempt.replies.values();
+        let is_settled = replies.all(|it| *it != Reply::TimedOut);
+        is_settled || now >= self.start + TIMEOUT
     }
 
-    /// Records the reply to a packet, if that is still waiting for one.
+    /// Records the reply to a packet, unless it already has one.
     fn settle(&mut self, kind: PacketKind, reply: Reply) {
         if let Some(pending @ Reply::TimedOut) = self.attempt.replies.get_mut(&kind) {
             *pending = reply;

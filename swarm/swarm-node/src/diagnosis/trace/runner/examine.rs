@@ -45,6 +45,7 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
     if header.device.is_none() && owner(&interfaces, own.ip()).is_none() {
         own.set_ip(netlink.route_to(peer).ok()??.src?);
     }
+
     let interface = match &header.device {
         Some(name) if !is_outgoing => interfaces.iter().find(|it| it.name.as_str() == name)?,
         Some(_) | None => owner(&interfaces, own.ip())?,
@@ -57,8 +58,10 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
         TCP
     };
     let Header { from, to, .. } = packet.header;
+
     let query = RouteQuery {
         incoming: (!is_outgoing).then(|| interface.name.clone()),
+        // Replies from published ports are routed by their mark, so the lookup needs the same one.
         mark: if passage == Passage::Replied {
             uplink_mark(interface.index)
         } else {
@@ -69,11 +72,13 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
 
     let mut clue = None;
     let cause = match (passage, netlink.route_of(&query).ok()?) {
+        // A packet that never arrived may have gone to another machine that claims our address.
         (Passage::Expected, _) => duplicate_address(&netlink, interface, to.ip()),
         (_, RouteDecision::ReversePathFilter) => Some(Cause::ReversePathFilter {
             from: from.ip(),
             device: device.to_owned(),
         }),
+        // The lookup also fails if forwarding is disabled, which is the more specific explanation.
         (Passage::Received, RouteDecision::NoRoute) => {
             no_forwarding(device, peer).or(Some(Cause::NoRoute { to: to.ip() }))
         }

@@ -32,6 +32,7 @@ pub(super) async fn run(
         ..Inspection::default()
     };
 
+    // Headers are only needed to explain losses, so drop the others to keep the response small.
     for (_, recording) in &mut inspection.recordings {
         for ((packet, _), sighting) in &mut recording.sightings {
             if !request.suspects.contains(&packet.port) {

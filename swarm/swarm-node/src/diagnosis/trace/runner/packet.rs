@@ -43,6 +43,9 @@ pub(super) struct Packet<'a> {
 impl<'a> Packet<'a> {
     pub(super) fn parse(ip: &'a [u8]) -> Option<Self> {
         let first = *ip.first()?;
+
+        // `range` is where the transport header and payload lie according to the IP header. It extends beyond the
+        // buffer if the capture was truncated.
         let (source, destination, protocol, range, fragment) = match first >> 4 {
             4 => (
                 IpAddr::from(array::<4>(ip, 12)?),
@@ -60,6 +63,8 @@ impl<'a> Packet<'a> {
             ),
             _ => return None,
         };
+
+        // Only the first fragment contains the ports.
         if fragment & FRAGMENT_OFFSET != 0 {
             return None;
         }
@@ -106,6 +111,7 @@ impl<'a> Packet<'a> {
         // A majority is enough, so that a corrupted echo is still recognised.
         let start = self.payload.iter().take(SMALL_ECHO_LEN);
         let is_echo = start.filter(|it| **it == filler(direction)).count() > SMALL_ECHO_LEN * 3 / 4;
+
         let kind = match self.payload.len() {
             SMALL_ECHO_LEN if is_echo => PacketKind::SmallEcho,
             SMALL_ECHO_LEN.. if is_echo => PacketKind::FullSizeEcho,
@@ -181,6 +187,7 @@ impl<'a> Packet<'a> {
             socket.set_unicast_hops_v6(UNUSUAL_TTL)?;
         }
 
+        // The kernel builds the IP header. Binding makes it use the source address that went into our checksum.
         socket.bind(&SocketAddr::new(self.to.ip(), 0).into())?;
         socket.send_to(&bytes, &SocketAddr::new(self.from.ip(), 0).into())?;
         Ok(())
@@ -230,7 +237,8 @@ pub(super) fn echo(direction: Direction, len: usize) -> Vec<u8> {
     vec![filler(direction); len]
 }
 
-/// White space is the payload least likely to mean something to a UDP server.
+/// White space is the payload least likely to mean something to a UDP server. The two directions differ so that a
+/// server that reflects its input is not mistaken for the backend's node.
 const fn filler(direction: Direction) -> u8 {
     match direction {
         Direction::Request => b' ',

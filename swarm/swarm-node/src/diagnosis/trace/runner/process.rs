@@ -19,6 +19,8 @@ impl Process {
     /// The main process of a task, or a process of an attached container.
     pub(super) fn of_workload(node: &LocalNode, id: TaskId) -> Option<Self> {
         let netns = node.netns(id).map(|it| it.inode());
+
+        // Check the namespace too, because the PID may have been reused.
         let is_inside =
             |process: &Self| netns.is_none() || process.identity("ns/net").map(|it| it.1) == netns;
 
@@ -26,8 +28,8 @@ impl Process {
             return Some(Self(assigned.task.status.container.as_ref()?.pid)).filter(is_inside);
         }
 
-        // Processes with the host's root directory have merely entered the namespace, and a pause
-        // container starts before the real one.
+        // An attachment has no known PID, so search for one. Skip processes with the host's root directory, which have
+        // merely entered the namespace, and take the highest PID, because a pause container starts before the real one.
         netns?;
         let host_root = Self(std::process::id()).identity("root");
         let entries = fs::read_dir("/proc").ok()?;
@@ -62,6 +64,9 @@ impl Process {
         if !file.metadata().ok()?.is_file() {
             return None;
         }
+
+        // An `O_PATH` descriptor cannot be read. Reopening it through `/proc` yields the very file that was checked,
+        // even if the workload has replaced the path since.
         read(&format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
     }
 

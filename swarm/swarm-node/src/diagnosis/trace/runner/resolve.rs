@@ -172,6 +172,7 @@ impl Resolver {
             );
         }
 
+        // A name with at least `ndots` dots is tried as it is before the search domains, and any other name after them.
         let position = if name.matches('.').count() >= self.ndots {
             0
         } else {
@@ -181,8 +182,8 @@ impl Resolver {
         names
     }
 
-    /// The servers to ask, in order. If they take turns, a trace must take the turn that can fail: the
-    /// one in which a server that does not know the swarm's names comes first.
+    /// Returns the servers to ask, in order. With `options rotate`, the trace tests the order that can fail, in which
+    /// the swarm's own server comes last.
     fn servers(&self, swarm_server: Option<IpAddr>) -> Vec<IpAddr> {
         let mut servers = self.servers.clone();
         if self.rotates {
@@ -241,6 +242,8 @@ impl Resolver {
                         events.extend((candidate == name).then_some(event));
                         continue 'names;
                     }
+
+                    // The server failed rather than denying that the name exists, so try the next one.
                     Ok(_) | Err(_) => events.push(event),
                 }
             }
@@ -269,6 +272,7 @@ fn ask(server: IpAddr, name: &str, deadline: Instant) -> io::Result<Response> {
         socket.set_read_timeout(Some(time.max(Duration::from_millis(1))))?;
         let len = match socket.read(&mut buffer) {
             Ok(len) => len,
+            // The other query has already returned addresses, which is enough to connect.
             Err(_) if !merged.addresses.is_empty() => break,
             Err(error) => return Err(error),
         };
@@ -311,7 +315,17 @@ pub(super) fn query(id: u16, name: &str, kind: u16) -> Vec<u8> {
 
 fn parse_response(packet: &[u8]) -> Option<Response> {
     let (header, rest) = packet.split_first_chunk::<12>()?;
-    let [id_high, id_low, _, flags, _, questions, high, low, ..] = *header;
+    let [
+        id_high,
+        id_low,
+        _,
+        flags,
+        _,
+        questions,
+        answers_high,
+        answers_low,
+        ..,
+    ] = *header;
     let mut response = Response {
         id: u16::from_be_bytes([id_high, id_low]),
         code: flags & 0x0f,
@@ -319,16 +333,21 @@ fn parse_response(packet: &[u8]) -> Option<Response> {
     };
 
     let mut rest = rest;
+
+    // Each question is a name followed by a type and a class.
     for _ in 0..questions {
         rest = skip_name(rest)?.get(4..)?;
     }
 
-    for _ in 0..u16::from_be_bytes([high, low]) {
-        let (&[a, b, .., c, d], after) = skip_name(rest)?.split_first_chunk::<10>()?;
-        let data;
-        (data, rest) = after.split_at_checked(u16::from_be_bytes([c, d]).into())?;
+    for _ in 0..u16::from_be_bytes([answers_high, answers_low]) {
+        // After its name, a record has a type, a class, a TTL and the length of its data.
+        let (fields, after) = skip_name(rest)?.split_first_chunk::<10>()?;
+        let [type_high, type_low, .., len_high, len_low] = *fields;
+        let len = u16::from_be_bytes([len_high, len_low]);
+        let (data, next_record) = after.split_at_checked(len.into())?;
+        rest = next_record;
 
-        match u16::from_be_bytes([a, b]) {
+        match u16::from_be_bytes([type_high, type_low]) {
             TYPE_A => response
                 .addresses
                 .push(<[u8; 4]>::try_from(data).ok()?.into()),

@@ -116,6 +116,7 @@ impl Watches {
 
     /// Stops the captures of a trace, and blocks until they have read their last packets.
     pub(super) fn finish(&self, trace: u64) -> Vec<(Option<TaskId>, Recording)> {
+        // This drops each watch's `_interest`, which stops all threads before we wait for the first one.
         let threads: Vec<_> = self
             .lock()
             .extract_if(.., |it| it.trace == trace)
@@ -150,6 +151,7 @@ impl Recorder {
         let mut budget = MAX_PACKETS;
 
         loop {
+            // Check before reading, so that every packet that arrived before the stop is still recorded.
             let is_last_round = interest.strong_count() == 0;
             for capture in &mut captures {
                 for captured in iter::from_fn(|| capture.receive()) {
@@ -158,8 +160,13 @@ impl Recorder {
                 }
             }
 
-            // Nothing waits for these packets, so they need not wake this thread.
-            encrypted.take_if(|it| self.record_encrypted(it).is_none());
+            // Encrypted packets need no echo, so reading them once per round is enough. If there are too many,
+            // give up on this capture only.
+            if let Some(capture) = &mut encrypted
+                && self.record_encrypted(capture).is_none()
+            {
+                encrypted = None;
+            }
 
             if is_last_round {
                 break;
@@ -170,6 +177,7 @@ impl Recorder {
             Capture::wait(&captures, STOP_INTERVAL);
         }
 
+        // A packet that the capture dropped would look like a packet that the network lost.
         if captures.iter().any(Capture::has_overflowed) {
             return None;
         }
@@ -189,7 +197,8 @@ impl Recorder {
             None
         };
 
-        // The outer checksum is computed for the finished inner one, so it only holds once that does.
+        // With checksum offloading, the outer checksum assumes a completed inner one, so it can only be verified once
+        // the inner checksum has been filled in.
         let is_tunnel_corrupt = inner.is_some_and(|it| it.has_valid_checksum().is_some())
             && outer.has_valid_checksum() == Some(false);
         self.record_packet(captured, outer, inner, is_tunnel_corrupt)
@@ -229,6 +238,7 @@ impl Recorder {
         let packet = inner.unwrap_or(outer);
         let id = packet.identify(&self.flows)?;
 
+        // Packets without an interface come from the capture at the socket layer.
         let tap = match (captured.interface, inner, captured.is_outgoing) {
             (None, None, _) => Tap::Delivered,
             (None, Some(_), _) => return None,
