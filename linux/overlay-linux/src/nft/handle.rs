@@ -267,11 +267,17 @@ impl Nft {
 
         // The kernel processes the transaction synchronously in `send`, so every reply is already
         // queued.
-        while self
-            .socket
-            .receive(&mut datagram, MSG_DONTWAIT)
-            .map_err(|error| NftError::new(APPLY, error))?
-        {
+        loop {
+            match self.socket.receive(&mut datagram, MSG_DONTWAIT) {
+                Ok(true) => {}
+                Ok(false) => break,
+
+                // One rejected table makes everything in it fail too, and so many errors can overflow
+                // the receive buffer. Only the later ones are dropped, and we need just the first.
+                Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => continue,
+                Err(error) => return Err(NftError::new(APPLY, error)),
+            }
+
             for message in messages(&datagram).filter(|message| message.kind == NLMSG_ERROR) {
                 let Some(ErrorReply { errno, reason }) = ErrorReply::parse(message) else {
                     return Err(NftError::new(APPLY, RequestError::Malformed));

@@ -164,6 +164,21 @@ fn a_rejected_batch_changes_nothing_and_names_the_operation() {
     });
 }
 
+/// The fallback for kernels before 6.9 depends on seeing why the first operation was rejected.
+#[test(namespaces)]
+fn the_first_error_is_reported_even_if_the_others_overflow_the_socket() {
+    in_namespace(|nft| {
+        let mut chain = Chain::base(BaseChain::filter(Hook::Input, 0));
+        chain.rules = vec![Rule::new().then(Statement::Masquerade); 15_000];
+        let mut bad = Ruleset::default();
+        bad.table(TableKey::ip("bad")).chain("z", chain);
+
+        let error = nft.reconcile(&bad).unwrap_err();
+        assert!(matches!(error, NftError::Rejected { .. }), "{error}");
+        nft.reconcile(&vips(&[(1, "a")])).unwrap();
+    });
+}
+
 #[test(namespaces)]
 fn thousands_of_elements_are_added_in_one_transaction() {
     in_namespace(|nft| {
