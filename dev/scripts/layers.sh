@@ -71,14 +71,14 @@ while read -r crate folder; do
 done <<<"$crates"
 
 # These crates run inside other programs, so their tasks need an owner (swarm-io). The supervisor of a node is the root of that tree.
-detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- swarm/swarm-{node,runtime,docker,dashboard}/src |
+detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- swarm/swarm-{node,runtime}/src daemon/swarm-{docker,dashboard}/src |
   grep -v 'tokio::spawn(supervisor.run())' || true)
 [ -z "$detached" ] || complain "use a TaskGroup or swarm_io::blocking instead of"$'\n'"$detached"
 
 # A rename is durable only after an fsync of its directory. The listed files either do that, or hold state that a power cut voids.
 renames=$(git grep -l 'fs::rename(' -- '*/src/*.rs' ':!dev' ':!third-party' ':!swarm/swarm-runtime' ':!swarm/swarm-io/src/files/sync.rs' \
   ':!'swarm/swarm-node/src/worker/{saved,network/saved_endpoints,attachments/records}.rs \
-  ':!swarm/swarm-client/src/cli/backup.rs' ':!swarm/swarm-plugins/src/install/files.rs' || true)
+  ':!daemon/swarm-client/src/cli/backup.rs' ':!daemon/swarm-plugins/src/install/files.rs' || true)
 [ -z "$renames" ] || complain "use swarm_io::files::sync::rename instead of fs::rename in"$'\n'"$renames"
 
 [ "$bad" = 0 ] && echo "layers: ok"

@@ -5,7 +5,7 @@
 //! each restart.
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "test code")]
 
-#[path = "../../swarm-state/tests/support/mod.rs"]
+#[path = "../../../swarm/swarm-state/tests/support/mod.rs"]
 #[allow(clippy::wildcard_enum_match_arm, reason = "test code")]
 mod cluster;
 

@@ -13,7 +13,7 @@ use swarm_node::unstable::security::tls_info;
 use swarm_node::unstable::{NodeConfig, RawNode};
 use swarm_state::Operation;
 
-#[path = "../../../swarm-state/tests/support/mod.rs"]
+#[path = "../../../../swarm/swarm-state/tests/support/mod.rs"]
 mod cluster;
 pub use cluster::World;
 
