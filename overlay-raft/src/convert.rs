@@ -108,6 +108,7 @@ pub(crate) fn hard_state_to_engine(hard: &HardState) -> eraftpb::HardState {
         term: hard.term,
         vote: hard.vote.map_or(0, MemberId::get),
         commit: hard.commit,
+        ..eraftpb::HardState::default()
     }
 }
 
@@ -249,7 +250,7 @@ mod tests {
         entry.set_entry_type(EntryType::EntryConfChange);
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
-        message.set_entries(vec![entry]);
+        message.set_entries(vec![entry].into());
         node.raft.step(message).is_ok()
     }
 }

@@ -343,7 +343,7 @@ fn take_engine_message(
     let sender_context = input.take_bytes(MAX_CONTEXT_LEN)?;
     message.context = input.take_bytes(MAX_REQUEST_CONTEXT_LEN)?;
 
-    message.set_entries(take_entries(input, kind)?);
+    message.set_entries(take_entries(input, kind)?.into());
 
     // `MAX_SNAPSHOT_LEN` limits the application's data, so leave room for the metadata that is encoded with it.
     let snapshot = input.take_bytes(MAX_SNAPSHOT_LEN + MAX_SNAPSHOT_LEN / 16)?;

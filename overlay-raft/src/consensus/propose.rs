@@ -177,7 +177,7 @@ impl Consensus {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.config.id.get();
-        message.set_entries(entries);
+        message.set_entries(entries.into());
 
         self.engine.raft.step(message).is_ok()
     }

@@ -163,9 +163,9 @@ impl Consensus {
             message.log_term = last.term;
             message.index = committed;
 
-            let mut entries = message.take_entries();
+            let mut entries = message.take_entries().into_vec();
             entries.retain(|entry| entry.index > committed);
-            message.set_entries(entries);
+            message.set_entries(entries.into());
         }
     }
 
