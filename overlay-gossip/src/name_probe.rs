@@ -28,7 +28,7 @@ use crate::wire::packet::Envelope;
 ///     member.handle_input(now, Input::Datagram { from, payload: probe.datagram() })?;
 ///
 ///     let mut outputs = std::iter::from_fn(|| member.poll_output());
-///     let has_replied = outputs.any(|it| matches!(it, Output::Transmit(it) if probe.is_reply(&it.payload)));
+///     let has_replied = outputs.any(|output| matches!(output, Output::Transmit(output) if probe.is_reply(&output.payload)));
 ///     assert_eq!(has_replied, replies);
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -111,7 +111,7 @@ impl Config {
         if self
             .context
             .as_ref()
-            .is_some_and(|it| it.len() > MAX_CONTEXT_LEN)
+            .is_some_and(|context| context.len() > MAX_CONTEXT_LEN)
         {
             return Err(ResumeError::Config {
                 reason: format!("the context must be at most {MAX_CONTEXT_LEN} bytes"),

@@ -70,7 +70,7 @@ impl RedbLog {
             Some(FORMAT) => {}
             None => {
                 // The file is new, and redb does not fsync the directory that holds its name.
-                let synced = std::fs::File::open(dir).and_then(|it| it.sync_all());
+                let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
                 synced.map_err(|error| open_error(&path, error))?;
                 write_format(&database)?;
             }

@@ -36,7 +36,9 @@ fn main() -> io::Result<()> {
 /// The command line without the internal commands, which the completions would offer.
 fn public_commands() -> Command {
     let all = swarm_bin::command();
-    let public = all.get_subcommands().filter(|it| !it.is_hide_set());
+    let public = all
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set());
 
     Command::new("swarm-bin")
         .bin_name("swarm-bin")
@@ -55,7 +57,10 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
     let file = &mut create(&directory.join(page.get_filename()))?;
     page.render(file)?;
 
-    for subcommand in command.get_subcommands().filter(|it| !it.is_hide_set()) {
+    for subcommand in command
+        .get_subcommands()
+        .filter(|subcommand| !subcommand.is_hide_set())
+    {
         write_pages(subcommand, directory)?;
     }
     Ok(())

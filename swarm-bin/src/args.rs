@@ -176,8 +176,12 @@ impl Cli {
 /// is not `logs`.
 fn advice(error: &clap::Error, args: &[OsString]) -> Option<String> {
     let name = error.get(ContextKind::InvalidSubcommand)?.to_string();
-    let mut before = args.iter().skip(1).take_while(|arg| **arg != *name);
-    if before.any(|arg| Cli::command().find_subcommand(arg).is_some()) {
+    if args
+        .iter()
+        .skip(1)
+        .take_while(|arg| **arg != *name)
+        .any(|arg| Cli::command().find_subcommand(arg).is_some())
+    {
         return None;
     }
 

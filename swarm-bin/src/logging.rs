@@ -127,7 +127,7 @@ fn is_journal() -> bool {
         return false;
     };
     nix::sys::stat::fstat(io::stderr())
-        .is_ok_and(|it| stream == format!("{}:{}", it.st_dev, it.st_ino))
+        .is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
 /// The prefix from which the journal takes a line's priority; see `sd-daemon(3)`.
@@ -176,7 +176,7 @@ mod tests {
 
             let log = io::read_to_string(reader).unwrap();
             let line = log.strip_suffix('\n').unwrap();
-            assert!(line.chars().all(|it| matches!(it, ' '..='~')), "{line:?}");
+            assert!(line.chars().all(|c| matches!(c, ' '..='~')), "{line:?}");
             if format == "json" {
                 let event: serde_json::Value = serde_json::from_str(line).unwrap();
                 assert_eq!(event["error"], hostile);

@@ -116,9 +116,10 @@ fn host_of_context(name: String) -> Result<DaemonAddress, ConnectionArgsError> {
         .into_iter()
         .flatten()
         .flatten();
-    let mut all =
-        entries.filter_map(|entry| Some((entry.file_name(), read_context(&entry.path())?)));
-    let Some((id, context)) = all.find(|(_, context)| text(context, "/Name") == name) else {
+    let Some((id, context)) = entries
+        .filter_map(|entry| Some((entry.file_name(), read_context(&entry.path())?)))
+        .find(|(_, context)| text(context, "/Name") == name)
+    else {
         return Err(ConnectionArgsError::NoContext { name });
     };
 

@@ -68,7 +68,7 @@ impl SshAddress {
         // as an option.
         let is_plain = text
             .chars()
-            .all(|it| it.is_alphanumeric() || "@:[]/._-+".contains(it));
+            .all(|c| c.is_alphanumeric() || "@:[]/._-+".contains(c));
         let (authority, socket) = text.split_at(text.find('/').unwrap_or(text.len()));
         if !is_plain || authority.is_empty() || authority.starts_with('-') {
             return None;

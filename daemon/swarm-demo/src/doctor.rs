@@ -216,7 +216,9 @@ fn check_daemon(address: DaemonAddress) -> Option<Vec<CheckResult>> {
         return Some(vec![CheckResult::optional(name, false, note)]);
     };
 
-    let warnings = items(&info, "/Warnings").iter().map(|it| text(it, ""));
+    let warnings = items(&info, "/Warnings")
+        .iter()
+        .map(|warning| text(warning, ""));
     let problems: Vec<&str> = warnings
         .chain([text(&info, "/Swarm/Error")])
         .filter(|text| !text.is_empty())

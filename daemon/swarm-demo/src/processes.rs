@@ -109,8 +109,9 @@ fn parse(pid: u32, status: &str, args: &[u8]) -> Option<Process> {
 
 /// Returns the value of a line such as `VmRSS:    21012 kB`.
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
-    let mut lines = status.lines().filter_map(|line| line.split_once(':'));
-    lines
+    status
+        .lines()
+        .filter_map(|line| line.split_once(':'))
         .find(|(key, _)| *key == name)
         .map(|(_, value)| value.trim())
 }

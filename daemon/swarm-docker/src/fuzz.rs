@@ -168,8 +168,12 @@ fn worker_report(world: &World, kind: &str, body: Value) -> Option<Operation> {
             acks: [(node, body.as_u64()?)].into(),
         },
         "status" => {
-            let mut tasks = world.state.tasks().values();
-            let task = tasks.find(|task| task.node_id == Some(node))?.id;
+            let task = world
+                .state
+                .tasks()
+                .values()
+                .find(|task| task.node_id == Some(node))?
+                .id;
             let status = from_value(body).ok()?;
             Operation::UpdateTaskStatuses {
                 node,

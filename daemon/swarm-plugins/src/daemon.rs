@@ -246,7 +246,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();
-        let server = std::thread::spawn(move || [400, 409].map(|it| reject(&listener, it)));
+        let server = std::thread::spawn(move || [400, 409].map(|status| reject(&listener, status)));
 
         let request = AttachRequest {
             key: Key {
@@ -281,7 +281,7 @@ mod tests {
         let mut reader = BufReader::new(&stream);
         (&mut reader)
             .lines()
-            .find(|it| it.as_ref().unwrap().is_empty());
+            .find(|line| line.as_ref().unwrap().is_empty());
         let mut bodies = serde_json::Deserializer::from_reader(reader).into_iter();
         let body = bodies.next().unwrap().unwrap();
 

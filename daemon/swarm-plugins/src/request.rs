@@ -107,8 +107,10 @@ impl Attachment {
     /// Podman's Docker-compatible API shows a missing one as `<nil>`, which Docker clients cannot
     /// decode (podman#28705).
     pub(crate) fn gateway_of(&self, address: IpNet) -> IpAddr {
-        let mut candidates = self.subnet_gateways.iter().copied().chain(address.hosts());
-        candidates
+        self.subnet_gateways
+            .iter()
+            .copied()
+            .chain(address.hosts())
             .find(|gateway| address.contains(gateway) && *gateway != address.network())
             .unwrap_or_else(|| address.addr())
     }

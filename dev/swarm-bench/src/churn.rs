@@ -67,8 +67,12 @@ impl ChurnArgs {
             try_join_all((0..LANES).map(|_| run_cycles(&apis, &next, end))).await?;
 
             let sizes =
-                [&manager, &worker].map(|it| [it.memory(), disk_usage(&it.dir.join("data"))]);
-            let megabytes: Vec<f64> = sizes.as_flattened().iter().map(|it| it / 1e6).collect();
+                [&manager, &worker].map(|host| [host.memory(), disk_usage(&host.dir.join("data"))]);
+            let megabytes: Vec<f64> = sizes
+                .as_flattened()
+                .iter()
+                .map(|bytes| bytes / 1e6)
+                .collect();
             out::stderr_line(format_args!(
                 "{end} cycles after {:.0?}: {megabytes:.1?} MB",
                 start.elapsed()
@@ -80,8 +84,13 @@ impl ChurnArgs {
         let mut rows = Vec::new();
         for (column, what) in COLUMNS.into_iter().enumerate() {
             for (fifth, when) in [(2, "middle"), (4, "end")] {
-                let samples = fifths.get(fifth).copied().unwrap_or_default().iter();
-                let values = samples.filter_map(|it| it.get(column).copied()).collect();
+                let values = fifths
+                    .get(fifth)
+                    .copied()
+                    .unwrap_or_default()
+                    .iter()
+                    .filter_map(|sample| sample.get(column).copied())
+                    .collect();
                 rows.extend(Row::new(format!("{what}/{when}"), values, "MB"));
             }
         }

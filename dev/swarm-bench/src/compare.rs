@@ -68,7 +68,7 @@ impl CompareArgs {
             for (name, value) in this {
                 let ratio = other.get(&name).map(|other| value / other);
                 let ratios = ratios.entry(format!("{name}/vs_other")).or_default();
-                ratios.extend(ratio.filter(|it| it.is_finite()));
+                ratios.extend(ratio.filter(|ratio| ratio.is_finite()));
             }
         }
 
@@ -77,7 +77,7 @@ impl CompareArgs {
             benchmark: "compare",
             parameters: vec![("turns", self.turns.into())],
             rows: rows
-                .filter_map(|(name, it)| Row::new(name, it, RATIO))
+                .filter_map(|(name, samples)| Row::new(name, samples, RATIO))
                 .collect(),
         };
         out::line(report.render(json));
@@ -99,7 +99,7 @@ impl CompareArgs {
         Ok(report
             .rows
             .into_iter()
-            .map(|it| (it.what, it.median))
+            .map(|row| (row.what, row.median))
             .collect())
     }
 }

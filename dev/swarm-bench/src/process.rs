@@ -76,8 +76,9 @@ impl Program {
         let path = std::env::var_os("PATH").unwrap_or_default();
         // PATH does not always contain these directories.
         let system_dirs = ["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from);
-        let mut dirs = std::env::split_paths(&path).chain(system_dirs);
-        dirs.find_map(|dir| Some(dir.join(self.name)).filter(|file| file.is_file()))
+        std::env::split_paths(&path)
+            .chain(system_dirs)
+            .find_map(|dir| Some(dir.join(self.name)).filter(|file| file.is_file()))
             .ok_or_else(|| BenchError::Absent {
                 name: self.name.to_owned(),
                 remedy: format!("apt install {}", self.package),

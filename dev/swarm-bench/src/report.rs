@@ -277,8 +277,11 @@ mod tests {
     }
 
     fn row<'a>(report: &'a Value, name: &str) -> &'a Value {
-        let mut rows = report["rows"].as_array().unwrap().iter();
-        rows.find(|row| row["what"] == name)
+        report["rows"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|row| row["what"] == name)
             .unwrap_or_else(|| panic!("{name} in {report}"))
     }
 }

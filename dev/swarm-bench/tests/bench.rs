@@ -84,8 +84,11 @@ fn a_growing_swarm_is_measured() {
 fn no_acknowledged_write_is_lost_in_a_fault() {
     let report = report("faults --count 13");
 
-    let rows = report["rows"].as_array().unwrap().iter();
-    let recoveries = rows.filter(|row| row["what"].as_str().unwrap().ends_with("/recovery"));
+    let recoveries = report["rows"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|row| row["what"].as_str().unwrap().ends_with("/recovery"));
     assert_eq!(recoveries.count(), 13);
     assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
 }
@@ -181,8 +184,10 @@ fn an_interrupt_ends_everything() {
         .spawn()
         .unwrap();
     wait_until("the last testbed exists", Duration::from_secs(20), || {
-        let mut sandboxes = fs::read_dir(temp.path()).unwrap().flatten();
-        sandboxes.any(|sandbox| sandbox.path().join("user_plane").exists())
+        fs::read_dir(temp.path())
+            .unwrap()
+            .flatten()
+            .any(|sandbox| sandbox.path().join("user_plane").exists())
     });
 
     kill(
@@ -240,8 +245,11 @@ fn report(line: &str) -> Value {
 }
 
 fn row<'a>(report: &'a Value, name: &str) -> &'a Value {
-    let mut rows = report["rows"].as_array().unwrap().iter();
-    rows.find(|row| row["what"] == name)
+    report["rows"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|row| row["what"] == name)
         .unwrap_or_else(|| panic!("no {name} in {report}"))
 }
 

@@ -184,7 +184,11 @@ impl Node {
 
     pub(crate) fn set_disk_speed(&mut self, speed: DiskSpeed) {
         self.disk_speed = speed;
-        if let Some(manager) = self.running.as_mut().and_then(|it| it.manager.as_mut()) {
+        if let Some(manager) = self
+            .running
+            .as_mut()
+            .and_then(|running| running.manager.as_mut())
+        {
             manager.set_disk_speed(speed);
         }
     }
@@ -382,8 +386,9 @@ impl RunningNode {
             return Vec::new();
         }
 
-        let ids = assignment.networks.iter();
-        let expected: BTreeSet<NetworkId> = ids
+        let expected: BTreeSet<NetworkId> = assignment
+            .networks
+            .iter()
             .filter_map(|network| NetworkId::new(network.id.as_str()).ok())
             .collect();
         for network in expected.difference(&self.networks) {

@@ -23,7 +23,10 @@ pub(crate) fn inject(world: &mut World, rng: &mut StdRng) -> Result<(), Failure>
         1 => world.cut_one_way(node, leader),
         2 => world.cut_one_way(leader, node),
         _ => {
-            for other in world.nodes().filter(|it| *it != node && *it != follower) {
+            for other in world
+                .nodes()
+                .filter(|other| *other != node && *other != follower)
+            {
                 world.cut(node, other);
             }
         }
@@ -42,10 +45,10 @@ fn select_nodes(world: &World, rng: &mut StdRng) -> Option<(NodeIndex, NodeIndex
     others.retain(|node| *node != leader && world.is_up(*node));
 
     let mut followers = others.clone();
-    followers.retain(|it| {
+    followers.retain(|follower| {
         state
-            .node(it.node_id())
-            .is_some_and(|it| it.manager.is_some())
+            .node(follower.node_id())
+            .is_some_and(|node| node.manager.is_some())
     });
     let follower = *followers.choose(rng)?;
 

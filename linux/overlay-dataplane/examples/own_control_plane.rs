@@ -128,7 +128,7 @@ impl Agent {
         let mut description: Description = serde_json::from_slice(message)?;
         for (id, netns) in &self.namespaces {
             if let Some(endpoints) = description.endpoints.get(id) {
-                let interfaces = endpoints.iter().map(|it| it.interface.clone());
+                let interfaces = endpoints.iter().map(|endpoint| endpoint.interface.clone());
                 let workload = Workload::new(Arc::clone(netns), interfaces);
                 description.workloads.insert(id.clone(), workload);
             }

@@ -196,8 +196,10 @@ fn parse(answer: Vec<u8>) -> io::Result<String> {
         return Err(invalid(format!("the answer is {status:?}")));
     }
 
-    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-    let length = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
+    let length = head
+        .lines()
+        .filter_map(|line| line.split_once(':'))
+        .find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
     if let Some((_, length)) = length
         && length.trim().parse() != Ok(body.len())
     {

@@ -95,7 +95,9 @@ fn delay_counts_in_both_directions_and_large_streams_arrive() {
         "a handshake needs one round trip: {:?}",
         start.elapsed()
     );
-    let sent: Vec<u8> = (0..1_000_000_u32).map(|it| it.to_le_bytes()[0]).collect();
+    let sent: Vec<u8> = (0..1_000_000_u32)
+        .map(|number| number.to_le_bytes()[0])
+        .collect();
     let copy = sent.clone();
     let sender = thread::spawn(move || (&to).write_all(&copy).unwrap());
     let mut received = vec![0; sent.len()];

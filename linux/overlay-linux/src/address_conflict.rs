@@ -26,7 +26,7 @@ use crate::socket_option::{FilterInstruction, attach_filter};
 /// The device is not an Ethernet interface, or the process lacks `CAP_NET_RAW`.
 pub fn other_owner(device: &str, addr: Ipv4Addr) -> io::Result<Option<MacAddr>> {
     let links: Vec<_> = getifaddrs()?
-        .filter_map(|it| Some((*it.address?.as_link_addr()?, it.interface_name)))
+        .filter_map(|entry| Some((*entry.address?.as_link_addr()?, entry.interface_name)))
         .collect();
     let found = links
         .iter()
@@ -62,7 +62,7 @@ pub fn other_owner(device: &str, addr: Ipv4Addr) -> io::Result<Option<MacAddr>> 
             frame.get(12..20) == Some(&ARP_PREFIX[..]) && frame.ends_with(&addr.octets());
 
         // This host's other interfaces on the same link reply too, which is not a conflict.
-        if is_claim && links.iter().all(|it| it.0.addr() != Some(owner)) {
+        if is_claim && links.iter().all(|link| link.0.addr() != Some(owner)) {
             return Ok(Some(owner.into()));
         }
     }

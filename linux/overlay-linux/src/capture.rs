@@ -146,8 +146,8 @@ impl Capture {
         let link = sender.as_link_addr();
         Some(Captured {
             bytes,
-            interface: link.and_then(|it| it.ifindex().try_into().ok()),
-            is_outgoing: link.is_some_and(|it| it.pkttype() == libc::PACKET_OUTGOING),
+            interface: link.and_then(|link| link.ifindex().try_into().ok()),
+            is_outgoing: link.is_some_and(|link| link.pkttype() == libc::PACKET_OUTGOING),
         })
     }
 
@@ -162,7 +162,7 @@ impl Capture {
     pub fn wait(captures: &[Self], timeout: Duration) {
         let fds = captures
             .iter()
-            .map(|it| PollFd::new(it.fd.as_fd(), PollFlags::POLLIN));
+            .map(|capture| PollFd::new(capture.fd.as_fd(), PollFlags::POLLIN));
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
         let _ = poll(&mut Vec::from_iter(fds), timeout);
     }

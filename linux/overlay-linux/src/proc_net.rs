@@ -68,7 +68,7 @@ pub fn snmp_counter(text: &str, group: &str, column: &str) -> Option<u64> {
     let mut lines = text
         .lines()
         .filter_map(|line| line.strip_prefix(group)?.strip_prefix(": "));
-    let index = lines.next()?.split(' ').position(|it| it == column)?;
+    let index = lines.next()?.split(' ').position(|name| name == column)?;
     lines.next()?.split(' ').nth(index)?.parse().ok()
 }
 

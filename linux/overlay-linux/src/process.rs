@@ -352,6 +352,6 @@ mod tests {
         prepare(command.arg("/proc/self/fd"));
 
         let listing = command.output().unwrap().stdout;
-        listing.split(|&it| it == b'\n').count() - 1
+        listing.split(|&byte| byte == b'\n').count() - 1
     }
 }

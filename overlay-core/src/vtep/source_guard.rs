@@ -173,11 +173,11 @@ fn needs_router(tables: &Tables, ethernet: &EthernetFrame<'_>) -> bool {
         EtherType::IPV4 => packet
             .get(16..)
             .and_then(<[u8]>::first_chunk::<4>)
-            .map(|it| IpAddr::from(*it)),
+            .map(|octets| IpAddr::from(*octets)),
         EtherType::IPV6 => packet
             .get(24..)
             .and_then(<[u8]>::first_chunk::<16>)
-            .map(|it| IpAddr::from(*it)),
+            .map(|octets| IpAddr::from(*octets)),
         _ => None,
     };
     ethernet.header.destination.is_unicast()

@@ -47,9 +47,11 @@ fn networks_are_isolated_from_each_other() {
     let (all_plain, all_encrypted) = ([true, true, false], [true; 3]);
     for (index, vnis) in pairs().enumerate() {
         // All combinations for the first pair, those that forward most for the others.
-        let first_options =
-            options().filter(|it| index == 0 || *it == all_plain || *it == all_encrypted);
-        for [first, second] in first_options.flat_map(|it| [[it, all_plain], [it, all_encrypted]]) {
+        let first_options = options()
+            .filter(|option| index == 0 || *option == all_plain || *option == all_encrypted);
+        for [first, second] in
+            first_options.flat_map(|option| [[option, all_plain], [option, all_encrypted]])
+        {
             let mut pair = Pair::new(vnis, [first, second]);
             // Twice: the second round uses the addresses that were learned in the first one.
             for seconds in [0, 20] {
@@ -378,7 +380,7 @@ impl Model {
             if let Some((other, _)) = self
                 .networks
                 .iter()
-                .find(|(it, net)| **it != vni && ports(net).contains(&port))
+                .find(|(other, net)| **other != vni && ports(net).contains(&port))
             {
                 return Err(NetworkError::PortTaken { port, vni: *other });
             }

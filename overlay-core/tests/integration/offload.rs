@@ -545,7 +545,7 @@ fn the_ranges_are_those_of_the_payload() {
     let places: Vec<_> = together
         .payload
         .iter()
-        .map(|it| (it.buffer, it.offset, it.len))
+        .map(|part| (part.buffer, part.offset, part.len))
         .collect();
     assert_eq!(
         places,

@@ -275,7 +275,8 @@ fn a_solicitation_from_another_link_is_refused() {
 #[test]
 fn reserved_vxlan_bits_are_ignored_unless_another_format_uses_them() {
     let read = |flags: u8| {
-        VxlanPacket::parse(&[flags, 0xff, 0xff, 0xff, 0, 0x10, 1, 0xff]).map(|it| it.header.vni)
+        VxlanPacket::parse(&[flags, 0xff, 0xff, 0xff, 0, 0x10, 1, 0xff])
+            .map(|packet| packet.header.vni)
     };
     let vni = Vni::new(4097).unwrap();
     assert_eq!((read(0x08), read(0x0a)), (Ok(vni), Ok(vni)));

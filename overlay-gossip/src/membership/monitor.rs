@@ -170,8 +170,12 @@ impl Membership {
 
     /// Handles the end of a monitoring connection. `is_broken` means that it closed without an ack.
     pub(super) fn on_monitor_ended(&mut self, now: Instant, id: DialId, is_broken: bool) {
-        let mut monitors = self.monitors.successors.values_mut();
-        let Some(monitor) = monitors.find(|monitor| monitor.dial == Some(id)) else {
+        let Some(monitor) = self
+            .monitors
+            .successors
+            .values_mut()
+            .find(|monitor| monitor.dial == Some(id))
+        else {
             return;
         };
         monitor.dial = None;

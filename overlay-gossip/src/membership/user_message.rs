@@ -110,9 +110,9 @@ mod tests {
             let message = Event::Message {
                 payload: vec![7; max].into(),
             };
-            let mut outputs = from_fn(|| node.poll_output());
             assert_eq!(
-                outputs.any(|output| matches!(output, Output::Event(event) if event == message)),
+                from_fn(|| node.poll_output())
+                    .any(|output| matches!(output, Output::Event(event) if event == message)),
                 user_messages
             );
         }

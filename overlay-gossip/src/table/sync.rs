@@ -31,8 +31,10 @@ impl Tables {
                 continue;
             }
             // Reuse a peer already chosen for another network if possible, which saves a datagram.
-            let mut chosen = networks_by_peer.keys();
-            let peers = match chosen.find(|peer| self.is_attached(peer, &network)) {
+            let peers = match networks_by_peer
+                .keys()
+                .find(|peer| self.is_attached(peer, &network))
+            {
                 Some(peer) => vec![peer.clone()],
                 None => self.random_subscribers(&network, members, 1),
             };
@@ -79,8 +81,9 @@ impl Tables {
 
         let mut selected = BTreeSet::new();
         for peers in std::mem::take(&mut self.new_peers).into_values() {
-            let peers = peers.into_iter();
-            let usable = peers.filter(|peer| members.get(peer.as_str()).is_some_and(has_tables));
+            let usable = peers
+                .into_iter()
+                .filter(|peer| members.get(peer.as_str()).is_some_and(has_tables));
             selected.extend(usable.choose_multiple(&mut self.rng, JOIN_REQUESTS));
         }
 

@@ -214,8 +214,14 @@ impl AddrPool {
     #[inline]
     fn first_free(&self, mut from: u128, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
         loop {
-            let offset = self.used.next_absent(from).filter(|it| *it <= self.high)?;
-            let Some(range) = avoid.iter().find(|it| it.contains(&self.addr(offset))) else {
+            let offset = self
+                .used
+                .next_absent(from)
+                .filter(|offset| *offset <= self.high)?;
+            let Some(range) = avoid
+                .iter()
+                .find(|range| range.contains(&self.addr(offset)))
+            else {
                 return Some(offset);
             };
 
@@ -269,7 +275,7 @@ impl AddrPool {
     /// Lifts an offset's quarantine, provided that it was started by the release with this sequence number.
     pub(crate) fn end_quarantine(&mut self, offset: u128, release_seq: u64) {
         let quarantine = self.quarantine(offset);
-        if quarantine.is_none_or(|it| it.release_seq != release_seq) {
+        if quarantine.is_none_or(|quarantine| quarantine.release_seq != release_seq) {
             return;
         }
 

@@ -309,13 +309,16 @@ fn allocate_addr(
 ) -> Result<Position, IpamError> {
     let network = request.network.clone();
     let position = allocator.ipam().network(id).and_then(|network| {
-        let mut subnets = network.subnet_states.iter().enumerate();
-        subnets.find_map(|(subnet, state)| {
-            Some(Position {
-                subnet,
-                offset: state.offset(addr)?,
+        network
+            .subnet_states
+            .iter()
+            .enumerate()
+            .find_map(|(subnet, state)| {
+                Some(Position {
+                    subnet,
+                    offset: state.offset(addr)?,
+                })
             })
-        })
     });
     let Some(position) = position else {
         let subnets = allocator

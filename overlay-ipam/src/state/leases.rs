@@ -224,8 +224,10 @@ impl Leases {
             len += 1;
 
             let owner = packed_owner(entry);
-            let mut in_network = self.of_owner_in(entry.network, owner);
-            if !in_network.any(|(found, _)| found == id) {
+            if !self
+                .of_owner_in(entry.network, owner)
+                .any(|(found, _)| found == id)
+            {
                 return false;
             }
             if self.first_of_owner_in(entry.network, owner) == Some(id) {

@@ -34,7 +34,7 @@ fn a_huge_avoided_range_is_skipped_in_one_step() {
     request.avoid = vec![avoided.network()..=avoided.broadcast()];
 
     let leases = acquire(&mut ipam, 0, &[request]).unwrap();
-    let ipv6 = leases.iter().find(|it| it.addr.is_ipv6()).unwrap();
+    let ipv6 = leases.iter().find(|lease| lease.addr.is_ipv6()).unwrap();
     assert_eq!(ipv6.addr.to_string(), "fd00::8000:0:0:0");
 }
 

@@ -231,8 +231,10 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
                 let health = HealthRecord::new(&self.config);
                 let member = Member::new(service.clone(), id, backend, key, health);
                 let index = self.members.insert(member, |index| {
-                    let mut tables = self.clients.iter().chain([&self.flows]);
-                    tables.any(|table| table.flows_of(index).total() > 0)
+                    self.clients
+                        .iter()
+                        .chain([&self.flows])
+                        .any(|table| table.flows_of(index).total() > 0)
                 });
                 known.members.push(index);
             }
@@ -271,8 +273,12 @@ impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     }
 
     fn index_of(&self, service: &S, id: &B) -> Option<u32> {
-        let mut members = self.services.get(service)?.members.iter().copied();
-        members.find(|index| self.members[*index].id == *id)
+        self.services
+            .get(service)?
+            .members
+            .iter()
+            .copied()
+            .find(|index| self.members[*index].id == *id)
     }
 
     /// Recomputes which of a service's backends receive new flows.

@@ -58,7 +58,7 @@ proptest! {
         let view = View::new(tasks);
         for port in view.ports() {
             let table = view.port_table(port).unwrap();
-            let target = |task: &Endpoint| task.ports.iter().filter(|it| it.key() == port).map(|it| it.target).min();
+            let target = |task: &Endpoint| task.ports.iter().filter(|published| published.key() == port).map(|port| port.target).min();
             let in_phase = |phase| -> Vec<(String, u16)> {
                 view.endpoints()
                     .filter(|task| task.service_id == table.service && task.phase == phase)

@@ -224,7 +224,7 @@ impl Consensus {
         // revert to an older quorum than the one we had used.
         let first_change = entries
             .iter()
-            .position(|it| it.get_entry_type() != EntryType::EntryNormal);
+            .position(|entry| entry.get_entry_type() != EntryType::EntryNormal);
         if let Some(change) = first_change {
             entries.truncate(change);
         }

@@ -159,7 +159,11 @@ impl Consensus {
         }
 
         let committed = self.engine.raft.raft_log.committed;
-        if let Some(last) = message.entries.iter().find(|it| it.index == committed) {
+        if let Some(last) = message
+            .entries
+            .iter()
+            .find(|entry| entry.index == committed)
+        {
             message.log_term = last.term;
             message.index = committed;
 

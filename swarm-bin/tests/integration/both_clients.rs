@@ -134,7 +134,7 @@ fn our_client_has_the_options_that_messages_suggest() {
             assert!(
                 command
                     .get_arguments()
-                    .any(|it| it.get_long() == Some(option)),
+                    .any(|argument| argument.get_long() == Some(option)),
                 "{advice}"
             );
             checked += 1;
@@ -153,12 +153,12 @@ fn run_script(client: impl Fn(&[&str]) -> CommandOutput) -> Vec<(&'static str, V
     {
         let words: Vec<String> = line
             .split_whitespace()
-            .map(|it| it.replace('~', " "))
+            .map(|word| word.replace('~', " "))
             .collect();
         let args: Vec<&str> = words
             .iter()
             .map(String::as_str)
-            .filter(|it| *it != "!")
+            .filter(|word| *word != "!")
             .collect();
         let output = client(&args);
         assert_eq!(
@@ -210,7 +210,7 @@ fn read_sources(dir: &Path, sources: &mut String) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             read_sources(&path, sources);
-        } else if path.extension().is_some_and(|it| it == "rs") {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             sources.push_str(&fs::read_to_string(path).unwrap());
         }
     }

@@ -592,8 +592,11 @@ impl BackgroundRequests {
         let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp:"));
         let (names, values) = (lines.next().unwrap(), lines.next().unwrap());
 
-        let mut counters = names.split(' ').zip(values.split(' '));
-        let (_, value) = counters.find(|(name, _)| *name == "ActiveOpens").unwrap();
+        let (_, value) = names
+            .split(' ')
+            .zip(values.split(' '))
+            .find(|(name, _)| *name == "ActiveOpens")
+            .unwrap();
         value.parse().unwrap()
     }
 }

@@ -131,12 +131,12 @@ fn have_services_converged(cluster: &Cluster) -> bool {
         "docker service ps $(docker service ls -q) --format '{{.DesiredState}} {{.CurrentState}}'";
     let states = execute(cluster, "", list).stdout;
 
-    replicas.lines().all(|it| {
-        it.split_once('/')
+    replicas.lines().all(|line| {
+        line.split_once('/')
             .is_some_and(|(running, desired)| running == desired && running != "0")
     }) && states
         .lines()
-        .all(|it| it.starts_with("Running") == it.contains(" Running"))
+        .all(|line| line.starts_with("Running") == line.contains(" Running"))
 }
 
 /// Waits until `curl` is served by every task behind the destination of a trace, or else by none.
@@ -176,9 +176,9 @@ fn wait_for_real_client(cluster: &Cluster, arguments: &str, should_connect: bool
             // Each answer begins with "hello from SERVICE.SLOT", and does not end with a newline.
             let tasks: BTreeSet<&str> = answers
                 .split("hello from ")
-                .filter_map(|it| Some(it.split_once(' ')?.0))
+                .filter_map(|answer| Some(answer.split_once(' ')?.0))
                 .collect();
-            let Some((service, _)) = tasks.first().and_then(|it| it.split_once('.')) else {
+            let Some((service, _)) = tasks.first().and_then(|task| task.split_once('.')) else {
                 return !should_connect;
             };
             let running = cluster.docker(
@@ -250,8 +250,9 @@ fn has_target(page: &Path, link: &str) -> bool {
     }
 
     let text = fs::read_to_string(target).unwrap_or_default();
-    let mut headings = text.lines().filter(|line| line.starts_with('#'));
-    headings.any(|heading| anchor_of(heading) == anchor)
+    text.lines()
+        .filter(|line| line.starts_with('#'))
+        .any(|heading| anchor_of(heading) == anchor)
 }
 
 /// The anchor that GitHub gives to a heading.

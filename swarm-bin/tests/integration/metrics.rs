@@ -221,10 +221,10 @@ impl<'a> Prometheus<'a> {
             assert_ne!(rule["health"], "err", "{rule}");
 
             let query = rule["query"].as_str().unwrap();
-            let words = query.split(|it: char| it != '_' && !it.is_ascii_lowercase());
+            let words = query.split(|c: char| c != '_' && !c.is_ascii_lowercase());
             metrics.extend(
                 words
-                    .filter(|it| it.starts_with("swarm_"))
+                    .filter(|word| word.starts_with("swarm_"))
                     .map(str::to_owned),
             );
         }
@@ -276,7 +276,10 @@ fn check_conventions(metrics: &str) {
         .expect_success();
 
     let handbook = include_str!("../../../docs/handbook/metrics.md");
-    for line in metrics.lines().filter_map(|it| it.strip_prefix("# TYPE ")) {
+    for line in metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE "))
+    {
         let name = line.split(' ').next().unwrap();
         assert!(
             handbook.contains(&format!("`{name}`")),

@@ -90,8 +90,10 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
     );
     assert!(output.contains("http://localhost:"), "{output}");
 
-    let mut words = output.split_whitespace();
-    let page = words.rfind(|word| word.starts_with("http://")).unwrap();
+    let page = output
+        .split_whitespace()
+        .rfind(|word| word.starts_with("http://"))
+        .unwrap();
     let html = run_script(&session, &format!("curl -fsSL --noproxy '*' '{page}'"));
     assert!(html.contains("assets/app.js"), "{html}");
 

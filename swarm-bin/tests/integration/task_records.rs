@@ -56,8 +56,11 @@ fn tasks_with_damaged_records_keep_running_and_can_be_stopped() {
     });
     let _daemon = cluster.start_daemon(0);
     wait_until("the new daemon has reported the damage", TIMEOUT, || {
-        task(&cluster, "a")
-            .is_some_and(|it| it["Status"]["Message"].to_string().contains("launch.json"))
+        task(&cluster, "a").is_some_and(|task| {
+            task["Status"]["Message"]
+                .to_string()
+                .contains("launch.json")
+        })
     });
 
     assert_eq!(cluster.task_processes(), processes);
@@ -98,7 +101,7 @@ fn make_unreadable(file: &Path) {
 
 /// The id of the service's only task.
 fn running_task(cluster: &Cluster, service: &str) -> Option<String> {
-    let task = task(cluster, service).filter(|it| it["Status"]["State"] == "running")?;
+    let task = task(cluster, service).filter(|task| task["Status"]["State"] == "running")?;
     Some(task["ID"].as_str()?.to_owned())
 }
 

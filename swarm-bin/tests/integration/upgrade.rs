@@ -72,7 +72,7 @@ fn managers_and_workers_of_two_versions_work_together() {
             .docker(manager, "service ls --format {{.Replicas}}")
             .expect_success();
         assert_eq!(
-            services.lines().filter(|it| *it == "4/4").count(),
+            services.lines().filter(|line| *line == "4/4").count(),
             13,
             "{services}"
         );

@@ -9,7 +9,10 @@ use tokio::task::spawn_blocking;
 /// A panic in `work` propagates to the caller, as if it had called `work` directly. If the future
 /// is dropped, work that has already started still runs to completion.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match spawn_blocking(work).await.map_err(|it| it.try_into_panic()) {
+    match spawn_blocking(work)
+        .await
+        .map_err(|error| error.try_into_panic())
+    {
         Ok(result) => result,
         Err(Ok(panic)) => resume_unwind(panic),
         // The runtime is shutting down, and is about to drop the calling task as well.

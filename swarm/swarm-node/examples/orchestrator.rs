@@ -38,11 +38,13 @@ async fn run_jobs(node: &Node, hosts: &[IpAddr]) -> Result<(), Box<dyn Error>> {
 
     for job in fs::read_to_string("jobs")?.lines() {
         let (name, network) = job.split_once(' ').ok_or("a job is: NAME NETWORK")?;
-        let host = hosts.iter().max_by_key(|it| hasher.hash_one((it, name)));
+        let host = hosts
+            .iter()
+            .max_by_key(|host| hasher.hash_one((host, name)));
         if host.copied() != node.status().addr {
             continue;
         }
-        unwanted.retain(|it| it.owner != name || it.network != network);
+        unwanted.retain(|attachment| attachment.owner != name || attachment.network != network);
 
         // Every step is idempotent, so the same code also recovers from a crash.
         let mut options = match runtime(&["create", name])?.trim() {

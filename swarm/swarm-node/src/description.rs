@@ -81,7 +81,10 @@ impl NodeConfig {
 
     /// Waits for the container engine's status to change. The baseline is taken at the call, not at the first poll.
     pub(crate) fn engine_changed(&self) -> impl Future<Output = ()> {
-        let known = self.runtime.as_ref().map(|it| (it, it.engine()));
+        let known = self
+            .runtime
+            .as_ref()
+            .map(|runtime| (runtime, runtime.engine()));
         async move {
             match known {
                 Some((runtime, engine)) => runtime.engine_changed(engine.as_ref()).await,

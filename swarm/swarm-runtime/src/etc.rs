@@ -64,7 +64,7 @@ pub(crate) fn set_dns_servers(dir: &Path, servers: &[IpAddr]) -> io::Result<()> 
     let old = io::read_to_string(io::Read::take(File::open(&path)?, MAX_RESOLV_CONF_LEN))?;
 
     let (listed, others): (Vec<_>, Vec<_>) =
-        old.lines().partition(|it| it.starts_with("nameserver"));
+        old.lines().partition(|line| line.starts_with("nameserver"));
     let listed = listed
         .iter()
         .filter_map(|line| line.split_whitespace().nth(1)?.parse::<IpAddr>().ok());
@@ -72,7 +72,7 @@ pub(crate) fn set_dns_servers(dir: &Path, servers: &[IpAddr]) -> io::Result<()> 
         return Ok(());
     }
 
-    let mut lines = Vec::from_iter(servers.iter().map(|it| format!("nameserver {it}")));
+    let mut lines = Vec::from_iter(servers.iter().map(|server| format!("nameserver {server}")));
     lines.extend(others.into_iter().map(str::to_owned));
     let new = lines.join("\n") + "\n";
 

@@ -98,7 +98,9 @@ impl ProcessRuntime {
     }
 
     async fn signal(&self, task: &str, signal: Signal) {
-        let watched = lock(&self.watched).get(task).map(|it| it.processes);
+        let watched = lock(&self.watched)
+            .get(task)
+            .map(|watched| watched.processes);
         let processes = match watched {
             Some(processes) => Some(processes),
             None => self
@@ -162,7 +164,9 @@ impl ProcessRuntime {
     }
 
     async fn exit(&self, task: &str) -> TaskExit {
-        let exit = lock(&self.watched).get(task).map(|it| it.exit.clone());
+        let exit = lock(&self.watched)
+            .get(task)
+            .map(|watched| watched.exit.clone());
         match exit {
             Some(exit) => exit.await,
             None => stored_exit(&self.dir(task)).await.unwrap_or(KILLED),

@@ -127,7 +127,7 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
         path: path.to_string_lossy().into_owned(),
         args: args
             .iter()
-            .map(|it| it.to_string_lossy().into_owned())
+            .map(|arg| arg.to_string_lossy().into_owned())
             .collect(),
     };
 

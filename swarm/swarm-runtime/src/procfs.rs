@@ -70,14 +70,16 @@ pub(crate) fn parents() -> io::Result<BTreeMap<u32, u32>> {
 /// A process's arguments, excluding `argv[0]`. Empty if it has exited or belongs to another user,
 /// who could be impersonating one of our processes.
 pub(crate) fn own_arguments(pid: u32) -> io::Result<Vec<OsString>> {
-    let owner = unless_ended(fs::metadata(format!("/proc/{pid}")))?.map(|it| it.uid());
+    let owner = unless_ended(fs::metadata(format!("/proc/{pid}")))?.map(|metadata| metadata.uid());
     if owner != Some(geteuid().as_raw()) {
         return Ok(Vec::new());
     }
 
     let line = unless_ended(fs::read(format!("/proc/{pid}/cmdline")))?.unwrap_or_default();
     let arguments = line.split(|byte| *byte == 0).skip(1);
-    Ok(arguments.map(|it| OsStr::from_bytes(it).into()).collect())
+    Ok(arguments
+        .map(|argument| OsStr::from_bytes(argument).into())
+        .collect())
 }
 
 pub(crate) fn pid_namespace(pid: u32) -> Option<std::path::PathBuf> {

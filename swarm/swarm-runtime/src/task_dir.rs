@@ -57,7 +57,7 @@ impl TaskDir {
         let paths = files::sync::list(root).map_err(io::Error::other)?;
         Ok(paths
             .into_iter()
-            .filter(|it| !it.is_file())
+            .filter(|path| !path.is_file())
             .map(Self)
             .collect())
     }
@@ -81,7 +81,9 @@ impl TaskDir {
 
     /// When the task exited. Its exit record is the last thing written, so this is the directory's mtime.
     pub(crate) fn ended_at(&self) -> Option<SystemTime> {
-        fs::metadata(&self.0).and_then(|it| it.modified()).ok()
+        fs::metadata(&self.0)
+            .and_then(|metadata| metadata.modified())
+            .ok()
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -158,7 +160,7 @@ impl TaskDir {
         }
         Ok(self
             .processes()?
-            .filter(|it| is_running(it.shim, it.shim_started)))
+            .filter(|process| is_running(process.shim, process.shim_started)))
     }
 
     pub(crate) fn save_processes(&self, processes: Processes) -> io::Result<()> {

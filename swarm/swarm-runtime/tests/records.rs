@@ -33,7 +33,7 @@ async fn the_files_of_version_0_2_are_loaded() {
     };
     let reader = runtime.logs(task, options).await.unwrap();
     let lines: Vec<_> = reader
-        .map_ok(|it| (it.stream, it.line))
+        .map_ok(|entry| (entry.stream, entry.line))
         .try_collect()
         .await
         .unwrap();

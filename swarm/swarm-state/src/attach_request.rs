@@ -99,7 +99,11 @@ impl AttachRequest {
             check_text("service", service)?;
         }
 
-        let ipv4_count = self.addresses.iter().filter(|it| it.is_ipv4()).count();
+        let ipv4_count = self
+            .addresses
+            .iter()
+            .filter(|address| address.is_ipv4())
+            .count();
         if ipv4_count > 1 || self.addresses.len() - ipv4_count > 1 {
             return Err(invalid(
                 "an attachment has at most one IPv4 and one IPv6 address".to_owned(),
@@ -124,10 +128,12 @@ impl AttachRequest {
     /// Whether `attachment` has all addresses that this request specifies, including the MAC address.
     pub(crate) fn fits_addresses_of(&self, attachment: &Attachment) -> bool {
         let interface = &attachment.interface;
-        let has_addresses = self
-            .addresses
-            .iter()
-            .all(|addr| interface.addresses.iter().any(|it| it.addr() == *addr));
+        let has_addresses = self.addresses.iter().all(|addr| {
+            interface
+                .addresses
+                .iter()
+                .any(|address| address.addr() == *addr)
+        });
         has_addresses && self.mac.is_none_or(|mac| mac == interface.mac)
     }
 

@@ -141,8 +141,12 @@ impl State {
     fn audit_ports(&self, findings: &mut Vec<String>) {
         let mut holders = BTreeMap::new();
         for service in self.services.values() {
-            let ports = service.endpoint.ports.iter();
-            for port in ports.filter(|port| port.mode() == PublishMode::Ingress) {
+            for port in service
+                .endpoint
+                .ports
+                .iter()
+                .filter(|port| port.mode() == PublishMode::Ingress)
+            {
                 let protocol = port.protocol();
                 let number = port.published_port;
                 if let Some(other) = holders.insert((protocol, number), service.spec.name.as_str())
@@ -236,7 +240,11 @@ impl State {
             .attachments
             .values()
             .chain(self.reservations.values())
-            .flat_map(|it| it.networks().map(|network| (it.id, network)));
+            .flat_map(|attachment| {
+                attachment
+                    .networks()
+                    .map(|network| (attachment.id, network))
+            });
         for (id, attachment) in tasks.chain(attachments) {
             let key = network_key(attachment.network_id);
             for net in &attachment.addresses {

@@ -161,11 +161,11 @@ fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
                 }
             })
         }
-        (Value::Array(written), Value::Array(known)) if written.len() == known.len() => {
-            let mut values = written.iter().zip(known).enumerate();
-            values
-                .find_map(|(i, (written, known))| lost_part(&format!("{path}/{i}"), written, known))
-        }
+        (Value::Array(written), Value::Array(known)) if written.len() == known.len() => written
+            .iter()
+            .zip(known)
+            .enumerate()
+            .find_map(|(i, (written, known))| lost_part(&format!("{path}/{i}"), written, known)),
         _ if written == known => None,
         _ => Some(path.to_owned()),
     }

@@ -147,7 +147,7 @@ impl State {
     pub fn members_of(&self, service: &Service) -> impl Iterator<Item = &Attachment> {
         let id = service.id;
         let candidates = self.attachments.find(&Key::Name(service.spec.name.clone()));
-        candidates.filter(move |it| it.service_id == Some(id))
+        candidates.filter(move |attachment| attachment.service_id == Some(id))
     }
 
     /// Explains why a member receives none of its service's connections, or returns `None` if it
@@ -210,8 +210,10 @@ impl State {
 
     /// Whether any service uses this image in its current or previous specification.
     pub fn needs_image(&self, image: &str) -> bool {
-        let services = self.services.values();
-        let specs = services.flat_map(|it| std::iter::once(&it.spec).chain(&it.previous_spec));
+        let specs = self
+            .services
+            .values()
+            .flat_map(|service| std::iter::once(&service.spec).chain(&service.previous_spec));
         specs
             .filter_map(|spec| spec.task_template.container_spec.as_ref())
             .any(|container| container.image == image)

@@ -362,8 +362,14 @@ where
 impl Indexed for Node {
     fn keys(&self) -> Vec<Key> {
         let networks = self.attachments.keys().copied().map(Key::Network);
-        let engine = self.description.container_engine.iter();
-        networks.chain(engine.map(|_| Key::Engine)).collect()
+        networks
+            .chain(
+                self.description
+                    .container_engine
+                    .iter()
+                    .map(|_| Key::Engine),
+            )
+            .collect()
     }
 }
 
@@ -399,8 +405,12 @@ impl Indexed for Service {
             }
         }
 
-        let networks = self.spec.task_networks().iter();
-        keys.extend(networks.filter_map(|target| target.target.parse().ok().map(Key::Network)));
+        keys.extend(
+            self.spec
+                .task_networks()
+                .iter()
+                .filter_map(|target| target.target.parse().ok().map(Key::Network)),
+        );
 
         if let Some(container) = &self.spec.task_template.container_spec {
             let secrets = container
@@ -453,7 +463,10 @@ impl Indexed for Task {
 impl Indexed for Attachment {
     fn keys(&self) -> Vec<Key> {
         let mut keys = vec![Key::Node(self.node_id)];
-        keys.extend(self.networks().map(|it| Key::Network(it.network_id)));
+        keys.extend(
+            self.networks()
+                .map(|network| Key::Network(network.network_id)),
+        );
         keys.extend(self.service_name.clone().map(Key::Name));
         if self.has_own_allow_from() {
             keys.push(Key::ProtectedIn(self.interface.network_id));

@@ -149,7 +149,9 @@ impl InstalledVersion {
 impl Release {
     /// Ignores a suffix such as `-rc.1`.
     fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.split(['.', '-', '+']).map(|it| it.parse().ok());
+        let mut numbers = text
+            .split(['.', '-', '+'])
+            .map(|number| number.parse().ok());
         Some(Self(numbers.next()??, numbers.next()??, numbers.next()??))
     }
 

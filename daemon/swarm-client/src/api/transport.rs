@@ -59,8 +59,9 @@ fn tls_config(files: &TlsFiles) -> io::Result<ClientConfig> {
 
     ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .and_then(|it| {
-            it.with_root_certificates(roots)
+        .and_then(|builder| {
+            builder
+                .with_root_certificates(roots)
                 .with_client_auth_cert(chain, key)
         })
         .map_err(|error| invalid(&files.certificate, &error))

@@ -120,7 +120,7 @@ impl SwarmCheck {
     }
 
     fn is_incomplete(&self) -> bool {
-        let mut causes = self.findings.iter().map(|it| text(it, "/cause"));
+        let mut causes = self.findings.iter().map(|finding| text(finding, "/cause"));
         self.error.is_some() || causes.any(|cause| cause == "silent_node")
     }
 
@@ -138,11 +138,13 @@ impl SwarmCheck {
             self.nodes.len()
         )?;
 
-        let links = Vec::from_iter(reports.iter().flat_map(|it| items(it, "/links")));
-        let up = Vec::from_iter(links.iter().filter(|it| text(it, "/state") == "up"));
+        let links = Vec::from_iter(reports.iter().flat_map(|report| items(report, "/links")));
+        let up = Vec::from_iter(links.iter().filter(|link| text(link, "/state") == "up"));
         write!(f, "Tunnels:  {} of {} answer probes", up.len(), links.len())?;
 
-        let unknown = links.iter().filter(|it| text(it, "/state") == "unknown");
+        let unknown = links
+            .iter()
+            .filter(|link| text(link, "/state") == "unknown");
         let not_probed = unknown.count();
         if not_probed > 0 {
             write!(f, ", {not_probed} not probed yet")?;
@@ -155,7 +157,7 @@ impl SwarmCheck {
             write!(f, "; smallest MTU {mtu}, longest round trip {slowest:.1?}")?;
         }
 
-        let results = Vec::from_iter(links.iter().filter_map(|it| passes_traffic(it)));
+        let results = Vec::from_iter(links.iter().filter_map(|link| passes_traffic(link)));
         let passed = results.iter().filter(|has_passed| **has_passed).count();
         write!(
             f,
@@ -199,7 +201,8 @@ impl SwarmCheck {
                 writeln!(f, "\n{label} ({}): {problem}", reporters(findings))?;
 
                 // The two ends of a tunnel see the same problem, but each has its own evidence.
-                let mut remedies = Vec::from_iter(findings.iter().map(|it| text(it, "/remedy")));
+                let mut remedies =
+                    Vec::from_iter(findings.iter().map(|finding| text(finding, "/remedy")));
                 remedies.dedup();
                 for remedy in remedies.iter().take(2) {
                     writeln!(f, "  Remedy: {remedy}")?;
@@ -228,11 +231,14 @@ impl fmt::Display for SwarmCheck {
         self.write_checks(f)?;
         self.write_findings(f)?;
 
-        let mut links = self.nodes.iter().flat_map(|it| items(it, "/report/links"));
-        let has_lost_probes = links.any(|it| {
-            matches!(text(it, "/state"), "silent" | "receive_only")
-                || passes_traffic(it) == Some(false)
-        });
+        let has_lost_probes = self
+            .nodes
+            .iter()
+            .flat_map(|node| items(node, "/report/links"))
+            .any(|link| {
+                matches!(text(link, "/state"), "silent" | "receive_only")
+                    || passes_traffic(link) == Some(false)
+            });
 
         f.write_str(if !self.is_healthy() {
             "\nThe swarm needs attention."
@@ -273,7 +279,7 @@ fn is_note(finding: &Value) -> bool {
 fn reporters(findings: &[&Value]) -> String {
     let names = findings
         .iter()
-        .map(|it| it.get("node").and_then(Value::as_str));
+        .map(|finding| finding.get("node").and_then(Value::as_str));
     let names = Vec::from_iter(names.take(MAX_NAMES).map(|name| name.unwrap_or("swarm")));
 
     match findings.len() - names.len() {

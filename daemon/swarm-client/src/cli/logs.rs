@@ -59,7 +59,7 @@ impl LogsArgs {
         let mut has_ended = false;
         while !has_ended {
             let frame = body.frame().await.transpose();
-            match frame.map_err(|it| self.error(it))? {
+            match frame.map_err(|error| self.error(error))? {
                 Some(chunk) => pending.extend_from_slice(&chunk.into_data().unwrap_or_default()),
                 None => has_ended = true,
             }
@@ -183,8 +183,9 @@ fn split_line(line: &str, timestamps: bool) -> LogLine<'_> {
 
 /// Returns the value of a key in `a=1,b=2`.
 fn detail<'a>(details: &'a str, key: &str) -> &'a str {
-    let mut pairs = details.split(',').filter_map(|pair| pair.split_once('='));
-    pairs
+    details
+        .split(',')
+        .filter_map(|pair| pair.split_once('='))
         .find(|(name, _)| *name == key)
         .map(|(_, value)| value)
         .unwrap_or_default()
@@ -211,7 +212,7 @@ impl TaskPrefixes<'_> {
         let node = self.inspect("nodes", node_id).await?;
         let hostname = node
             .as_ref()
-            .map_or(node_id, |it| text(it, "/Description/Hostname"));
+            .map_or(node_id, |node| text(node, "/Description/Hostname"));
 
         // The tasks of a global service have no slot; the node's ID takes its place.
         let slot = number(&task, "/Slot").to_string();

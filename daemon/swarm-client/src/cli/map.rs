@@ -63,8 +63,10 @@ impl MapArgs {
 
     fn select(&self, map: &mut Value) -> Result<(), ClientError> {
         let known = items(map, "/services");
-        let mut wanted = self.services.iter();
-        if let Some(missing) = wanted.find(|name| known.iter().all(|it| text(it, "/name") != *name))
+        if let Some(missing) = self
+            .services
+            .iter()
+            .find(|name| known.iter().all(|service| text(service, "/name") != *name))
         {
             let service = missing.clone();
             return Err(ClientError::NoSuchService { service });
@@ -76,9 +78,11 @@ impl MapArgs {
         ] {
             if let Some(Value::Array(entries)) = map.get_mut(list) {
                 entries.retain(|entry| {
-                    names
-                        .iter()
-                        .any(|at| self.services.iter().any(|it| it == text(entry, at)))
+                    names.iter().any(|at| {
+                        self.services
+                            .iter()
+                            .any(|service| service == text(entry, at))
+                    })
                 });
             }
         }
@@ -128,7 +132,7 @@ fn labels(map: &Value) -> String {
 
         for entry in items(map, "/connections")
             .iter()
-            .filter(|it| is_unnamed_client(it, name))
+            .filter(|entry| is_unnamed_client(entry, name))
         {
             let client = peer(entry, "/client");
             let port = text(entry, "/port");

@@ -241,14 +241,14 @@ fn host_access(attachment: &Value) -> String {
     let network = text(attachment, "/Network");
     let addresses: Vec<&str> = items(attachment, "/Addresses")
         .iter()
-        .filter_map(|it| text(it, "").split('/').next())
+        .filter_map(|address| text(address, "").split('/').next())
         .collect();
 
     let mut lines = format!(
         "This host now reaches network {network}, which sees it as {}.",
         addresses.join(" and ")
     );
-    if let Some(server) = addresses.iter().find(|it| it.contains('.')) {
+    if let Some(server) = addresses.iter().find(|address| address.contains('.')) {
         lines += &format!(
             "\nThe DNS server {server} answers for names such as SERVICE.{network}. To use it with \
              systemd-resolved, put this into\n/etc/systemd/resolved.conf.d/{network}.conf and restart \

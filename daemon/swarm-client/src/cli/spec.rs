@@ -85,7 +85,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
 /// Parses a size in bytes such as `512M` or `2GiB`. As in Docker, all units are powers of 1024.
 pub(super) fn parse_size(text: &str) -> Result<u64, &'static str> {
     let text = text.to_ascii_lowercase();
-    let unit_start = text.find(|it: char| !it.is_ascii_digit());
+    let unit_start = text.find(|c: char| !c.is_ascii_digit());
     let (number, unit) = text.split_at(unit_start.unwrap_or(text.len()));
 
     let factor = match unit.trim_end_matches("ib").trim_end_matches('b') {
@@ -182,8 +182,10 @@ pub(super) fn add_aux_addresses(
     pairs: &[(String, String)],
 ) -> Result<(), ClientError> {
     for (name, address) in pairs {
-        let mut entries = config.as_array_mut().into_iter().flatten();
-        let entry = entries
+        let entry = config
+            .as_array_mut()
+            .into_iter()
+            .flatten()
             .find(|entry| is_in_subnet(address, crate::api::text(entry, "/Subnet")))
             .ok_or_else(|| ClientError::AuxAddress {
                 address: address.clone(),

@@ -74,7 +74,7 @@ fn describe(trace: &Value) -> String {
     lines.push(String::new());
     let warnings: Vec<_> = steps
         .iter()
-        .filter(|it| text(it, "/outcome") == "warning")
+        .filter(|step| text(step, "/outcome") == "warning")
         .collect();
     for step in &warnings {
         lines.push(format!(

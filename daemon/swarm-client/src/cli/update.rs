@@ -159,7 +159,11 @@ impl Changes {
             for changed in self.constraint_rm.iter().chain(&self.constraint_add) {
                 constraints.retain(|constraint| constraint != changed);
             }
-            constraints.extend(self.constraint_add.iter().map(|it| json!(it)));
+            constraints.extend(
+                self.constraint_add
+                    .iter()
+                    .map(|constraint| json!(constraint)),
+            );
             set_field(
                 spec,
                 &["TaskTemplate", "Placement", "Constraints"],

@@ -122,10 +122,10 @@ impl Progress {
 
         let replicated = service
             .pointer("/Spec/Mode/Replicated")
-            .map(|it| it.get("Replicas"));
+            .map(|mode| mode.get("Replicas"));
         let job = service
             .pointer("/Spec/Mode/ReplicatedJob")
-            .map(|it| it.get("TotalCompletions").or(it.get("MaxConcurrent")));
+            .map(|mode| mode.get("TotalCompletions").or(mode.get("MaxConcurrent")));
         let desired = match replicated.or(job) {
             Some(count) => {
                 usize::try_from(count.and_then(Value::as_u64).unwrap_or(1)).unwrap_or(usize::MAX)

@@ -21,8 +21,10 @@ fn write_nodes(out: &mut Writer<'_>, state: &State) -> fmt::Result {
     let mut samples = Vec::new();
     for &role in NodeRole::ALL {
         for &node_state in NodeState::ALL {
-            let nodes = state.nodes().values();
-            let matching = nodes.filter(|it| it.role == role && it.status.state == node_state);
+            let matching = state
+                .nodes()
+                .values()
+                .filter(|node| node.role == role && node.status.state == node_state);
             let labels = [("role", role.as_str()), ("state", node_state.as_str())];
             samples.push((labels, matching.count()));
         }

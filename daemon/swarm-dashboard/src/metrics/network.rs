@@ -31,14 +31,17 @@ pub(super) fn write_links(
     links: &[Link],
     assignment: &Assignment,
 ) -> fmt::Result {
-    let nodes = assignment.nodes.iter();
-    let names: BTreeMap<_, _> = nodes.map(|it| (it.id, it.hostname.as_str())).collect();
+    let names: BTreeMap<_, _> = assignment
+        .nodes
+        .iter()
+        .map(|node| (node.id, node.hostname.as_str()))
+        .collect();
 
     let mut up = Vec::new();
     let mut round_trips = Vec::new();
     let mut mtus = Vec::new();
     let mut sent = Vec::new();
-    for link in links.iter().filter(|it| it.state != LinkState::Unknown) {
+    for link in links.iter().filter(|link| link.state != LinkState::Unknown) {
         let Some(name) = names.get(&link.peer) else {
             continue;
         };
@@ -119,21 +122,21 @@ const TRAFFIC_COUNTERS: [TrafficCounter; 4] = [
     TrafficCounter {
         name: "swarm_service_accepted_connections",
         help: "TCP connections to the tasks of a service on this node.",
-        value: |it| it.accepted_connections,
+        value: |traffic| traffic.accepted_connections,
     },
     TrafficCounter {
         name: "swarm_service_opened_connections",
         help: "TCP connections that the tasks of a service on this node have tried to open.",
-        value: |it| it.opened_connections,
+        value: |traffic| traffic.opened_connections,
     },
     TrafficCounter {
         name: "swarm_service_received_bytes",
         help: "Bytes that the tasks of a service on this node have received, with headers.",
-        value: |it| it.received_bytes,
+        value: |traffic| traffic.received_bytes,
     },
     TrafficCounter {
         name: "swarm_service_sent_bytes",
         help: "Bytes that the tasks of a service on this node have sent, with headers.",
-        value: |it| it.sent_bytes,
+        value: |traffic| traffic.sent_bytes,
     },
 ];

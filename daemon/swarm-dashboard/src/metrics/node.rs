@@ -49,7 +49,7 @@ fn count_by_cause(findings: &[Finding]) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
     for finding in findings
         .iter()
-        .filter(|it| it.severity == Severity::Problem)
+        .filter(|finding| finding.severity == Severity::Problem)
     {
         if let Ok(serde_json::Value::String(cause)) = serde_json::to_value(finding.cause) {
             *counts.entry(cause).or_default() += 1;

@@ -101,8 +101,10 @@ fn write_raft_group(out: &mut Writer<'_>, manager: &ManagerStats) -> fmt::Result
 
     // Only the leader knows who is reachable, since followers do not talk to each other.
     if is_leader {
-        let voters = raft.voters.iter();
-        let unreachable = voters.filter(|id| raft.reachable.get(id) == Some(&false));
+        let unreachable = raft
+            .voters
+            .iter()
+            .filter(|id| raft.reachable.get(id) == Some(&false));
         out.gauge(
             "swarm_raft_unreachable_voters",
             "Voters that do not answer the leader. Only the leader has this metric.",

@@ -67,6 +67,7 @@ pub(super) fn by<K, V>(
     label: &'static str,
     values: impl IntoIterator<Item = (K, V)>,
 ) -> impl Iterator<Item = ([(&'static str, K); 1], V)> {
-    let values = values.into_iter();
-    values.map(move |(key, value)| ([(label, key)], value))
+    values
+        .into_iter()
+        .map(move |(key, value)| ([(label, key)], value))
 }

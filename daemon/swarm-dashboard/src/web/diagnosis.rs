@@ -59,7 +59,10 @@ impl SharedDiagnosis {
     pub(super) async fn json(&self, node: &RawNode) -> Bytes {
         // Hold the lock during the refresh, so that concurrent requests share its result.
         let mut last = self.0.lock().await;
-        if let Some(cached) = last.as_ref().filter(|it| Instant::now() < it.expires) {
+        if let Some(cached) = last
+            .as_ref()
+            .filter(|cached| Instant::now() < cached.expires)
+        {
             return cached.json.clone();
         }
 

@@ -77,8 +77,11 @@ fn presented_token(request: &Request) -> Option<&str> {
         return value.to_str().ok()?.strip_prefix("Bearer ");
     }
 
-    let mut parameters = request.uri().query()?.split('&');
-    parameters.find_map(|parameter| parameter.strip_prefix("token="))
+    request
+        .uri()
+        .query()?
+        .split('&')
+        .find_map(|parameter| parameter.strip_prefix("token="))
 }
 
 const NEEDS_TOKEN: &str = "the token is missing or wrong: open /?token=TOKEN. \

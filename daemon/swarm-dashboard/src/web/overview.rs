@@ -122,9 +122,13 @@ impl Swarm {
         let networks = state.networks().values();
         let services = state.services().values();
         Self {
-            nodes: nodes.map(|it| NodeSummary::new(it, managers)).collect(),
-            networks: networks.map(|it| NetworkSummary::new(state, it)).collect(),
-            services: services.map(|it| ServiceSummary::new(state, it)).collect(),
+            nodes: nodes.map(|node| NodeSummary::new(node, managers)).collect(),
+            networks: networks
+                .map(|network| NetworkSummary::new(state, network))
+                .collect(),
+            services: services
+                .map(|service| ServiceSummary::new(state, service))
+                .collect(),
             workloads: workloads::current(state),
         }
     }
@@ -142,7 +146,7 @@ impl NodeSummary {
             name: node.display_name().to_owned(),
             address: node
                 .host_address()
-                .map(|it| it.to_string())
+                .map(|addr| addr.to_string())
                 .unwrap_or_default(),
             role,
             state: node.status.state,
@@ -194,7 +198,9 @@ impl ServiceSummary {
         Self {
             id: service.id,
             name: service.spec.name.clone(),
-            image: container.map(|it| it.image.clone()).unwrap_or_default(),
+            image: container
+                .map(|container| container.image.clone())
+                .unwrap_or_default(),
             mode: service.spec.mode.as_str(),
             running: counts.running,
             desired: counts.desired,

@@ -56,7 +56,7 @@ pub(super) fn current(state: &State) -> Vec<Workload> {
     let attachments = state.attachments().values();
     tasks
         .map(|task| Workload::of_task(state, task))
-        .chain(attachments.map(|it| Workload::of_attachment(state, it)))
+        .chain(attachments.map(|attachment| Workload::of_attachment(state, attachment)))
         .collect()
 }
 
@@ -159,7 +159,10 @@ fn open_failures(state: &State) -> impl Iterator<Item = &Task> {
 
     for task in state.tasks().values() {
         let name = task.name.as_str();
-        if failures.get(name).is_some_and(|it| supersedes(task, it)) {
+        if failures
+            .get(name)
+            .is_some_and(|failure| supersedes(task, failure))
+        {
             failures.remove(name);
         }
     }

@@ -66,14 +66,18 @@ async fn host_ports(client: &Client, service: &str) -> Result<PublishedPorts, Ap
 
     let mut ports = PublishedPorts::new();
     for task in items(&tasks, "") {
-        let mut nodes = items(&nodes, "").iter();
-        let node = nodes.find(|node| text(node, "/ID") == text(task, "/NodeID"));
+        let node = items(&nodes, "")
+            .iter()
+            .find(|node| text(node, "/ID") == text(task, "/NodeID"));
         let Some(Ok(address)) = node.map(|node| text(node, "/Status/Addr").parse()) else {
             continue;
         };
 
-        let published = items(task, "/Status/PortStatus/Ports").iter();
-        ports.extend(published.filter_map(|port| Some((Port::parse(port)?, address))));
+        ports.extend(
+            items(task, "/Status/PortStatus/Ports")
+                .iter()
+                .filter_map(|port| Some((Port::parse(port)?, address))),
+        );
     }
     Ok(ports)
 }

@@ -241,7 +241,7 @@ impl Event {
             && filters.exact("type", self.kind)
             && filters.any_value("event", |wanted| matches_name(&self.action, wanted))
             && filters.any_value("image", |wanted| {
-                image.is_some_and(|it| matches_name(it, wanted))
+                image.is_some_and(|image| matches_name(image, wanted))
             })
             && filters.labels("label", &self.actor.attributes)
             && filters.exact("scope", self.scope)

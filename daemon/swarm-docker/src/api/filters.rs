@@ -53,7 +53,11 @@ impl Filters {
     /// Serializes the filters back into a query parameter, leaving out `keys`.
     pub(crate) fn to_json_without(&self, keys: &[&str]) -> String {
         let mut json = serde_json::json!({});
-        for (key, values) in self.0.iter().filter(|it| !keys.contains(&it.0.as_str())) {
+        for (key, values) in self
+            .0
+            .iter()
+            .filter(|filter| !keys.contains(&filter.0.as_str()))
+        {
             for value in values {
                 json.set(&[key, value], true);
             }
@@ -84,7 +88,7 @@ impl Filters {
 
     /// Whether the labels match all values of `label`, and none of `label!`.
     pub(crate) fn selects_for_prune(&self, labels: &BTreeMap<String, String>) -> bool {
-        let is_excluded = self.values("label!").any(|it| has_label(labels, it));
+        let is_excluded = self.values("label!").any(|label| has_label(labels, label));
         self.labels("label", labels) && !is_excluded
     }
 

@@ -84,11 +84,11 @@ fn check_dns(dns: &DnsConfig) -> Result<(), RequestError> {
 }
 
 fn check_files(container: &ContainerSpec) -> Result<(), RequestError> {
-    let secrets = container.secrets.iter().map(|it| (true, &it.file));
-    let configs = container.configs.iter().map(|it| (false, &it.file));
+    let secrets = container.secrets.iter().map(|secret| (true, &secret.file));
+    let configs = container.configs.iter().map(|config| (false, &config.file));
 
     for (is_secret, file) in secrets.chain(configs) {
-        if let Some(file) = file.as_ref().filter(|it| !it.name.is_empty()) {
+        if let Some(file) = file.as_ref().filter(|file| !file.name.is_empty()) {
             file.path(is_secret).map_err(invalid)?;
             file.owner().map_err(invalid)?;
         }
@@ -97,8 +97,11 @@ fn check_files(container: &ContainerSpec) -> Result<(), RequestError> {
 }
 
 fn check_health_check(container: &ContainerSpec) -> Result<(), RequestError> {
-    let mut fields = container.extra.iter();
-    let Some((_, value)) = fields.find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck")) else {
+    let Some((_, value)) = container
+        .extra
+        .iter()
+        .find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck"))
+    else {
         return Ok(());
     };
     let check = serde_json::from_value::<Option<HealthCheck>>(value.clone())

@@ -56,7 +56,7 @@ impl Engine {
 
     pub(crate) fn is_older_than(&self, major: u32, minor: u32) -> bool {
         self.api_version()
-            .is_some_and(|it| it < ApiVersion(major, minor))
+            .is_some_and(|version| version < ApiVersion(major, minor))
     }
 
     pub(crate) fn is_podman(&self) -> bool {

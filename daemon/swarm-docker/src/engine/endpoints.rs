@@ -22,8 +22,14 @@ pub(crate) struct NetworkAddition {
 /// Builds a container's `EndpointSettings`. As in Docker, the gateway is left empty for overlay networks.
 pub(crate) fn endpoint_settings(name: &str, interface: &NetworkAttachment) -> Value {
     let network = interface.network_id.as_str();
-    let ipv4 = interface.addresses.iter().find(|it| it.addr().is_ipv4());
-    let ipv6 = interface.addresses.iter().find(|it| it.addr().is_ipv6());
+    let ipv4 = interface
+        .addresses
+        .iter()
+        .find(|address| address.addr().is_ipv4());
+    let ipv6 = interface
+        .addresses
+        .iter()
+        .find(|address| address.addr().is_ipv6());
 
     let mut dns_names = vec![name.to_owned()];
     dns_names.extend_from_slice(&interface.aliases);
@@ -31,9 +37,9 @@ pub(crate) fn endpoint_settings(name: &str, interface: &NetworkAttachment) -> Va
         "NetworkID": network,
         "EndpointID": sha256_hex(&[name.as_bytes(), network.as_bytes()]),
         "MacAddress": interface.mac,
-        "IPAddress": ipv4.map(|it| it.addr().to_string()).unwrap_or_default(),
+        "IPAddress": ipv4.map(|net| net.addr().to_string()).unwrap_or_default(),
         "IPPrefixLen": ipv4.map_or(0, IpNet::prefix_len),
-        "GlobalIPv6Address": ipv6.map(|it| it.addr().to_string()).unwrap_or_default(),
+        "GlobalIPv6Address": ipv6.map(|net| net.addr().to_string()).unwrap_or_default(),
         "GlobalIPv6PrefixLen": ipv6.map_or(0, IpNet::prefix_len),
         "Gateway": "",
         "IPv6Gateway": "",

@@ -150,7 +150,7 @@ async fn is_shown(app: &AppState, event: &Value) -> bool {
         && let Ok(found) = engine.inspect(attributes.text("/container")).await
     {
         let is_of_pause = matches!(attributes.text("/name"), "host" | "none");
-        return found.map_or(!is_of_pause, |it| !is_hidden(app, &it));
+        return found.map_or(!is_of_pause, |container| !is_hidden(app, &container));
     }
     true
 }

@@ -60,7 +60,9 @@ pub(super) fn labels_of(container: &Value) -> &Value {
 }
 
 fn first_of<'a>(container: &'a Value, places: [&str; 3]) -> &'a Value {
-    let found = places.into_iter().find_map(|it| container.pointer(it));
+    let found = places
+        .into_iter()
+        .find_map(|place| container.pointer(place));
     found.unwrap_or(&Value::Null)
 }
 

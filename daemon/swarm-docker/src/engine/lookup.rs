@@ -24,7 +24,7 @@ pub(crate) enum Container {
 pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiError> {
     let term = term.trim_start_matches('/');
     let mut processes = app.node.own_tasks();
-    processes.retain(|it| it.is_process && matches(it, term));
+    processes.retain(|process| process.is_process && matches(process, term));
 
     // A short ID prefix could also be the name of an engine container, which takes precedence. With a longer match we
     // skip the engine, so that process tasks can be found even while it is down.
@@ -50,7 +50,9 @@ pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiErr
 /// Whether `term` refers to an engine network. Swarm networks take precedence.
 pub(crate) async fn is_of_engine(app: &AppState, term: &str) -> bool {
     let own = find_own(app, term);
-    if own.is_some_and(|it| !is_predefined(&it.name) && (it.name == term || it.id == term)) {
+    if own.is_some_and(|network| {
+        !is_predefined(&network.name) && (network.name == term || network.id == term)
+    }) {
         return false;
     }
     let Some(engine) = app.working_engine() else {

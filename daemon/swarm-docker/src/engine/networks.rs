@@ -109,12 +109,14 @@ async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, 
     // Hide the networks of the engine's own swarm, and its `docker_gwbridge` if we list one with the same name.
     let has_gateway = app.node.gateway_network().is_some();
     let mut all = of_engine.items("").to_vec();
-    all.retain(|it| is_local(it) && !(has_gateway && it.text("/Name") == GATEWAY_BRIDGE));
+    all.retain(|network| {
+        is_local(network) && !(has_gateway && network.text("/Name") == GATEWAY_BRIDGE)
+    });
 
     // The engine knows more about `bridge`, `host` and `none` than we do.
     for network in own {
         let name = network.text("/Name");
-        if !is_predefined(name) || all.iter().all(|it| it.text("/Name") != name) {
+        if !is_predefined(name) || all.iter().all(|network| network.text("/Name") != name) {
             all.push(network.clone());
         }
     }
@@ -138,7 +140,7 @@ async fn create(
         return Ok(next.run(request).await);
     }
 
-    if find_own(app, name).is_some_and(|it| it.name == name && !is_predefined(name)) {
+    if find_own(app, name).is_some_and(|network| network.name == name && !is_predefined(name)) {
         let text = format!("network with name {name} already exists");
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }

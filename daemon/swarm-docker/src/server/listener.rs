@@ -128,8 +128,9 @@ impl MutualTls {
         let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, error))?;
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .and_then(|it| {
-                it.with_client_cert_verifier(verifier)
+            .and_then(|builder| {
+                builder
+                    .with_client_cert_verifier(verifier)
                     .with_single_cert(chain, private_key)
             })
             .map_err(|error| invalid(certificate, error))?;

@@ -68,8 +68,9 @@ impl Args {
     /// Whether the runtime binds the host ports itself, as Podman and recent versions of nerdctl
     /// do.
     pub(super) fn runtime_holds_ports(&self) -> bool {
-        let mut keys = self.0.keys();
-        keys.any(|key| key == "K8S_POD_NAME" || key.starts_with("NERDCTL_"))
+        self.0
+            .keys()
+            .any(|key| key == "K8S_POD_NAME" || key.starts_with("NERDCTL_"))
     }
 
     pub(super) fn service(&self) -> Option<String> {

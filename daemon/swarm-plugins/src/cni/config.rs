@@ -183,8 +183,11 @@ impl Config {
 
     /// The upstream servers for names outside the swarm.
     pub(super) fn dns_servers(&self) -> Result<Vec<IpAddr>, PluginError> {
-        let servers = self.dns.nameservers.iter();
-        servers.map(|text| parse_address(text)).collect()
+        self.dns
+            .nameservers
+            .iter()
+            .map(|text| parse_address(text))
+            .collect()
     }
 
     /// The settings for the container's `resolv.conf`, without servers.

@@ -126,8 +126,11 @@ impl AddResult {
 
         let index = i64::try_from(position).ok();
         for address in attachment.addresses.iter().map(IpNet::addr) {
-            let mut listed = self.ips.iter();
-            if !listed.any(|ip| ip.interface == index && ip.address.addr() == address) {
+            if !self
+                .ips
+                .iter()
+                .any(|ip| ip.interface == index && ip.address.addr() == address)
+            {
                 let reason = format!("{name} has the address {address}, which prevResult lacks");
                 return Err(PluginError::Broken { reason });
             }

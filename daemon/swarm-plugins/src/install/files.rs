@@ -177,7 +177,7 @@ fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> Result<
     }
     result.map_err(at(path))?;
 
-    let synced = fs::File::open(directory).and_then(|it| it.sync_all());
+    let synced = fs::File::open(directory).and_then(|directory| directory.sync_all());
     synced.map_err(at(directory))
 }
 

@@ -134,8 +134,11 @@ impl PluginsCommand {
         report.print(common.json);
         result?;
 
-        let mut changes = report.changes.into_iter();
-        match changes.find(|change| change.action == Action::Conflict) {
+        match report
+            .changes
+            .into_iter()
+            .find(|change| change.action == Action::Conflict)
+        {
             Some(change) => Err(InstallError::Foreign { path: change.path }),
             None => Ok(()),
         }
@@ -189,8 +192,10 @@ impl InstallArgs {
     /// created later.
     fn unusable_network(&self, socket: Option<&str>) -> Option<String> {
         let daemon = Daemon::new(socket).ok()?;
-        let mut networks = self.networks.iter();
-        let error = networks.find_map(|network| daemon.network(network).err())?;
+        let error = self
+            .networks
+            .iter()
+            .find_map(|network| daemon.network(network).err())?;
         Some(format!("Containers cannot be attached yet: {error}"))
     }
 }

@@ -116,8 +116,8 @@ fn has_ipv6(network: &Value) -> bool {
 }
 
 fn subnets_of(network: &Value) -> Vec<IpNet> {
-    let subnets = items(network, "/Subnets").iter();
-    subnets
+    items(network, "/Subnets")
+        .iter()
         .filter_map(|net| text(net, "").parse().ok())
         .collect()
 }

@@ -48,8 +48,11 @@ impl Network {
 
     /// Rejects settings that we cannot honour, instead of silently ignoring them.
     pub(super) fn check_supported(&self) -> Result<(), PluginError> {
-        let mut keys = self.options.keys();
-        if let Some(key) = keys.find(|key| !OPTIONS.contains(&key.as_str())) {
+        if let Some(key) = self
+            .options
+            .keys()
+            .find(|key| !OPTIONS.contains(&key.as_str()))
+        {
             return Err(PluginError::unsupported(
                 &format!("the option {key:?}"),
                 "the driver's options are encrypted, network, service and socket. For others, first create the network with `swarm-bin network create --attachable`",

@@ -144,7 +144,7 @@ impl World {
         let broken: Vec<u64> = self
             .streams
             .iter()
-            .filter(|(_, it)| it.target == Some(node) && it.target_run == run)
+            .filter(|(_, stream)| stream.target == Some(node) && stream.target_run == run)
             .map(|(id, _)| *id)
             .collect();
         for stream in broken {

@@ -45,16 +45,21 @@ fn reports_of_refused_connections_are_evidence_that_a_running_node_refutes() {
     }
     let is_dead = |w: &World| (0..2).all(|i| w.state(i, 2) == Some(MemberState::Dead));
     assert!(world.run_until(ms(1000), is_dead).is_some());
-    let mut events = world.events(0).iter().chain(world.events(1));
-    assert!(events.any(|(_, event)| {
-        matches!(
-            event,
-            Event::MemberDead {
-                evidence: Evidence::ConnectionRefused { reports: 2 },
-                ..
-            }
-        )
-    }));
+    assert!(
+        world
+            .events(0)
+            .iter()
+            .chain(world.events(1))
+            .any(|(_, event)| {
+                matches!(
+                    event,
+                    Event::MemberDead {
+                        evidence: Evidence::ConnectionRefused { reports: 2 },
+                        ..
+                    }
+                )
+            })
+    );
 }
 
 #[test]

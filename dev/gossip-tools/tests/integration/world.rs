@@ -148,8 +148,8 @@ impl World {
 
     /// The records that a node has stored.
     pub fn rows(&self, node: usize, network: &str) -> Vec<Row> {
-        let records = self.records(node, network).into_iter();
-        records
+        self.records(node, network)
+            .into_iter()
             .map(|record| Row {
                 owner: record.owner.to_string(),
                 key: record.key,

@@ -90,7 +90,7 @@ impl Machine {
     pub(super) fn daemon_memory(&self) -> Option<f64> {
         let processes = Processes::read();
         let tree = processes.tree(self.init.id());
-        let daemon = tree.iter().find(|it| it.subcommand == "daemon")?;
+        let daemon = tree.iter().find(|process| process.subcommand == "daemon")?;
         Some(daemon.resident_kib as f64 * 1024.0)
     }
 

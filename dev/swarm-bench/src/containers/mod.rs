@@ -212,7 +212,7 @@ impl Testbed {
 
         let errors: Vec<_> = outcomes
             .iter()
-            .filter_map(|it| it.body.as_ref().err())
+            .filter_map(|outcome| outcome.body.as_ref().err())
             .collect();
         if let Some(error) = errors.first() {
             out::stderr_line(format_args!("the first failed request: {error}"));

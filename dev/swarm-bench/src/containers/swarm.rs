@@ -90,7 +90,11 @@ impl Swarm {
         // The end of the previous update changes the version.
         wait_until("service update", TIMEOUT, async || {
             let path = format!("/services/{SERVICE}");
-            let service = self.api.get(&path).await.map_err(|it| it.to_string())?;
+            let service = self
+                .api
+                .get(&path)
+                .await
+                .map_err(|error| error.to_string())?;
             let path = format!(
                 "{path}/update?version={}",
                 number(&service, "/Version/Index")
@@ -98,7 +102,7 @@ impl Swarm {
             self.api
                 .post(&path, spec)
                 .await
-                .map_err(|it| it.to_string())
+                .map_err(|error| error.to_string())
         })
         .await?;
         self.wait_for_tasks(spec).await

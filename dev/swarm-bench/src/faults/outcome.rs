@@ -127,21 +127,27 @@ pub(super) fn rows(fault: Fault, outcomes: &[Outcome]) -> impl Iterator<Item = R
     };
 
     let rows = [
-        row("no_writes", "s", |it| Some(it.no_writes.as_secs_f64())),
-        row("recovery", "s", |it| Some(it.recovery.as_secs_f64())),
-        row("failed_writes", "writes", |it| {
-            Some(it.failed_writes.into())
+        row("no_writes", "s", |outcome| {
+            Some(outcome.no_writes.as_secs_f64())
         }),
-        row("failed_requests", "requests", |it| {
-            Some(it.failed_requests as f64)
+        row("recovery", "s", |outcome| {
+            Some(outcome.recovery.as_secs_f64())
         }),
-        row("replaced_tasks", "tasks", |it| {
-            Some(it.replaced_tasks as f64)
+        row("failed_writes", "writes", |outcome| {
+            Some(outcome.failed_writes.into())
         }),
-        row("traffic", "s", |it| {
-            Some(it.power_cut?.traffic.as_secs_f64())
+        row("failed_requests", "requests", |outcome| {
+            Some(outcome.failed_requests as f64)
         }),
-        row("tasks", "s", |it| Some(it.power_cut?.tasks.as_secs_f64())),
+        row("replaced_tasks", "tasks", |outcome| {
+            Some(outcome.replaced_tasks as f64)
+        }),
+        row("traffic", "s", |outcome| {
+            Some(outcome.power_cut?.traffic.as_secs_f64())
+        }),
+        row("tasks", "s", |outcome| {
+            Some(outcome.power_cut?.tasks.as_secs_f64())
+        }),
     ];
     rows.into_iter().flatten()
 }

@@ -93,7 +93,7 @@ impl ManagerHost {
     pub(crate) fn terminate(&mut self) -> Result<(), BenchError> {
         if let Some(mut daemon) = self.daemon.take() {
             let process = PidFd::open(daemon.id());
-            let sent = process.and_then(|it| it.kill(Signal::SIGTERM));
+            let sent = process.and_then(|process| process.kill(Signal::SIGTERM));
             sent.context("send a signal")?;
             daemon.wait().context("wait for a daemon")?;
         }
@@ -152,7 +152,7 @@ impl ManagerHost {
         let ticks = fields
             .skip(11)
             .take(2)
-            .filter_map(|it| it.parse::<f64>().ok());
+            .filter_map(|field| field.parse::<f64>().ok());
         ticks.sum::<f64>() / 100.0
     }
 
@@ -161,13 +161,13 @@ impl ManagerHost {
         let devices = self.read_proc("net/dev");
         let uplink = devices
             .lines()
-            .find_map(|it| it.trim().strip_prefix("eth1:"));
+            .find_map(|line| line.trim().strip_prefix("eth1:"));
 
         // Each direction has eight counters, of which the first is the bytes.
         let counters = uplink.unwrap_or_default().split_whitespace();
         counters
             .step_by(8)
-            .filter_map(|it| it.parse::<f64>().ok())
+            .filter_map(|counter| counter.parse::<f64>().ok())
             .sum()
     }
 

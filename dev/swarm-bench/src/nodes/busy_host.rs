@@ -24,7 +24,10 @@ pub(super) async fn measure(
     run_service(&api, "keep", "app", 1, Some(8080)).await?;
 
     let quiet = cost_of_a_service(node).await?;
-    let filled = node.host.run(|| add_flows(thousands)).and_then(|it| it);
+    let filled = node
+        .host
+        .run(|| add_flows(thousands))
+        .and_then(|result| result);
     filled.context("fill the conntrack table")?;
     let busy = cost_of_a_service(node).await?;
 

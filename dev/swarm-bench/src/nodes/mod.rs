@@ -202,8 +202,12 @@ impl Swarm {
     async fn join_at_once(&mut self) -> Result<Vec<Option<Row>>, BenchError> {
         let start = clock::now();
         self.workers.append(&mut self.waiting);
-        let workers = self.workers.iter();
-        try_join_all(workers.map(|it| it.join_swarm_as(&self.manager, "Worker"))).await?;
+        try_join_all(
+            self.workers
+                .iter()
+                .map(|worker| worker.join_swarm_as(&self.manager, "Worker")),
+        )
+        .await?;
         self.wait_until_ready().await?;
         Ok(vec![seconds_since("join/at_once", start)])
     }
@@ -230,8 +234,12 @@ impl Swarm {
 
         wait_until("all workers are back", START_TIMEOUT * 5, async || {
             sleep(Duration::from_millis(500)).await;
-            let mut workers = self.workers.iter().zip(&sessions);
-            match workers.find(|(it, before)| count_sessions(it) == **before) {
+            match self
+                .workers
+                .iter()
+                .zip(&sessions)
+                .find(|(worker, before)| count_sessions(worker) == **before)
+            {
                 Some((worker, _)) => Err(format!("{} has no session", worker.name)),
                 None => Ok(()),
             }
@@ -256,8 +264,10 @@ impl Swarm {
         let api = self.manager.client();
         wait_until("all nodes are ready", START_TIMEOUT * 5, async || {
             sleep(Duration::from_millis(500)).await;
-            let nodes = api.get("/nodes").await.map_err(|it| it.to_string())?;
-            let states = items(&nodes, "").iter().map(|it| text(it, "/Status/State"));
+            let nodes = api.get("/nodes").await.map_err(|error| error.to_string())?;
+            let states = items(&nodes, "")
+                .iter()
+                .map(|node| text(node, "/Status/State"));
             match states.filter(|state| *state != "ready").count() {
                 0 => Ok(()),
                 count => Err(format!("{count} are not")),
@@ -285,10 +295,10 @@ impl Swarm {
         let (cpu, traffic) = (observed().zip(cpu), observed().zip(traffic));
         IdleLoad {
             cpu: cpu
-                .map(|(it, before)| percent(it.cpu_seconds() - before))
+                .map(|(node, before)| percent(node.cpu_seconds() - before))
                 .collect(),
             traffic: traffic
-                .map(|(it, before)| rate(it.traffic() - before))
+                .map(|(node, before)| rate(node.traffic() - before))
                 .collect(),
             leader_cpu: percent(self.manager.cpu_seconds() - leader_cpu),
         }

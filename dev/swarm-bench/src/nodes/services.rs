@@ -47,9 +47,10 @@ pub(crate) async fn wait_for_tasks(
         sleep(pause).await;
         let services = api.get("/services?status=true").await;
         let services = services.map_err(|error| error.to_string())?;
-        let mut services = items(&services, "").iter();
-        let service = services.find(|it| it.pointer("/Spec/Name") == Some(&json!(name)));
-        let running = service.and_then(|it| it.pointer("/ServiceStatus/RunningTasks"));
+        let service = items(&services, "")
+            .iter()
+            .find(|service| service.pointer("/Spec/Name") == Some(&json!(name)));
+        let running = service.and_then(|service| service.pointer("/ServiceStatus/RunningTasks"));
         match running.and_then(Value::as_u64).unwrap_or(0) {
             running if running == replicas as u64 => Ok(()),
             running => Err(format!("{running} of {replicas} run")),

@@ -198,7 +198,7 @@ async fn run_service(
     let created = created.map_err(api_error("service create"))?;
 
     let pids = wait_until("the tasks run", START_TIMEOUT * 5, async || {
-        let tasks = api.get("/tasks").await.map_err(|it| it.to_string())?;
+        let tasks = api.get("/tasks").await.map_err(|error| error.to_string())?;
         let pids = running_pids(&tasks, text(&created, "/ID"));
         if pids.len() < replicas.into() {
             return Err(format!("{} of {replicas} run", pids.len()));

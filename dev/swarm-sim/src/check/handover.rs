@@ -67,8 +67,9 @@ impl HandoverCheck {
     }
 
     fn check_successor(&self, state: &State, task: &Task) -> Result<(), Violation> {
-        let mut others = slot_mates(state, task);
-        if others.any(|other| other.should_run() && self.listening.contains(&other.id)) {
+        if slot_mates(state, task)
+            .any(|other| other.should_run() && self.listening.contains(&other.id))
+        {
             return Ok(());
         }
 
@@ -117,13 +118,14 @@ fn is_excused(state: &State, service: &Service, task: &Task, serving: Serving) -
         return true;
     }
 
-    let mut others = slot_mates(state, task).filter(|other| other.should_run());
-    others.any(|other| {
-        // It was created before anybody knew the port, or a drain cannot wait for it.
-        let is_blind = other.meta.created_at <= serving.since;
-        let is_hopeless = other.has_ended() || !other.status.err.is_empty();
-        is_blind || (is_hopeless && serving.was_drained)
-    })
+    slot_mates(state, task)
+        .filter(|other| other.should_run())
+        .any(|other| {
+            // It was created before anybody knew the port, or a drain cannot wait for it.
+            let is_blind = other.meta.created_at <= serving.since;
+            let is_hopeless = other.has_ended() || !other.status.err.is_empty();
+            is_blind || (is_hopeless && serving.was_drained)
+        })
 }
 
 fn slot_mates<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = &'a Task> {

@@ -195,23 +195,24 @@ fn check_leases(state: &State) -> Result<(), Violation> {
         .values()
         .filter(|task| !task.has_ended())
         .flat_map(|task| {
-            let attachments = task.networks.iter();
-            attachments.flat_map(move |a| {
+            task.networks.iter().flat_map(move |a| {
                 a.addresses
                     .iter()
                     .map(move |net| (a.network_id, net.addr(), task.id.to_string()))
             })
         });
     let nodes = state.nodes().values().flat_map(|node| {
-        let attachments = node.attachments.iter();
-        attachments.flat_map(move |(id, nets)| {
+        node.attachments.iter().flat_map(move |(id, nets)| {
             nets.iter()
                 .map(move |net| (*id, net.addr(), node.id.to_string()))
         })
     });
     let services = state.services().values().flat_map(|service| {
-        let vips = service.endpoint.virtual_ips.iter();
-        vips.map(move |vip| (vip.network, vip.addr.addr(), service.id.to_string()))
+        service
+            .endpoint
+            .virtual_ips
+            .iter()
+            .map(move |vip| (vip.network, vip.addr.addr(), service.id.to_string()))
     });
 
     let mut holders = BTreeMap::new();

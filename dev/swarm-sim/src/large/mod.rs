@@ -154,9 +154,10 @@ impl LargeSwarm {
 
     /// The number of tasks that run.
     pub fn running_tasks(&self) -> usize {
-        let tasks = self.state.tasks().values();
-        tasks
-            .filter(|it| it.status.state == TaskState::Running)
+        self.state
+            .tasks()
+            .values()
+            .filter(|task| task.status.state == TaskState::Running)
             .count()
     }
 
@@ -243,10 +244,10 @@ impl LargeSwarm {
         };
         let new = tasks
             .iter()
-            .filter(|it| it.task.status.state < TaskState::Running);
+            .filter(|task| task.task.status.state < TaskState::Running);
         let updates: Vec<_> = new
-            .map(|it| TaskStatusUpdate {
-                task: it.task.id,
+            .map(|assigned| TaskStatusUpdate {
+                task: assigned.task.id,
                 status: status.clone(),
             })
             .collect();
@@ -291,8 +292,10 @@ impl Default for LargeSwarm {
 /// The message as it is sent, and the node's own tasks in it.
 fn encode(update: &AssignmentUpdate) -> (Vec<u8>, &[AssignedTask]) {
     let (json, tasks) = match update {
-        AssignmentUpdate::Complete(it) => (serde_json::to_vec(it), &it.tasks),
-        AssignmentUpdate::Changes(it) => (serde_json::to_vec(it), &it.tasks.changed),
+        AssignmentUpdate::Complete(assignment) => {
+            (serde_json::to_vec(assignment), &assignment.tasks)
+        }
+        AssignmentUpdate::Changes(changes) => (serde_json::to_vec(changes), &changes.tasks.changed),
     };
     (json.unwrap_or_default(), tasks)
 }

@@ -38,9 +38,10 @@ pub(super) fn stop_tasks_early(state: &State, steps: &mut Vec<PlanStep>, mutatio
     for task in state.tasks().values().filter(|task| serves(task)) {
         let node = task.node_id.and_then(|node| state.node(node));
         let is_drained = node.is_some_and(|node| !node.is_schedulable());
-        let mut others = state.tasks_of(task.service_id).filter(|task| serves(task));
-        let has_successor =
-            others.any(|other| other.slot == task.slot && other.spec_version > task.spec_version);
+        let has_successor = state
+            .tasks_of(task.service_id)
+            .filter(|task| serves(task))
+            .any(|other| other.slot == task.slot && other.spec_version > task.spec_version);
 
         if (mutation == Mutation::DrainStopsFirst && is_drained)
             || (mutation == Mutation::MonitorTimeIgnored && has_successor)

@@ -125,9 +125,11 @@ impl Manager {
     /// Another voter that can take over the leadership.
     pub(crate) fn successor(&self) -> Option<NodeIndex> {
         let status = self.raft.status();
-        let mut others = status.voters.iter().filter(|voter| **voter != status.id);
-        let successor =
-            others.find(|voter| status.reachable.get(voter).copied().unwrap_or_default())?;
+        let successor = status
+            .voters
+            .iter()
+            .filter(|voter| **voter != status.id)
+            .find(|voter| status.reachable.get(voter).copied().unwrap_or_default())?;
         NodeIndex::of_member(*successor)
     }
 

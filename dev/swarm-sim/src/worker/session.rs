@@ -164,7 +164,7 @@ impl Worker {
     pub(crate) fn has_session(&self, number: u64) -> bool {
         self.connection
             .as_ref()
-            .is_some_and(|it| it.number == number)
+            .is_some_and(|connection| connection.number == number)
     }
 
     fn claim(&self, addr: IpAddr) -> Claim {

@@ -96,8 +96,8 @@ impl Worker {
     /// The tasks that have to stop, although the saved assignment lets them run.
     pub(crate) fn unsaved_stops(&self) -> Vec<TaskId> {
         let must_run = |assignment: Option<&Assignment>, id| {
-            let assigned = assignment.and_then(|it| it.task(id));
-            assigned.is_some_and(|it| it.task.desired_state <= TaskState::Running)
+            let assigned = assignment.and_then(|assignment| assignment.task(id));
+            assigned.is_some_and(|assigned| assigned.task.desired_state <= TaskState::Running)
         };
 
         self.processes()
@@ -159,8 +159,11 @@ impl Worker {
             .processes
             .values()
             .filter_map(|process| Some(process.exit?.at));
-        let processes = self.disk.processes.values();
-        let listeners = processes.filter_map(|process| process.listens_at);
+        let listeners = self
+            .disk
+            .processes
+            .values()
+            .filter_map(|process| process.listens_at);
 
         timeouts.chain(answers).chain(exits).chain(listeners).min()
     }

@@ -51,8 +51,10 @@ impl World {
 
     /// The present addresses of the managers, as a user knows them.
     pub(super) fn manager_addresses(&self) -> Vec<SocketAddr> {
-        let managers = self.managers().into_iter();
-        managers.map(|node| self.manager_address(node)).collect()
+        self.managers()
+            .into_iter()
+            .map(|node| self.manager_address(node))
+            .collect()
     }
 
     pub(super) fn manager_address(&self, node: NodeIndex) -> SocketAddr {
@@ -110,7 +112,9 @@ impl World {
 
         let hints = AddressHints {
             recorded,
-            gossip: member.filter(|it| it.state.is_up()).map(|it| it.addr.ip()),
+            gossip: member
+                .filter(|member| member.state.is_up())
+                .map(|member| member.addr.ip()),
             managers: &managers,
         };
         Some(node.manager()?.address_book.lookup(to.node_id(), hints))

@@ -50,7 +50,10 @@ impl World {
 
     pub(super) fn handle_clone_timeout(&mut self) {
         let is_due = self.poll_clone_timeout().is_some_and(|at| at <= self.now);
-        let time = self.clone.as_ref().map(|it| self.time_of(it.original));
+        let time = self
+            .clone
+            .as_ref()
+            .map(|clone| self.time_of(clone.original));
         if is_due && let (Some(clone), Some(time)) = (&mut self.clone, time) {
             clone.worker.handle_timeout(time);
             self.drain_clone();

@@ -40,7 +40,7 @@ impl World {
     pub fn term(&self) -> u64 {
         let managers = self.nodes.iter().filter_map(|node| node.manager());
         managers
-            .map(|it| it.raft().status().term)
+            .map(|manager| manager.raft().status().term)
             .max()
             .unwrap_or(0)
     }

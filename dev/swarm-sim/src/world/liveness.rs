@@ -174,7 +174,9 @@ impl World {
 
     /// Whether an observer has no reason to give up its peer.
     fn is_living(&self, observer: NodeIndex, peer: NodeIndex) -> bool {
-        let is_ready = self.assigned(observer, peer).is_some_and(|it| !it.down);
+        let is_ready = self
+            .assigned(observer, peer)
+            .is_some_and(|assigned| !assigned.down);
         let was_interrupted = self.contacts.interrupted.contains(&(observer, peer));
         is_ready && !was_interrupted && self.has_tunnel(observer, peer)
     }
@@ -199,7 +201,7 @@ impl World {
     /// Whether packets pass in both directions, and the peer's kernel has its rules at the address
     /// that the node knows.
     fn has_tunnel(&self, node: NodeIndex, peer: NodeIndex) -> bool {
-        let addr = self.assigned(node, peer).and_then(|it| it.addr);
+        let addr = self.assigned(node, peer).and_then(|assigned| assigned.addr);
         let is_cut = self.net.is_cut(node, peer) || self.net.is_cut(peer, node);
         addr.is_some() && addr == self.node(peer).tunnel && !is_cut
     }
@@ -207,7 +209,7 @@ impl World {
     fn assigned(&self, node: NodeIndex, peer: NodeIndex) -> Option<&AssignedNode> {
         let id = peer.node_id();
         let assignment = self.node(node).worker()?.assignment()?;
-        assignment.nodes.iter().find(|it| it.id == id)
+        assignment.nodes.iter().find(|node| node.id == id)
     }
 
     fn node_with_id(&self, id: NodeId) -> Option<NodeIndex> {

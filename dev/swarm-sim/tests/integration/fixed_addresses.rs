@@ -82,7 +82,7 @@ fn expect_addresses(world: &World) {
         .unwrap()
         .tasks()
         .values()
-        .filter(|it| it.should_run())
+        .filter(|task| task.should_run())
     {
         assert_eq!(
             task.networks[0].addresses[0].to_string(),

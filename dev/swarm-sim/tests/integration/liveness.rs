@@ -94,7 +94,10 @@ fn a_node_that_reaches_no_other_node_than_a_follower_stays_ready() -> Result<(),
     let follower = NodeIndex((world.leader().unwrap().0 + 2) % 3);
 
     for node in (12..16).map(NodeIndex) {
-        for other in world.nodes().filter(|it| *it != node && *it != follower) {
+        for other in world
+            .nodes()
+            .filter(|other| *other != node && *other != follower)
+        {
             world.cut(node, other);
         }
         world.run_while_connected(node, secs(8))?;
@@ -111,7 +114,10 @@ fn a_node_finds_the_only_one_of_seven_managers_that_it_reaches() -> Result<(), F
     let node = NodeIndex(7);
 
     for follower in (0..7).map(NodeIndex) {
-        for other in world.nodes().filter(|it| *it != node && *it != follower) {
+        for other in world
+            .nodes()
+            .filter(|other| *other != node && *other != follower)
+        {
             world.cut(node, other);
         }
         world.run_while_connected(node, secs(16))?;
@@ -169,7 +175,9 @@ fn first_violation(mutation: Mutation) -> Violation {
 /// The number of other nodes that send new connections to this one.
 fn senders(world: &World, node: NodeIndex) -> usize {
     let others = world.nodes().filter(|other| *other != node);
-    others.filter(|it| world.sends_traffic(*it, node)).count()
+    others
+        .filter(|other| world.sends_traffic(*other, node))
+        .count()
 }
 
 fn is_down(world: &World, node: NodeIndex) -> bool {

@@ -45,7 +45,7 @@ impl Departures {
                 has_lost_workload = old
                     .workloads
                     .keys()
-                    .any(|it| !new.workloads.contains_key(it));
+                    .any(|id| !new.workloads.contains_key(id));
             }
             if closed_ports.is_empty() && !has_lost_workload {
                 return None;
@@ -76,7 +76,10 @@ impl Departures {
 }
 
 fn host_ports(topology: &Topology) -> BTreeSet<PortKey> {
-    let ports = topology.workloads.values().flat_map(|it| &it.host_ports);
+    let ports = topology
+        .workloads
+        .values()
+        .flat_map(|workload| &workload.host_ports);
     ports.map(PublishedPort::key).collect()
 }
 
@@ -85,7 +88,7 @@ fn bridge_addresses(topology: &Topology) -> BTreeSet<IpAddr> {
     for addr in topology
         .namespaces
         .values()
-        .flat_map(|it| it.bridge_addresses())
+        .flat_map(|namespace| namespace.bridge_addresses())
     {
         for ip in topology.gateway.ip_versions() {
             addresses.insert(topology.gateway.interface(addr, ip.version).addr());

@@ -115,7 +115,7 @@ impl Ledger {
 
         let ports = others.entry(other).or_default();
         if !ports.contains_key(&port)
-            && ports.values().filter(|it| takes_room(it)).count() >= MAX_PORTS
+            && ports.values().filter(|port| takes_room(port)).count() >= MAX_PORTS
         {
             port.port = 0;
         }
@@ -223,7 +223,10 @@ mod tests {
 
         let totals = ledger.totals();
         assert_eq!(totals.len(), (MAX_ADDRESSES + 1) * (MAX_PORTS + 1));
-        assert_eq!(totals.iter().map(|it| it.denied).sum::<u64>(), 100_000);
+        assert_eq!(
+            totals.iter().map(|total| total.denied).sum::<u64>(),
+            100_000
+        );
 
         let office = Peer::Address("203.0.113.7/32".parse().unwrap());
         let edge = Edge {
@@ -237,7 +240,7 @@ mod tests {
             ledger
                 .totals()
                 .iter()
-                .any(|it| it.client == office && it.port == 443)
+                .any(|total| total.client == office && total.port == 443)
         );
     }
 }

@@ -35,7 +35,10 @@ impl ConnectionMap {
     /// Reads the counters of the host and of all workloads. Blocks the calling thread.
     pub(crate) fn read(&mut self, topology: &Topology) -> Vec<Increase> {
         let host = &topology.host_netns;
-        let workloads = topology.namespaces.values().map(|it| &it.netns);
+        let workloads = topology
+            .namespaces
+            .values()
+            .map(|namespace| &namespace.netns);
 
         // Drop the readings of namespaces that are gone, because the kernel reuses their inode numbers.
         self.counted
@@ -68,7 +71,7 @@ impl ConnectionMap {
     ) -> Result<Vec<Increase>, NftError> {
         let counters = tally::read(nft, true)?;
         let mut stale: Vec<Observation> = counters.keys().copied().collect();
-        stale.retain(|it| departures.includes(it, topology));
+        stale.retain(|key| departures.includes(key, topology));
         if stale.is_empty() {
             return Ok(Vec::new());
         }

@@ -33,7 +33,7 @@ pub(crate) fn add_port_rules(
         let to_server = Rule::new().when(Field::IpDestination, IpAddr::from(addr));
         chain.rules.extend(redirect_queries(&to_server, addr));
 
-        for &other in forwarded_to.iter().filter(|it| is_redirected(**it)) {
+        for &other in forwarded_to.iter().filter(|server| is_redirected(**server)) {
             others.entry(other).or_insert(addr);
         }
     }

@@ -336,7 +336,7 @@ impl Server {
         // the external servers.
         if has_namespace_servers && (self.resolver)(query.question()) == Answer::NxDomain {
             let answer = upstreams.ask_namespace(query, packet, udp).await;
-            let code = answer.as_ref().and_then(|it| query.code_in(it));
+            let code = answer.as_ref().and_then(|answer| query.code_in(answer));
             self.counters.count(match code {
                 Some(_) => Outcome::of_upstream(code),
                 None => Outcome::NotFound,
@@ -349,7 +349,7 @@ impl Server {
             if answer.is_none() && upstreams.external.current().is_empty() {
                 Outcome::NoUpstream
             } else {
-                Outcome::of_upstream(answer.as_ref().and_then(|it| query.code_in(it)))
+                Outcome::of_upstream(answer.as_ref().and_then(|answer| query.code_in(answer)))
             },
         );
         answer.unwrap_or_else(|| query.empty_reply(ResponseCode::ServFail))

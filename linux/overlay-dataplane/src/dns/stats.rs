@@ -40,7 +40,7 @@ impl QueryCounters {
 
     fn total(&self, outcome: Outcome) -> u64 {
         let counter = self.0.get(outcome as usize);
-        counter.map_or(0, |it| it.load(Ordering::Relaxed))
+        counter.map_or(0, |counter| counter.load(Ordering::Relaxed))
     }
 
     pub(super) fn count(&self, outcome: Outcome) {

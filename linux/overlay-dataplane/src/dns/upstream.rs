@@ -54,8 +54,10 @@ impl External {
             Self::Own(servers) => servers.clone(),
             Self::Host { servers, except } => {
                 let servers = servers.borrow();
-                let others = servers.iter().filter(|it| !except.contains(it));
-                others.map(|it| Upstream::new(*it, Origin::Host)).collect()
+                let others = servers.iter().filter(|server| !except.contains(server));
+                others
+                    .map(|addr| Upstream::new(*addr, Origin::Host))
+                    .collect()
             }
         }
     }
@@ -77,7 +79,7 @@ impl Upstreams {
         // If the external servers have no conclusive answer either, prefer the namespace's NXDOMAIN
         // to their error.
         let external = ask(&self.external.current(), &self.netns, query, packet, udp).await;
-        let code = external.as_ref().and_then(|it| query.code_in(it));
+        let code = external.as_ref().and_then(|answer| query.code_in(answer));
         if code.is_some_and(is_final) {
             external
         } else {
@@ -123,7 +125,11 @@ async fn ask(
         loop {
             // Each round starts one more server. A round ends when the head start is over or an
             // exchange finishes, so a server that fails does not hold up the next.
-            exchanges.extend(unasked.next().map(|it| exchange(it, netns, packet, udp)));
+            exchanges.extend(
+                unasked
+                    .next()
+                    .map(|upstream| exchange(upstream, netns, packet, udp)),
+            );
             let exchanged = tokio::select! {
                 exchanged = exchanges.next() => exchanged,
                 () = sleep(UPSTREAM_STAGGER), if unasked.len() > 0 => continue,

@@ -402,7 +402,10 @@ impl Driver<'_> {
     }
 
     fn has_new_seal_session(&self) -> bool {
-        let built = self.passes.as_ref().and_then(|it| it.built.as_ref());
+        let built = self
+            .passes
+            .as_ref()
+            .and_then(|passes| passes.built.as_ref());
         built.is_some_and(|built| built.topology.seal_session != self.shared.seal_session())
     }
 

@@ -74,7 +74,8 @@ impl Driver {
             let socket = Socket::open(&topology);
 
             let error = socket.as_ref().err();
-            self.results.socket_error = error.map(|it| format!("{}: {it}", socket_addr(&topology)));
+            self.results.socket_error =
+                error.map(|error| format!("{}: {error}", socket_addr(&topology)));
             self.publish();
 
             match socket {

@@ -141,8 +141,10 @@ impl Reconciler {
         // While a change was failing, the outdated rules may have created flows that we are not
         // aware of.
         let has_recovered = last.is_none_or(|last| {
-            let mut failures = last.report.failures.iter();
-            failures.any(|failure| !report.failures.contains(failure))
+            last.report
+                .failures
+                .iter()
+                .any(|failure| !report.failures.contains(failure))
         });
         if has_recovered {
             self.stale_flows.forget();

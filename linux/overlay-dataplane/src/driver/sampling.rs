@@ -23,7 +23,7 @@ impl HostEnvironment<'_> {
     /// Imitates a connection from a local workload to one on the peer, since a device on the path may
     /// filter by the inner addresses or port.
     fn template(&self, peer: IpAddr, id: &NetworkId) -> Option<Template> {
-        let (_, network) = self.topology.networks().find(|(it, _)| *it == id)?;
+        let (_, network) = self.topology.networks().find(|(other, _)| *other == id)?;
         let server = self
             .shared
             .read_state()
@@ -36,13 +36,17 @@ impl HostEnvironment<'_> {
             .topology
             .workloads
             .values()
-            .flat_map(|it| &it.interfaces);
-        let ingress = self.topology.ingress.iter().filter(|it| it.id == *id);
+            .flat_map(|workload| &workload.interfaces);
+        let ingress = self
+            .topology
+            .ingress
+            .iter()
+            .filter(|ingress| ingress.id == *id);
         let client = interfaces
-            .filter(|it| it.network == *id)
-            .flat_map(|it| it.ips())
-            .chain(ingress.map(|it| IpAddr::V4(it.address)))
-            .filter(|addr| server.is_some_and(|(it, _)| it.is_ipv4() == addr.is_ipv4()))
+            .filter(|interface| interface.network == *id)
+            .flat_map(|interface| interface.ips())
+            .chain(ingress.map(|ingress| IpAddr::V4(ingress.address)))
+            .filter(|addr| server.is_some_and(|(server, _)| server.is_ipv4() == addr.is_ipv4()))
             .choose(&mut rand::rng());
 
         let (client, (addr, port)) = client
@@ -67,7 +71,7 @@ impl Environment for HostEnvironment<'_> {
             .overlays
             .keys()
             .filter(|id| state.has_endpoint_at(id, peer));
-        let ingress = self.topology.ingress.iter().map(|it| &it.id);
+        let ingress = self.topology.ingress.iter().map(|ingress| &ingress.id);
         let id = overlays.chain(ingress).choose(&mut rand::rng())?;
         let local_servers = state.servers_at(id, self.topology.vtep);
 
@@ -88,7 +92,10 @@ impl Environment for HostEnvironment<'_> {
     }
 
     fn mtu(&self, vni: Vni) -> Option<u16> {
-        let (_, network) = self.topology.networks().find(|(_, it)| it.vni == vni)?;
+        let (_, network) = self
+            .topology
+            .networks()
+            .find(|(_, network)| network.vni == vni)?;
         Some(network.tunnel_mtu(&self.topology.underlay))
     }
 

@@ -7,7 +7,7 @@ const MAX_NAMES: usize = 4;
 ///
 /// Returns "a", "a and b", "a, b and c", or "a, b, c, d and 96 more".
 pub fn list_names<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
-    let mut names: Vec<String> = names.into_iter().map(|it| it.as_ref().into()).collect();
+    let mut names: Vec<String> = names.into_iter().map(|name| name.as_ref().into()).collect();
     names.sort();
 
     if names.len() > MAX_NAMES {

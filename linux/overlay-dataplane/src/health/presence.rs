@@ -49,8 +49,11 @@ pub async fn wait_for_presence(
         let send_error = socket.send(&probe).await.err();
         sleep(PROBE_INTERVAL).await;
 
-        let mut errors = send_error.into_iter().chain(socket.take_error()?);
-        if errors.any(|error| error.raw_os_error() == answer) {
+        if send_error
+            .into_iter()
+            .chain(socket.take_error()?)
+            .any(|error| error.raw_os_error() == answer)
+        {
             return Ok(());
         }
     }

@@ -101,9 +101,9 @@ impl TunnelChecks {
         let mut records: Vec<_> = self
             .0
             .iter_mut()
-            .filter(|(_, it)| it.loses_packets())
+            .filter(|(_, record)| record.loses_packets())
             .collect();
-        records.sort_by_key(|(_, it)| std::cmp::Reverse(it.rounds_since_evidence));
+        records.sort_by_key(|(_, record)| std::cmp::Reverse(record.rounds_since_evidence));
         for (host, record) in records.into_iter().take(EXAMINED_PER_ROUND) {
             let Some(peer) = topology.peers.get(host) else {
                 continue;
@@ -210,7 +210,7 @@ impl Record {
                 Some(ProvenCause::BadChecksums)
             }
             (Symptom::LostSamples | Symptom::Outbound, _) => {
-                cause.filter(|it| *it == ProvenCause::NoRoute)
+                cause.filter(|cause| *cause == ProvenCause::NoRoute)
             }
             (Symptom::Inbound, _) => cause,
             // The route lookup was made for a packet that may differ from the lost ones.
@@ -291,7 +291,11 @@ impl Group<'_> {
     }
 
     fn network_name(&self, vni: Vni) -> String {
-        match self.topology.networks().find(|(_, it)| it.vni == vni) {
+        match self
+            .topology
+            .networks()
+            .find(|(_, network)| network.vni == vni)
+        {
             Some((id, _)) => id.to_string(),
             None => vni.to_string(),
         }

@@ -86,8 +86,12 @@ pub(crate) fn networks_of_others(
 
     let mut of_others = Vec::new();
     let mut dns_servers = dns_servers.to_vec();
-    for route in routes.iter().filter(|it| it.table != Route::LOCAL) {
-        if !route.dev.as_ref().is_some_and(|it| own_links.contains(it)) {
+    for route in routes.iter().filter(|route| route.table != Route::LOCAL) {
+        if !route
+            .dev
+            .as_ref()
+            .is_some_and(|device| own_links.contains(device))
+        {
             of_others.push(route.clone());
         } else if route.via.is_some() {
             // The host may use a DNS server inside an overlay network that we expose to it. That
@@ -102,7 +106,9 @@ pub(crate) fn networks_of_others(
 /// 6598, or unique local addresses (RFC 4193).
 #[must_use]
 pub fn is_private(net: IpNet) -> bool {
-    PRIVATE_NETWORKS.iter().any(|it| it.contains(&net))
+    PRIVATE_NETWORKS
+        .iter()
+        .any(|network| network.contains(&net))
 }
 
 /// Returns the interfaces on which traffic from clients and other hosts can arrive: every interface
@@ -166,14 +172,20 @@ fn select_gateway(in_use: &NetworksInUse, avoided: &[IpNet]) -> Ipv4Net {
 fn free_gateway(lists: &[&[IpNet]]) -> Option<Ipv4Net> {
     gateway_candidates().find(|candidate| {
         let subnet = IpNet::V4(candidate.trunc());
-        let mut networks = lists.iter().copied().flatten();
-        !networks.any(|used| used.contains(&subnet) || subnet.contains(used))
+        !lists
+            .iter()
+            .copied()
+            .flatten()
+            .any(|used| used.contains(&subnet) || subnet.contains(used))
     })
 }
 
 fn select_networks(addresses: &[IpNet], routes: &[Route], dns_servers: &[IpAddr]) -> NetworksInUse {
     let mut attached = BTreeSet::new();
-    for address in addresses.iter().filter(|it| is_reachable(&it.addr())) {
+    for address in addresses
+        .iter()
+        .filter(|address| is_reachable(&address.addr()))
+    {
         attached.insert(address.trunc());
     }
 
@@ -230,7 +242,8 @@ mod tests {
             on_link("fd00:1::/48", "tun0"),
             on_link("ff00::/8", "eth0"),
         ];
-        let servers = ["127.0.0.53", "192.0.2.53", "10.9.9.9", "::1"].map(|it| it.parse().unwrap());
+        let servers =
+            ["127.0.0.53", "192.0.2.53", "10.9.9.9", "::1"].map(|addr| addr.parse().unwrap());
 
         let in_use = select_networks(&addresses, &routes, &servers);
 

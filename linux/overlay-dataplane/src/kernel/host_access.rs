@@ -82,10 +82,16 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology) {
 
 /// Reports the routers that lack a route because the host uses the same addresses elsewhere.
 pub(crate) fn report_overlaps(topology: &Topology, report: &mut Report) {
-    let workloads = topology.workloads.values();
-    for router in workloads.filter(|it| it.host_access == HostAccess::Networks) {
-        let interfaces = router.interfaces.iter();
-        for subnet in interfaces.flat_map(|it| destinations(topology, router, it)) {
+    for router in topology
+        .workloads
+        .values()
+        .filter(|workload| workload.host_access == HostAccess::Networks)
+    {
+        for subnet in router
+            .interfaces
+            .iter()
+            .flat_map(|interface| destinations(topology, router, interface))
+        {
             if let Some(hidden) = hidden_network(topology, subnet) {
                 let reason = format!(
                     "cannot add a host route to {subnet}, because it overlaps the existing route to \
@@ -104,8 +110,11 @@ pub(crate) fn add_sysctls(desired: &mut Desired, namespace: &LocalNamespace) {
     }
 
     set_sysctl(desired, "net/ipv4/ip_forward", "1");
-    let mut addresses = namespace.interfaces().flat_map(LocalInterface::ips);
-    if addresses.any(|addr| addr.is_ipv6()) {
+    if namespace
+        .interfaces()
+        .flat_map(LocalInterface::ips)
+        .any(|addr| addr.is_ipv6())
+    {
         set_sysctl(desired, "net/ipv6/conf/all/forwarding", "1");
     }
 
@@ -179,6 +188,10 @@ fn destinations(
 
 /// A network of the host that overlaps with `dest`, and that a route to `dest` would shadow.
 fn hidden_network(topology: &Topology, dest: IpNet) -> Option<IpNet> {
-    let mut networks = topology.underlay.networks.iter().copied();
-    networks.find(|net| net.contains(&dest) || dest.contains(net))
+    topology
+        .underlay
+        .networks
+        .iter()
+        .copied()
+        .find(|net| net.contains(&dest) || dest.contains(net))
 }

@@ -150,8 +150,12 @@ impl HostRules {
         // The elements of a port also change if one of its hosts or local workloads comes or goes.
         let mut changed = applied.ports.changed_keys(&desired.ports);
         for (port, backends) in desired.ports.iter() {
-            let mut versions = applied.destinations.iter().zip(&desired.destinations);
-            if !versions.all(|(old, new)| old.has_same_targets(new, backends)) {
+            if !applied
+                .destinations
+                .iter()
+                .zip(&desired.destinations)
+                .all(|(old, new)| old.has_same_targets(new, backends))
+            {
                 changed.insert(port);
             }
         }
@@ -250,6 +254,8 @@ fn try_update(nft: &mut Nft, from: &Ruleset, to: &Ruleset) -> Option<usize> {
 }
 
 fn set_names(ruleset: &Ruleset) -> impl Iterator<Item = (&TableKey, Vec<&String>)> {
-    let tables = ruleset.tables.iter();
-    tables.map(|(key, table)| (key, table.sets.keys().collect()))
+    ruleset
+        .tables
+        .iter()
+        .map(|(key, table)| (key, table.sets.keys().collect()))
 }

@@ -38,7 +38,7 @@ impl IpForwarding {
             if forwarding.setting(version) == Setting::ForEveryone {
                 continue;
             }
-            for interface in interfaces.iter().filter(|it| is_external(it)) {
+            for interface in interfaces.iter().filter(|interface| is_external(interface)) {
                 let name = interface.name.to_string();
                 if Setting::read(&interface_path(version, &name)) == Setting::ForEveryone {
                     forwarding.interfaces.insert((version, name));

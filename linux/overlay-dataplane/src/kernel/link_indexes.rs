@@ -29,14 +29,18 @@ impl LinkIndexes {
                 names.push(name(INGRESS_PORT));
             }
         }
-        names.extend(topology.kernel_overlays().map(|(_, it)| vxlan_name(it.vni)));
+        names.extend(
+            topology
+                .kernel_overlays()
+                .map(|(_, network)| vxlan_name(network.vni)),
+        );
 
         for namespace in topology.namespaces.values() {
             let netns = &namespace.netns;
             names.extend(
                 namespace
                     .interfaces()
-                    .map(|it| overlay_link_name(netns, it)),
+                    .map(|interface| overlay_link_name(netns, interface)),
             );
             if namespace.is_on_gateway_bridge() {
                 names.push(gateway_link_name(netns));
@@ -59,7 +63,8 @@ impl LinkIndexes {
     /// Whether a link has been deleted and created again since `earlier`. Older kernels delete the
     /// chains of a link together with it.
     pub(crate) fn has_replaced_links(&self, earlier: &Self) -> bool {
-        let mut links = self.0.iter();
-        links.any(|(link, index)| earlier.of(link).is_some_and(|it| it != *index))
+        self.0
+            .iter()
+            .any(|(link, index)| earlier.of(link).is_some_and(|former| former != *index))
     }
 }

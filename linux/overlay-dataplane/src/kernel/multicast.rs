@@ -48,8 +48,10 @@ pub(crate) fn routes(namespace: &LocalNamespace) -> Vec<Route> {
 /// The first overlay interface with an address of this IP version.
 fn first_interface(namespace: &LocalNamespace, version: IpVersion) -> Option<&LinkName> {
     let first = namespace.interfaces().find(|interface| {
-        let mut addresses = interface.addresses.iter();
-        addresses.any(|net| IpVersion::of(net.addr()) == version)
+        interface
+            .addresses
+            .iter()
+            .any(|net| IpVersion::of(net.addr()) == version)
     })?;
     Some(&first.name)
 }

@@ -65,7 +65,8 @@ impl Namespaces {
         }
 
         for applied in self.applied.values_mut() {
-            let version = netlink.and_then(|it| it.version_of(&applied.inputs.namespace.netns));
+            let version =
+                netlink.and_then(|netlink| netlink.version_of(&applied.inputs.namespace.netns));
             let is_unchanged = version.is_some() && version == applied.checked;
             applied.checked = version;
 
@@ -180,8 +181,11 @@ impl Namespaces {
 
     /// Brings all namespaces up to date. `report` must already contain their link failures.
     pub(crate) fn sync(&mut self, desired: &DesiredState, report: &mut Report) {
-        let failures = report.failures.iter();
-        let failed: BTreeSet<_> = failures.filter_map(|it| it.workload().cloned()).collect();
+        let failed: BTreeSet<_> = report
+            .failures
+            .iter()
+            .filter_map(|failure| failure.workload().cloned())
+            .collect();
 
         let kept_sockets = room_for_sockets(&desired.topology);
         let mut closing = Vec::new();
@@ -193,7 +197,10 @@ impl Namespaces {
             // Near the open-file limit, only the first namespaces keep their sockets. The others
             // are closed in small batches, which bounds both the open descriptors and the waiting.
             if position >= kept_sockets {
-                let rules = self.applied.get_mut(inode).and_then(|it| it.rules.as_mut());
+                let rules = self
+                    .applied
+                    .get_mut(inode)
+                    .and_then(|applied| applied.rules.as_mut());
                 closing.extend(rules.and_then(WorkloadRules::take_socket));
             }
             if closing.len() == SOCKETS_CLOSED_TOGETHER {
@@ -210,16 +217,20 @@ impl Namespaces {
         namespace: &LocalNamespace,
         failed: &BTreeSet<WorkloadId>,
     ) -> Option<LocalNamespace> {
-        if !namespace.workloads.iter().any(|it| failed.contains(&it.id)) {
+        if !namespace
+            .workloads
+            .iter()
+            .any(|workload| failed.contains(&workload.id))
+        {
             return None;
         }
         let applied = self.applied.get(&namespace.netns.inode());
-        let known = applied.map_or(&[][..], |it| &it.inputs.namespace.workloads);
+        let known = applied.map_or(&[][..], |applied| &applied.inputs.namespace.workloads);
 
         let mut usable = namespace.clone();
         usable
             .workloads
-            .retain(|it| !failed.contains(&it.id) || known.contains(it));
+            .retain(|workload| !failed.contains(&workload.id) || known.contains(workload));
         (!usable.workloads.is_empty()).then_some(usable)
     }
 
@@ -357,7 +368,7 @@ fn room_for_sockets(topology: &Topology) -> usize {
     for workload in topology.workloads.values() {
         needed += topology
             .interfaces(workload)
-            .filter(|it| it.network.is_in_user_space())
+            .filter(|interface| interface.network.is_in_user_space())
             .count();
         needed += workload.tap.iter().filter(|tap| tap.jail.is_some()).count();
         needed += workload.host_ports.len();

@@ -43,10 +43,18 @@ impl ReservedPorts {
     /// Reserves the ports that `state` publishes and releases the rest.
     pub(crate) fn reserve(&mut self, state: &DesiredState) -> &PortConflicts {
         let mut published: BTreeSet<PortKey> = state.tables.ports.keys().copied().collect();
-        let workloads = state.topology.workloads.values();
-        for workload in workloads.filter(|workload| !workload.runtime_holds_ports) {
-            let host_ports = workload.host_ports.iter();
-            published.extend(host_ports.map(|port| PortKey::new(port.protocol, port.published)));
+        for workload in state
+            .topology
+            .workloads
+            .values()
+            .filter(|workload| !workload.runtime_holds_ports)
+        {
+            published.extend(
+                workload
+                    .host_ports
+                    .iter()
+                    .map(|port| PortKey::new(port.protocol, port.published)),
+            );
         }
 
         // Bind IPv6 only while we serve it. Otherwise a client of `localhost` has to be refused on

@@ -112,11 +112,13 @@ impl Neighbours {
     fn changed_pairs(&self, other: &Self) -> Vec<Pair> {
         let local = self.local.symmetric_difference(&other.local).copied();
         let remote = self.remote.changed_keys(&other.remote).into_iter();
-        local.chain(remote.map(|it| (it.ip, it.mac))).collect()
+        local
+            .chain(remote.map(|remote| (remote.ip, remote.mac)))
+            .collect()
     }
 
     fn contains(&self, (ip, mac): Pair) -> bool {
-        self.local.contains(&(ip, mac)) || self.remote_with(ip).any(|it| it.mac == mac)
+        self.local.contains(&(ip, mac)) || self.remote_with(ip).any(|remote| remote.mac == mac)
     }
 
     fn has_ip(&self, ip: IpAddr) -> bool {
@@ -136,7 +138,11 @@ fn has_ip(pairs: &BTreeSet<Pair>, ip: IpAddr) -> bool {
 /// The addresses of the workloads of this host, for each network that has any.
 fn local_pairs(topology: &Topology) -> BTreeMap<&NetworkId, BTreeSet<Pair>> {
     let mut all: BTreeMap<_, BTreeSet<Pair>> = BTreeMap::new();
-    for interface in topology.workloads.values().flat_map(|it| &it.interfaces) {
+    for interface in topology
+        .workloads
+        .values()
+        .flat_map(|workload| &workload.interfaces)
+    {
         let addresses = interface.addresses.iter().map(IpNet::addr);
         let addresses = multicast::with_link_local(addresses, interface.mac);
 
@@ -149,8 +155,11 @@ fn local_pairs(topology: &Topology) -> BTreeMap<&NetworkId, BTreeSet<Pair>> {
 /// Failures are only logged, because stale entries eventually expire anyway.
 fn delete_in_network(topology: &Topology, network: &NetworkId, present: &Neighbours) {
     for workload in topology.workloads.values() {
-        let mut interfaces = workload.interfaces.iter();
-        let Some(interface) = interfaces.find(|it| it.network == *network) else {
+        let Some(interface) = workload
+            .interfaces
+            .iter()
+            .find(|interface| interface.network == *network)
+        else {
             continue;
         };
 
@@ -204,7 +213,8 @@ mod tests {
     #[test]
     fn the_history_is_limited() {
         let mut history = History::default();
-        let deletions = (0..3000).filter(|&it| history.advance(neighbours(&[(it, it)])));
+        let deletions =
+            (0..3000).filter(|&number| history.advance(neighbours(&[(number, number)])));
         assert_eq!(deletions.count(), 1);
         assert!(history.former.len() < 1000);
     }

@@ -53,8 +53,9 @@ impl TunnelTraffic {
             .and_then(|mut nft| nft.bytes_by_address(&table, SENT).ok())
             .unwrap_or_default();
 
-        let peers = topology.peers.iter();
-        peers
+        topology
+            .peers
+            .iter()
             .filter_map(|(host, peer)| Some((host.clone(), *by_vtep.get(&peer.vtep)?)))
             .collect()
     }

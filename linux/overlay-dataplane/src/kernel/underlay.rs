@@ -35,8 +35,9 @@ impl Underlay {
         let interface = interfaces
             .iter()
             .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr));
-        let tunnel_mtu =
-            interface.map_or(ETHERNET_MTU, |it| u16::try_from(it.mtu).unwrap_or(u16::MAX));
+        let tunnel_mtu = interface.map_or(ETHERNET_MTU, |interface| {
+            u16::try_from(interface.mtu).unwrap_or(u16::MAX)
+        });
 
         let mut devices = external_interfaces(&interfaces);
         let mut addresses = BTreeSet::new();
@@ -58,13 +59,15 @@ impl Underlay {
         let uplinks = uplinks::find(&interfaces, &devices, routes);
 
         // Never accept tunnel packets from a container bridge, where a container could pose as a peer.
-        let candidates = interfaces.iter().filter(|it| {
-            devices.contains(it.name.as_str())
-                && bridges.get(it.name.as_str()) != Some(&Bridge::Containers)
+        let candidates = interfaces.iter().filter(|interface| {
+            devices.contains(interface.name.as_str())
+                && bridges.get(interface.name.as_str()) != Some(&Bridge::Containers)
         });
         let tunnel_devices = candidates
-            .filter(|it| interface.is_some_and(|owner| leads_to_address(it, owner, addr, &uplinks)))
-            .map(|it| it.name.to_string())
+            .filter(|candidate| {
+                interface.is_some_and(|owner| leads_to_address(candidate, owner, addr, &uplinks))
+            })
+            .map(|candidate| candidate.name.to_string())
             .collect();
 
         // A rule that matches a list of names needs at least one.
@@ -74,7 +77,7 @@ impl Underlay {
 
         Ok(Self {
             addr,
-            interface: interface.map(|it| it.name.to_string()),
+            interface: interface.map(|interface| interface.name.to_string()),
             mtu: tunnel_mtu,
             path: ProbeResults::default(),
             devices,
@@ -148,7 +151,7 @@ fn leads_to_address(
     let is_in_same_lan = interface.addresses.iter().any(|net| net.contains(&addr));
     let are_both_uplinks = [interface, owner]
         .iter()
-        .all(|it| uplinks.contains_key(it.name.as_str()));
+        .all(|link| uplinks.contains_key(link.name.as_str()));
 
     // An address on a loopback or dummy device is reached by routing, possibly through any interface.
     is_in_same_lan || are_both_uplinks || matches!(owner.kind.as_str(), "loopback" | "dummy")
@@ -164,16 +167,18 @@ fn find_bridges(
     let mut bridges = BTreeMap::new();
     for bridge in interfaces
         .iter()
-        .filter(|it| it.kind == "bridge" && is_external(it))
+        .filter(|interface| interface.kind == "bridge" && is_external(interface))
     {
         let name = Some(&bridge.name);
-        let mut ports = interfaces.iter().filter(|it| it.master.as_ref() == name);
+        let mut ports = interfaces
+            .iter()
+            .filter(|interface| interface.master.as_ref() == name);
 
         // Consider only the main table, since others often have a default route through a VPN
         // container.
         let mut default_routes = routes
             .iter()
-            .filter(|it| it.table == Route::MAIN && it.dest.prefix_len() == 0);
+            .filter(|route| route.table == Route::MAIN && route.dest.prefix_len() == 0);
 
         // Port types alone are not enough, because a host that is itself a container has a veth as
         // its uplink.

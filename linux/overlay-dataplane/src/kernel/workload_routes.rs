@@ -45,7 +45,7 @@ pub(crate) fn sync(
     let records = namespace
         .workloads
         .iter()
-        .filter_map(|it| address_record(it));
+        .filter_map(|workload| address_record(workload));
     desired.routes.extend(records.clone());
 
     // A missing record means that its link was recreated. In that case the kernel has removed the
@@ -65,8 +65,13 @@ pub(crate) fn sync(
         let own_rules = netlink.rules_of_others()?;
         delivery::add_routes(&mut desired, topology, namespace, &own_rules);
 
-        let versions = topology.gateway.ip_versions().iter();
-        default_sources.extend(versions.filter_map(|ip| default_source(&netlink, ip.version)));
+        default_sources.extend(
+            topology
+                .gateway
+                .ip_versions()
+                .iter()
+                .filter_map(|ip| default_source(&netlink, ip.version)),
+        );
     }
     add_neighbour_probes(&mut desired, topology, namespace);
     host_access::add_sysctls(&mut desired, namespace);
@@ -85,7 +90,7 @@ pub(crate) fn clear(netlink: &Netlink) -> Result<usize, LinkError> {
 
 /// The recorded addresses on the gateway bridge, each with the first interface of its workload.
 pub(crate) fn address_owners(routes: &[Route]) -> impl Iterator<Item = (Ipv4Addr, &LinkName)> {
-    let records = routes.iter().filter(|it| it.table == ADDRESS_OWNERS);
+    let records = routes.iter().filter(|route| route.table == ADDRESS_OWNERS);
     records.filter_map(|route| match route.dest {
         IpNet::V4(dest) => Some((dest.addr(), route.dev.as_ref()?)),
         IpNet::V6(_) => None,
@@ -105,7 +110,7 @@ fn add_neighbour_probes(desired: &mut Desired, topology: &Topology, namespace: &
     let links = namespace
         .workloads
         .iter()
-        .flat_map(|it| topology.interfaces(it));
+        .flat_map(|workload| topology.interfaces(workload));
     for link in links.filter(|link| link.network.is_in_user_space()) {
         for address in &link.interface.addresses {
             let version = match address {
@@ -163,8 +168,12 @@ fn default_source(netlink: &Netlink, version: IpVersion) -> Option<IpAddr> {
 fn initial_routes(topology: &Topology, namespace: &LocalNamespace) -> Vec<Route> {
     let mut routes = multicast::routes(namespace);
     for interface in namespace.interfaces() {
-        let subnets = interface.other_subnets.iter();
-        routes.extend(subnets.map(|subnet| Route::on_link(*subnet, interface.name.clone())));
+        routes.extend(
+            interface
+                .other_subnets
+                .iter()
+                .map(|subnet| Route::on_link(*subnet, interface.name.clone())),
+        );
     }
 
     if !namespace.is_on_gateway_bridge() {
@@ -197,15 +206,15 @@ fn give_routes(
     for route in routes {
         let copy = route.clone().in_table(GIVEN_ROUTES);
         let former_copy = same_destination(present, &copy);
-        if !has_new_link && former_copy.is_some_and(|it| has_same_path(it, &route)) {
+        if !has_new_link && former_copy.is_some_and(|former| has_same_path(former, &route)) {
             continue;
         }
 
         // Don't override someone else's route to this destination. No copy is recorded, so ours is
         // installed once that route goes away, for example when its network is disconnected.
-        let is_taken = same_destination(present, &route).is_some_and(|it| {
-            !has_same_path(it, &route)
-                && former_copy.is_none_or(|former| !has_same_path(former, it))
+        let is_taken = same_destination(present, &route).is_some_and(|former| {
+            !has_same_path(former, &route)
+                && former_copy.is_none_or(|former| !has_same_path(former, former))
         });
         if is_taken {
             continue;
@@ -223,9 +232,9 @@ fn give_routes(
 /// disappear with their link or source address.
 fn withdrawals(routes: &[Route], present: &[Route]) -> Vec<Op> {
     let mut withdrawn = Vec::new();
-    for copy in present.iter().filter(|it| it.table == GIVEN_ROUTES) {
+    for copy in present.iter().filter(|route| route.table == GIVEN_ROUTES) {
         let is_to_subnet = copy.src.is_none() && copy.via.is_none();
-        if !is_to_subnet || routes.iter().any(|it| it.dest == copy.dest) {
+        if !is_to_subnet || routes.iter().any(|route| route.dest == copy.dest) {
             continue;
         }
 
@@ -233,15 +242,15 @@ fn withdrawals(routes: &[Route], present: &[Route]) -> Vec<Op> {
         withdrawn.extend([copy.clone().in_table(Route::MAIN), copy.clone()]);
     }
 
-    let deletions = withdrawn.into_iter();
-    deletions
+    withdrawn
+        .into_iter()
         .map(|route| Op::new(Change::DeleteRoute { route }))
         .collect()
 }
 
 fn same_destination<'a>(all: &'a [Route], route: &Route) -> Option<&'a Route> {
     all.iter()
-        .find(|it| it.table == route.table && it.dest == route.dest)
+        .find(|other| other.table == route.table && other.dest == route.dest)
 }
 
 fn has_same_path(one: &Route, other: &Route) -> bool {

@@ -106,8 +106,10 @@ impl WorkloadRules {
         namespace: &LocalNamespace,
         default_sources: &[IpAddr],
     ) -> Result<(), NftError> {
-        let mut interfaces = namespace.protected_interfaces();
-        if !interfaces.any(|it| is_missing(&overlay_link_name(&namespace.netns, it.interface))) {
+        if !namespace
+            .protected_interfaces()
+            .any(|interface| is_missing(&overlay_link_name(&namespace.netns, interface.interface)))
+        {
             return Ok(());
         }
 
@@ -196,7 +198,8 @@ fn ruleset(
 
     // Reversed so that the first workload wins when several share a DNS server.
     let workloads = namespace.workloads.iter().rev();
-    let dns_servers = workloads.map(|it| (it.dns_addr, it.namespace_dns_servers.as_slice()));
+    let dns_servers =
+        workloads.map(|workload| (workload.dns_addr, workload.namespace_dns_servers.as_slice()));
     dns::add_port_rules(&mut rules, TableKey::ip(TABLE), &dns_servers.collect());
 
     if namespace.is_on_gateway_bridge() {
@@ -268,7 +271,10 @@ fn add_gateway_chains(
 
     // Translating what the namespace forwards from an internal network would give that network a
     // way out. The workload can still masquerade it with a rule of its own.
-    for internal in namespace.interfaces().filter(|it| it.is_internal) {
+    for internal in namespace
+        .interfaces()
+        .filter(|interface| interface.is_internal)
+    {
         let forwarded = Rule::new().when(Field::IifName, internal.name.as_str());
         snat.rules.push(forwarded.verdict(Verdict::Accept));
     }

@@ -129,8 +129,10 @@ impl GatewayAddresses {
 
         // Continue after the last allocation, then wrap around, and only then take an inherited
         // address.
-        let mut later = self.address.hosts().skip_while(|addr| *addr <= self.last);
-        let after_last = later
+        let after_last = self
+            .address
+            .hosts()
+            .skip_while(|addr| *addr <= self.last)
             .find(|addr| *addr != own && !used.contains(addr) && !self.inherited.contains(addr));
         let addr = after_last
             .or_else(|| preferred.next())

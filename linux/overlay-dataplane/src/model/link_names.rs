@@ -49,7 +49,7 @@ pub(crate) fn interface_name(index: usize) -> LinkName {
 pub(crate) fn interface_tag(interface: &LinkName) -> String {
     // The round trip through `interface_name` rejects spellings such as `eth01`, which would collide with `eth1`.
     let suffix = interface.as_str().strip_prefix("eth");
-    if let Some(index) = suffix.and_then(|it| it.parse().ok())
+    if let Some(index) = suffix.and_then(|suffix| suffix.parse().ok())
         && index <= MAX_INTERFACES
         && interface_name(index) == *interface
     {
@@ -64,7 +64,7 @@ pub(crate) fn interface_tag(interface: &LinkName) -> String {
 
     let mut rest = hash as usize;
     let mut tag = String::new();
-    for digits in [DIGITS.trim_start_matches(|it| it != 'g'), DIGITS, DIGITS] {
+    for digits in [DIGITS.trim_start_matches(|c| c != 'g'), DIGITS, DIGITS] {
         tag.extend(digits.chars().nth(rest % digits.len()));
         rest /= digits.len();
     }

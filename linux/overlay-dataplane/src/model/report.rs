@@ -90,20 +90,23 @@ impl Report {
     /// description prevent.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        let mut objects = self.failures.iter().map(|failure| &failure.object);
-        objects.all(|object| {
-            matches!(
-                object,
-                FailedObject::OtherProgram | FailedObject::Description
-            )
-        })
+        self.failures
+            .iter()
+            .map(|failure| &failure.object)
+            .all(|object| {
+                matches!(
+                    object,
+                    FailedObject::OtherProgram | FailedObject::Description
+                )
+            })
     }
 
     /// The first failure that affects the whole host, not only one workload or network.
     #[must_use]
     pub fn host_failure(&self) -> Option<&DataPlaneFailure> {
-        let mut failures = self.failures.iter();
-        failures.find(|failure| failure.object == FailedObject::Host)
+        self.failures
+            .iter()
+            .find(|failure| failure.object == FailedObject::Host)
     }
 
     /// Returns the first failure that may have left a workload without an interface or a VIP. Do
@@ -154,14 +157,16 @@ impl Report {
 
     /// Whether every failure is either confined to one workload or outside our control.
     pub(crate) fn is_complete_for_host(&self) -> bool {
-        let mut failures = self.failures.iter();
-        failures.all(|it| it.object == FailedObject::OtherProgram || it.workload().is_some())
+        self.failures.iter().all(|failure| {
+            failure.object == FailedObject::OtherProgram || failure.workload().is_some()
+        })
     }
 
     /// Removes repeated failures, and finds the workloads that the failures affect.
     pub(crate) fn find_incomplete_workloads(&mut self, topology: &Topology) {
         let mut seen = BTreeSet::new();
-        self.failures.retain(|it| seen.insert(it.to_string()));
+        self.failures
+            .retain(|failure| seen.insert(failure.to_string()));
 
         self.incomplete_workloads.clear();
         if self.is_complete() {
@@ -169,15 +174,19 @@ impl Report {
         }
 
         for (id, workload) in &topology.workloads {
-            let index = self.failures.iter().position(|it| match &it.object {
-                FailedObject::Workload(failed) => failed == id,
-                FailedObject::Network(failed) => {
-                    workload.interfaces.iter().any(|it| it.network == *failed)
-                }
-                FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description => {
-                    false
-                }
-            });
+            let index = self
+                .failures
+                .iter()
+                .position(|failure| match &failure.object {
+                    FailedObject::Workload(failed) => failed == id,
+                    FailedObject::Network(failed) => workload
+                        .interfaces
+                        .iter()
+                        .any(|interface| interface.network == *failed),
+                    FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description => {
+                        false
+                    }
+                });
             if let Some(index) = index {
                 self.incomplete_workloads.insert(id.clone(), index);
             }

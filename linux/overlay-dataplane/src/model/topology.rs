@@ -212,8 +212,11 @@ impl DesiredState {
     /// The members of the network of each of a namespace's protected interfaces.
     pub(crate) fn members_of(&self, namespace: &LocalNamespace) -> Vec<Members> {
         let interfaces = namespace.protected_interfaces();
-        let members = interfaces.map(|it| self.tables.members.get(&it.interface.network));
-        members.map(|it| it.cloned().unwrap_or_default()).collect()
+        let members =
+            interfaces.map(|interface| self.tables.members.get(&interface.interface.network));
+        members
+            .map(|member| member.cloned().unwrap_or_default())
+            .collect()
     }
 
     /// The VIPs of a namespace's networks.
@@ -241,11 +244,15 @@ impl Topology {
             && self.ingress == earlier.ingress
             && self.gateway == earlier.gateway;
 
-        let mut networks = self.overlays.iter();
-        let has_known_networks = networks.all(|(id, it)| earlier.overlays.get(id) == Some(it));
+        let has_known_networks = self
+            .overlays
+            .iter()
+            .all(|(id, network)| earlier.overlays.get(id) == Some(network));
 
-        let mut namespaces = self.namespaces.values();
-        let has_known_workloads = namespaces.all(|it| it.is_part_of(earlier));
+        let has_known_workloads = self
+            .namespaces
+            .values()
+            .all(|namespace| namespace.is_part_of(earlier));
 
         has_same_devices && has_known_networks && has_known_workloads
     }
@@ -266,17 +273,19 @@ impl Topology {
         &self,
         matches: impl Fn(&LocalWorkload) -> bool,
     ) -> BTreeSet<Ipv4Addr> {
-        let namespaces = self.namespaces.values();
-        namespaces
-            .filter(|it| it.workloads.iter().any(|workload| matches(workload)))
-            .flat_map(|it| it.bridge_addresses())
+        self.namespaces
+            .values()
+            .filter(|namespace| namespace.workloads.iter().any(|workload| matches(workload)))
+            .flat_map(|namespace| namespace.bridge_addresses())
             .collect()
     }
 
     /// Whether published ports are open at this address, on any host.
     pub(crate) fn is_host_address(&self, addr: IpAddr) -> bool {
-        let mut versions = self.gateway.ip_versions().iter();
-        versions.any(|ip| self.gateway.own(ip.version).addr() == addr)
+        self.gateway
+            .ip_versions()
+            .iter()
+            .any(|ip| self.gateway.own(ip.version).addr() == addr)
             || self.underlay.has_address(addr)
             || self.host_addresses().contains(&addr)
     }
@@ -313,11 +322,17 @@ impl Topology {
     /// The addresses of the workloads that have an interface on the gateway bridge.
     pub(crate) fn gateway_addresses(&self) -> BTreeMap<WorkloadId, Vec<IpAddr>> {
         let mut all = BTreeMap::new();
-        let namespaces = self.namespaces.values();
-        for namespace in namespaces.filter(|it| it.is_on_gateway_bridge()) {
+        for namespace in self
+            .namespaces
+            .values()
+            .filter(|namespace| namespace.is_on_gateway_bridge())
+        {
             for workload in &namespace.workloads {
-                let versions = self.gateway.ip_versions().iter();
-                let addresses = versions.map(|ip| self.gateway_addr(workload, ip.version));
+                let addresses = self
+                    .gateway
+                    .ip_versions()
+                    .iter()
+                    .map(|ip| self.gateway_addr(workload, ip.version));
                 all.insert(workload.id.clone(), addresses.collect());
             }
         }
@@ -347,8 +362,12 @@ impl Topology {
 
         let mut gateways = Vec::new();
         if !workload.is_internal {
-            let versions = self.gateway.ip_versions().iter();
-            gateways.extend(versions.map(|ip| self.gateway.own(ip.version).addr()));
+            gateways.extend(
+                self.gateway
+                    .ip_versions()
+                    .iter()
+                    .map(|ip| self.gateway.own(ip.version).addr()),
+            );
         }
 
         Some(WorkloadSettings {
@@ -373,7 +392,10 @@ impl Topology {
 
     /// All networks, including the ingress network.
     pub(crate) fn networks(&self) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
-        let ingress = self.ingress.iter().map(|it| (&it.id, &it.network));
+        let ingress = self
+            .ingress
+            .iter()
+            .map(|ingress| (&ingress.id, &ingress.network));
         self.overlays.iter().chain(ingress)
     }
 
@@ -381,14 +403,15 @@ impl Topology {
     pub(crate) fn kernel_overlays(&self) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
         self.overlays
             .iter()
-            .filter(|(_, it)| !it.is_in_user_space())
+            .filter(|(_, network)| !network.is_in_user_space())
     }
 
     /// The networks that this process forwards.
     pub(crate) fn user_space_networks(
         &self,
     ) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
-        self.networks().filter(|(_, it)| it.is_in_user_space())
+        self.networks()
+            .filter(|(_, network)| network.is_in_user_space())
     }
 }
 
@@ -415,7 +438,9 @@ impl OverlayNetwork {
 impl LocalNamespace {
     /// The interfaces of all its workloads in overlay networks.
     pub(crate) fn interfaces(&self) -> impl Iterator<Item = &LocalInterface> {
-        self.workloads.iter().flat_map(|it| &it.interfaces)
+        self.workloads
+            .iter()
+            .flat_map(|workload| &workload.interfaces)
     }
 
     /// The interfaces of the workloads that have an `allow_from` policy.
@@ -437,10 +462,10 @@ impl LocalNamespace {
     pub(crate) fn allowed_destinations(&self) -> Option<(AllowList<IpNet>, bool)> {
         // Enforced lists take precedence. Audited ones apply only if the namespace has no enforced list.
         [false, true].into_iter().find_map(|is_audit| {
-            let policies = self.workloads.iter().map(|it| &it.access);
+            let policies = self.workloads.iter().map(|workload| &workload.access);
             let lists = policies
-                .filter(|it| it.is_audit == is_audit)
-                .filter_map(|it| it.allow_to.clone());
+                .filter(|policy| policy.is_audit == is_audit)
+                .filter_map(|policy| policy.allow_to.clone());
             let common = lists.reduce(|one, other| {
                 if one == other {
                     one
@@ -454,27 +479,32 @@ impl LocalNamespace {
 
     /// The ingress endpoints of the workloads that serve routing mesh ports.
     pub(crate) fn mesh_endpoints(&self) -> impl Iterator<Item = IngressEndpoint> {
-        self.workloads.iter().filter_map(|it| it.ingress)
+        self.workloads
+            .iter()
+            .filter_map(|workload| workload.ingress)
     }
 
     pub(crate) fn has_published_ports(&self) -> bool {
-        self.workloads.iter().any(|it| it.has_published_ports())
+        self.workloads
+            .iter()
+            .any(|workload| workload.has_published_ports())
     }
 
     pub(crate) fn is_internal(&self) -> bool {
-        self.workloads.iter().all(|it| it.is_internal)
+        self.workloads.iter().all(|workload| workload.is_internal)
     }
 
     /// The namespace's IPv4 addresses on the gateway bridge. The IPv6 addresses are derived from them.
     pub(crate) fn bridge_addresses(&self) -> BTreeSet<Ipv4Addr> {
-        let of_workloads = self.workloads.iter().map(|it| it.bridge_addr);
+        let of_workloads = self.workloads.iter().map(|workload| workload.bridge_addr);
         of_workloads.chain([self.bridge_addr]).collect()
     }
 
     /// The workloads through which the host reaches whole networks.
     pub(crate) fn routers(&self) -> impl Iterator<Item = &Arc<LocalWorkload>> {
-        let workloads = self.workloads.iter();
-        workloads.filter(|it| it.host_access == HostAccess::Networks)
+        self.workloads
+            .iter()
+            .filter(|workload| workload.host_access == HostAccess::Networks)
     }
 
     /// Whether the namespace has a gateway interface. An internal one needs it only to reply to
@@ -490,10 +520,12 @@ impl LocalNamespace {
             return false;
         };
 
-        let mut workloads = self.workloads.iter();
         self.gateway_interface == earlier.gateway_interface
             && self.bridge_addr == earlier.bridge_addr
-            && workloads.all(|it| earlier.workloads.contains(it))
+            && self
+                .workloads
+                .iter()
+                .all(|workload| earlier.workloads.contains(workload))
     }
 }
 
@@ -532,7 +564,9 @@ fn first_of<'a>(
     interfaces: impl IntoIterator<Item = &'a LocalInterface>,
     version: IpVersion,
 ) -> Option<IpAddr> {
-    let addresses = interfaces.into_iter().flat_map(|it| &it.addresses);
+    let addresses = interfaces
+        .into_iter()
+        .flat_map(|interface| &interface.addresses);
     addresses
         .map(IpNet::addr)
         .find(|addr| IpVersion::of(*addr) == version)

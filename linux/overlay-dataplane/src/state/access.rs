@@ -16,7 +16,7 @@ impl State {
     /// allowed to connect.
     pub(super) fn access_of(&self, workload: &Workload) -> AccessPolicy {
         let service = self.service_of(workload);
-        let inherited = service.map(|it| &it.access);
+        let inherited = service.map(|service| &service.access);
         let effective = workload.access.as_ref().or(inherited);
 
         let mut policy = effective.cloned().unwrap_or_default();
@@ -42,7 +42,10 @@ impl State {
             }
         }
 
-        for (_, workload) in self.workloads().filter(|(_, it)| !it.host_ports.is_empty()) {
+        for (_, workload) in self
+            .workloads()
+            .filter(|(_, workload)| !workload.host_ports.is_empty())
+        {
             let policy = self.access_of(workload);
             if !policy.restricts_published_ports() {
                 continue;
@@ -70,11 +73,13 @@ impl State {
         // Keep only the entries that cover this port. Dropping their port ranges lets ports with the same clients share
         // a chain.
         let outside = policy.publish_from.as_ref().map(|list| {
-            let entries = list.entries().iter();
-            let covering = entries.filter(|it| it.covers(port.protocol, port.published));
+            let covering = list
+                .entries()
+                .iter()
+                .filter(|entry| entry.covers(port.protocol, port.published));
             covering
-                .map(|it| Permission {
-                    peer: it.peer,
+                .map(|permission| Permission {
+                    peer: permission.peer,
                     ports: None,
                 })
                 .collect()

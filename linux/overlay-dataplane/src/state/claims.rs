@@ -36,7 +36,7 @@ impl Claims {
         for resource in resources {
             let entry = self.owners.entry(resource.clone());
             let owners = entry.or_insert_with(|| Vec::with_capacity(1));
-            owners.insert(owners.partition_point(|it| it < owner), owner.clone());
+            owners.insert(owners.partition_point(|other| other < owner), owner.clone());
             self.changed.push(resource);
         }
     }
@@ -65,8 +65,9 @@ impl Claims {
         // Resources sort by network and then by address, and 0.0.0.0 is the lowest address.
         let first = Resource::Address(id.clone(), Ipv4Addr::UNSPECIFIED.into());
         let following = self.owners.range(first..).map(|(resource, _)| resource);
-        let addresses =
-            following.take_while(|it| matches!(it, Resource::Address(network, _) if network == id));
+        let addresses = following.take_while(
+            |resource| matches!(resource, Resource::Address(network, _) if network == id),
+        );
         self.changed.extend(addresses.cloned());
     }
 
@@ -123,7 +124,7 @@ impl State {
         self.claims
             .contradicted
             .iter()
-            .filter_map(|it| self.examine(it))
+            .filter_map(|resource| self.examine(resource))
             .chain(self.endpoint_mismatches())
     }
 
@@ -184,7 +185,10 @@ impl State {
     fn examine(&self, resource: &Resource) -> Option<Refusal> {
         let (first, others) = self.claims.owners(resource).split_first()?;
 
-        if let Some(second) = others.iter().find(|it| !may_share(resource, first, it)) {
+        if let Some(second) = others
+            .iter()
+            .find(|other| !may_share(resource, first, other))
+        {
             let error = UpdateError::InUse {
                 resource: resource.clone(),
                 other: first.clone(),

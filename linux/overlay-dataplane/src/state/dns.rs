@@ -40,15 +40,15 @@ impl State {
 
     /// Answers a DNS question with the endpoints of all networks of the server's namespace.
     pub(crate) fn resolve(&self, server: ServerId, question: Question<'_>) -> Answer {
-        let members = self.members(server.namespace).map(|(_, it)| it);
+        let members = self.members(server.namespace).map(|(_, member)| member);
         if members.clone().any(is_router) {
             return self.resolve_for_host(question);
         }
 
         let views = self.views_of(members.clone());
         let stack = members
-            .filter(|it| it.workload.dns_addr == server.addr)
-            .find_map(|it| self.service_of(&it.workload)?.stack.as_deref());
+            .filter(|member| member.workload.dns_addr == server.addr)
+            .find_map(|member| self.service_of(&member.workload)?.stack.as_deref());
         match stack {
             Some(stack) => answer(&views, question.with_stack(stack)),
             None => answer(&views, question),
@@ -58,14 +58,22 @@ impl State {
     /// Resolves a query from the host. Every router covers all exposed networks, so the host needs
     /// only one server.
     fn resolve_for_host(&self, question: Question<'_>) -> Answer {
-        let views = self.views_of(self.workloads.values().filter(|it| is_router(it)));
+        let views = self.views_of(
+            self.workloads
+                .values()
+                .filter(|workload| is_router(workload)),
+        );
         let found = answer(&views, question);
 
         // The host's resolver sends us a network's whole domain, and would take SERVFAIL for an outage.
         let name = question.name.trim_end_matches('.');
         let domain = name.rsplit('.').next().unwrap_or(name);
-        let mut networks = views.iter().filter_map(|view| view.network());
-        if found == Answer::Forward && networks.any(|it| it.eq_ignore_ascii_case(domain)) {
+        if found == Answer::Forward
+            && views
+                .iter()
+                .filter_map(|view| view.network())
+                .any(|network| network.eq_ignore_ascii_case(domain))
+        {
             return Answer::NxDomain;
         }
         found
@@ -79,13 +87,19 @@ impl State {
     ) -> Vec<&'s View> {
         let mut views = Vec::new();
         for workload in workloads {
-            let devices = workload.devices.iter();
-            let mut networks: Vec<_> = devices
+            let mut networks: Vec<_> = workload
+                .devices
+                .iter()
                 .filter_map(|device| self.networks.get(&device.network))
                 .collect();
 
             // Use Docker's order, which matters when a name exists in several networks.
-            networks.sort_by_key(|it| (it.network.kind == NetworkKind::Internal, &it.network.name));
+            networks.sort_by_key(|network| {
+                (
+                    network.network.kind == NetworkKind::Internal,
+                    &network.network.name,
+                )
+            });
             views.extend(networks.into_iter().map(|state| &state.view));
         }
         views
@@ -103,8 +117,12 @@ impl State {
             return Some(Vec::new());
         }
 
-        let members = self.members(attached.netns.inode()).map(|(_, it)| it);
-        let is_internal = members.clone().all(|it| self.is_internal(&it.workload));
+        let members = self
+            .members(attached.netns.inode())
+            .map(|(_, member)| member);
+        let is_internal = members
+            .clone()
+            .all(|member| self.is_internal(&member.workload));
         let wanted = &attached.workload.dns_servers;
 
         // Runtimes give every container in a network the same DNS servers, including the containers
@@ -116,10 +134,12 @@ impl State {
         for &addr in wanted {
             // Skip the namespace's own servers: they are asked first anyway, and their port 53 is
             // redirected to us.
-            let mut of_bridges = members
-                .clone()
-                .flat_map(|it| &it.workload.namespace_dns_servers);
-            if !addr.is_loopback() && of_bridges.any(|it| *it == addr) {
+            if !addr.is_loopback()
+                && members
+                    .clone()
+                    .flat_map(|member| &member.workload.namespace_dns_servers)
+                    .any(|bridge| *bridge == addr)
+            {
                 continue;
             }
 
@@ -141,7 +161,9 @@ impl State {
 
             // A loopback address could mean a process in the namespace or the host's stub resolver,
             // so try both. Stub resolvers rarely use `localhost` itself, which decides the order.
-            let is_our_server = members.clone().any(|it| addr == it.workload.dns_addr);
+            let is_our_server = members
+                .clone()
+                .any(|member| addr == member.workload.dns_addr);
             let origins = if attached.tap.is_some() || is_our_server {
                 vec![Origin::Host]
             } else if addr == Ipv4Addr::LOCALHOST || addr == Ipv6Addr::LOCALHOST {
@@ -151,7 +173,11 @@ impl State {
             } else {
                 vec![Origin::ByRoute(gateway_interface.clone())]
             };
-            servers.extend(origins.into_iter().map(|it| Upstream::new(addr, it)));
+            servers.extend(
+                origins
+                    .into_iter()
+                    .map(|origin| Upstream::new(addr, origin)),
+            );
         }
 
         // An internal workload keeps its list even if it is empty, because `None` would fall back to the host's
@@ -163,7 +189,12 @@ impl State {
     fn own_addresses(&self, namespace: u64) -> Vec<IpAddr> {
         let mut addresses = Vec::new();
         for (_, AttachedWorkload { workload, .. }) in self.members(namespace) {
-            addresses.extend(workload.interfaces.iter().flat_map(|it| &it.addresses));
+            addresses.extend(
+                workload
+                    .interfaces
+                    .iter()
+                    .flat_map(|interface| &interface.addresses),
+            );
             if let Some(service) = self.service_of(workload) {
                 addresses.extend(service.vips.values().flatten());
             }
@@ -172,8 +203,10 @@ impl State {
     }
 
     fn is_in_overlay(&self, addr: IpAddr) -> bool {
-        let mut subnets = self.networks.values().flat_map(|it| &it.network.subnets);
-        subnets.any(|subnet| subnet.contains(&addr))
+        self.networks
+            .values()
+            .flat_map(|network| &network.network.subnets)
+            .any(|subnet| subnet.contains(&addr))
     }
 
     pub(super) fn service_of(&self, workload: &Workload) -> Option<&Service> {

@@ -238,7 +238,7 @@ impl State {
             mac,
         } = &endpoint.interface;
         let network = self.networks.get_mut(network);
-        let Some(network) = network.filter(|it| !it.network.is_ingress()) else {
+        let Some(network) = network.filter(|state| !state.network.is_ingress()) else {
             return;
         };
 
@@ -248,7 +248,7 @@ impl State {
             .and_then(|id| self.services.get(id));
         let member = Arc::new(Member {
             peer: Peer::of(workload, endpoint.service.as_ref()),
-            service_name: service.map(|it| it.service.name.clone()),
+            service_name: service.map(|state| state.service.name.clone()),
         });
         for ip in multicast::with_link_local(addresses.iter().copied(), *mac) {
             network
@@ -275,9 +275,12 @@ impl State {
             network.update_vips();
         }
 
-        let ingress = self.networks.iter().find(|(_, it)| it.network.is_ingress());
+        let ingress = self
+            .networks
+            .iter()
+            .find(|(_, state)| state.network.is_ingress());
         for port in mem::take(&mut self.changed_ports) {
-            let table = ingress.and_then(|(_, it)| it.view.port_table(port));
+            let table = ingress.and_then(|(_, state)| state.view.port_table(port));
             self.ports.set(port, table.map(Arc::new));
         }
 
@@ -361,6 +364,5 @@ fn add_service(backend: &mut swarm::Endpoint, service: &Service, network: &Netwo
 }
 
 fn port_keys(backend: &swarm::Endpoint) -> impl Iterator<Item = PortKey> {
-    let ports = backend.ports.iter();
-    ports.map(swarm::PublishedPort::key)
+    backend.ports.iter().map(swarm::PublishedPort::key)
 }

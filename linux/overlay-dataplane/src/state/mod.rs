@@ -265,8 +265,11 @@ impl State {
             return Err(UpdateError::IngressSubnet);
         }
 
-        let mut others = self.networks().filter(|(other, _)| *other != id);
-        match others.find(|(_, other)| other.is_ingress()) {
+        match self
+            .networks()
+            .filter(|(other, _)| *other != id)
+            .find(|(_, other)| other.is_ingress())
+        {
             Some((other, _)) => Err(UpdateError::SecondIngress {
                 network: other.clone(),
             }),
@@ -366,7 +369,7 @@ impl State {
         // The name of a local workload's service decides which published ports it may use.
         let is_local = self
             .workloads()
-            .any(|(_, it)| it.service.as_ref() == Some(id));
+            .any(|(_, workload)| workload.service.as_ref() == Some(id));
         if service.publish_on.is_some() || !service.access.is_open() || is_local {
             self.topology_version += 1;
         }

@@ -35,7 +35,7 @@ impl State {
         namespace: u64,
     ) -> impl Iterator<Item = (&WorkloadId, &AttachedWorkload)> + Clone {
         let shared = self.namespaces.get(&namespace);
-        let ids = shared.into_iter().flat_map(|it| &it.workloads);
+        let ids = shared.into_iter().flat_map(|shared| &shared.workloads);
         ids.filter_map(|id| self.workloads.get_key_value(id))
     }
 
@@ -85,7 +85,7 @@ impl State {
         let mut owners = BTreeMap::new();
         for (other_id, other) in others.clone() {
             for device in &other.devices {
-                if devices.iter().any(|it| it.network == device.network) {
+                if devices.iter().any(|own| own.network == device.network) {
                     return Err(UpdateError::NetworkInUse {
                         network: device.network.clone(),
                         workload: other_id.clone(),
@@ -122,8 +122,8 @@ impl State {
         }
 
         let mut used = self.bridge_addresses_outside(inode);
-        used.extend(self.members(inode).map(|(_, it)| it.bridge_addr));
-        let present = inventory.bridge_addresses(devices.first().map(|it| &it.name));
+        used.extend(self.members(inode).map(|(_, member)| member.bridge_addr));
+        let present = inventory.bridge_addresses(devices.first().map(|device| &device.name));
 
         let subnet = self.gateway.subnet();
         self.gateway
@@ -133,15 +133,17 @@ impl State {
 
     /// The gateway addresses in use by all other namespaces.
     fn bridge_addresses_outside(&self, inode: u64) -> BTreeSet<Ipv4Addr> {
-        let workloads = self.workloads.values();
-        let of_workloads = workloads
-            .filter(|it| it.netns.inode() != inode)
-            .map(|it| it.bridge_addr);
+        let of_workloads = self
+            .workloads
+            .values()
+            .filter(|workload| workload.netns.inode() != inode)
+            .map(|workload| workload.bridge_addr);
 
-        let namespaces = self.namespaces.iter();
-        let of_namespaces = namespaces
+        let of_namespaces = self
+            .namespaces
+            .iter()
             .filter(|(other, _)| **other != inode)
-            .map(|(_, it)| it.bridge_addr);
+            .map(|(_, namespace)| namespace.bridge_addr);
 
         of_workloads.chain(of_namespaces).collect()
     }
@@ -162,7 +164,7 @@ impl State {
                 // its outbound connections survive, unless another namespace has it now.
                 let inherited = inventory.source_addr;
                 let free =
-                    inherited.filter(|it| !self.bridge_addresses_outside(inode).contains(it));
+                    inherited.filter(|addr| !self.bridge_addresses_outside(inode).contains(addr));
                 (free.unwrap_or(attached.bridge_addr), Vec::new())
             }
         };
@@ -191,7 +193,7 @@ impl State {
     /// before `eth10`.
     fn rank(&self, id: &WorkloadId) -> Option<(bool, Option<(usize, &LinkName)>)> {
         let attached = self.workloads.get(id)?;
-        let name = attached.devices.first().map(|it| &it.name);
+        let name = attached.devices.first().map(|device| &device.name);
 
         Some((
             self.is_internal(&attached.workload),
@@ -218,7 +220,10 @@ fn wanted_gateway_interface(workload: &Workload, devices: &[Device]) -> LinkName
     }
 
     let mut index = devices.len();
-    while devices.iter().any(|it| it.name == interface_name(index)) {
+    while devices
+        .iter()
+        .any(|device| device.name == interface_name(index))
+    {
         index += 1;
     }
     interface_name(index)

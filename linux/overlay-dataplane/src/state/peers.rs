@@ -10,7 +10,7 @@ impl State {
     pub(crate) fn has_endpoint_at(&self, network: &NetworkId, vtep: IpAddr) -> bool {
         self.networks
             .get(network)
-            .is_some_and(|it| it.flood_list.get(&vtep).is_some())
+            .is_some_and(|state| state.flood_list.get(&vtep).is_some())
     }
 
     /// Some addresses of a network's endpoints behind a VTEP, each with a port that it is known to serve.
@@ -26,11 +26,11 @@ impl State {
             .networks
             .get(network)
             .into_iter()
-            .flat_map(|it| it.endpoints.values());
+            .flat_map(|state| state.endpoints.values());
         let mut servers = Vec::new();
         for endpoint in endpoints.take(MAX_ENDPOINTS) {
             let host = self.hosts.get(&endpoint.host);
-            if host.is_none_or(|it| it.vtep != vtep) {
+            if host.is_none_or(|host| host.vtep != vtep) {
                 continue;
             }
 
@@ -39,8 +39,8 @@ impl State {
                 .as_ref()
                 .and_then(|id| self.services.get(id));
             let port = service
-                .and_then(|it| it.service.ports.first())
-                .map(|it| it.target);
+                .and_then(|state| state.service.ports.first())
+                .map(|port| port.target);
             for addr in &endpoint.interface.addresses {
                 servers.push((*addr, port));
             }
@@ -78,8 +78,11 @@ impl State {
             }
         };
 
-        let mut namespaces = self.namespaces.iter();
-        match namespaces.find(|(_, it)| it.bridge_addr == addr) {
+        match self
+            .namespaces
+            .iter()
+            .find(|(_, namespace)| namespace.bridge_addr == addr)
+        {
             Some((inode, _)) => {
                 let (id, attached) = self.members(*inode).next()?;
                 Some(peer_of(id, &attached.workload))
@@ -92,12 +95,19 @@ impl State {
     pub(crate) fn peer_at_port(&self, port: PortKey) -> Option<(Peer, u16)> {
         if let Some(table) = self.ports.get(&port) {
             let (id, state) = self.services.get_key_value(table.service.as_str())?;
-            let published = state.service.ports.iter().find(|it| it.key() == port)?;
+            let published = state
+                .service
+                .ports
+                .iter()
+                .find(|published| published.key() == port)?;
             return Some((Peer::Service(id.clone()), published.target));
         }
 
         self.workloads().find_map(|(id, workload)| {
-            let published = workload.host_ports.iter().find(|it| it.key() == port)?;
+            let published = workload
+                .host_ports
+                .iter()
+                .find(|published| published.key() == port)?;
             Some((peer_of(id, workload), published.target))
         })
     }
@@ -110,7 +120,11 @@ impl State {
         }
 
         for (id, service) in self.services() {
-            if let Some(published) = service.ports.iter().find(|it| it.key() == port) {
+            if let Some(published) = service
+                .ports
+                .iter()
+                .find(|published| published.key() == port)
+            {
                 return Some((Peer::Service(id.clone()), published.target));
             }
         }

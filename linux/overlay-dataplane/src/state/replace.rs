@@ -94,8 +94,13 @@ impl Replacement {
         let mut endpoints = Vec::new();
         for (id, endpoint) in state.endpoints() {
             let network = &endpoint.interface.network;
-            let mut wanted = description.endpoints.get(id).into_iter().flatten();
-            if !wanted.any(|it| it.interface.network == *network) {
+            if !description
+                .endpoints
+                .get(id)
+                .into_iter()
+                .flatten()
+                .any(|endpoint| endpoint.interface.network == *network)
+            {
                 endpoints.push((id.clone(), network.clone()));
             }
         }

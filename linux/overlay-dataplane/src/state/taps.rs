@@ -68,7 +68,7 @@ impl State {
     ) -> Result<LocalTap, UpdateError> {
         let device = device.clone();
         let interfaces = interfaces_of(jail.unwrap_or(&self.host_netns))?;
-        let Some(tap) = interfaces.iter().find(|it| it.name == device) else {
+        let Some(tap) = interfaces.iter().find(|interface| interface.name == device) else {
             return Err(UpdateError::UnknownDevice { device });
         };
         check_device(tap)?;
@@ -87,9 +87,9 @@ impl State {
         // same guest.
         if let Some(router) = self.pins.as_ref().and_then(|pins| pins.router(tap)) {
             let interfaces = interfaces_of(&router)?;
-            let mut present = interfaces.iter().flat_map(|it| &it.addresses);
+            let mut present = interfaces.iter().flat_map(|interface| &interface.addresses);
             let own: Vec<&IpAddr> = self.overlay_addresses(workload).flatten().collect();
-            if present.any(|it| own.contains(&&it.addr())) {
+            if present.any(|net| own.contains(&&net.addr())) {
                 return Ok(Arc::new(router));
             }
         }
@@ -102,7 +102,7 @@ impl State {
     fn overlay_addresses<'a>(&self, workload: &'a Workload) -> impl Iterator<Item = &'a [IpAddr]> {
         let overlays = workload.interfaces.iter().filter(|interface| {
             let state = self.networks.get(&interface.network);
-            state.is_some_and(|it| !it.network.is_ingress())
+            state.is_some_and(|state| !state.network.is_ingress())
         });
         overlays.map(|interface| interface.addresses.as_slice())
     }
@@ -131,8 +131,12 @@ fn check_device(tap: &Interface) -> Result<(), UpdateError> {
     }
 
     // Attaching a device cuts the host off from it, and one with an address may be the host's uplink.
-    let mut addresses = tap.addresses.iter().map(|it| it.addr());
-    match addresses.find(is_reachable) {
+    match tap
+        .addresses
+        .iter()
+        .map(|address| address.addr())
+        .find(is_reachable)
+    {
         Some(addr) => Err(UpdateError::TapHasAddress { device, addr }),
         None => Ok(()),
     }

@@ -71,7 +71,10 @@ fn a_change_of_an_endpoint_changes_neither_the_topology_nor_other_services() {
 }
 
 fn contradictions(state: &State) -> Vec<String> {
-    state.contradictions().map(|it| it.to_string()).collect()
+    state
+        .contradictions()
+        .map(|contradiction| contradiction.to_string())
+        .collect()
 }
 
 fn empty_state() -> State {

@@ -39,7 +39,7 @@ impl State {
         }
 
         let mut overlays = BTreeMap::new();
-        for (id, network) in self.networks().filter(|(_, it)| !it.is_ingress()) {
+        for (id, network) in self.networks().filter(|(_, network)| !network.is_ingress()) {
             overlays.insert(id.clone(), self.overlay_network(network, &underlay));
         }
 
@@ -76,7 +76,7 @@ impl State {
 
     /// `None` if there is no ingress network, or this host has no address in it.
     fn ingress_network(&self, underlay: &Underlay) -> Option<IngressNetwork> {
-        let (id, network) = self.networks().find(|(_, it)| it.is_ingress())?;
+        let (id, network) = self.networks().find(|(_, network)| network.is_ingress())?;
 
         Some(IngressNetwork {
             id: id.clone(),
@@ -88,8 +88,11 @@ impl State {
     /// Published ports are served over IPv6 if this host has IPv6, and clients can reach any host
     /// over it. Otherwise IPv6 forwarding is not turned on.
     fn serves_ipv6(&self, underlay: &Underlay) -> bool {
-        let mut profiles = self.hosts.values().map(|host| &host.profile);
-        let has_other_address = profiles.any(|it| it.ipv6 && it.has_ipv6_address);
+        let has_other_address = self
+            .hosts
+            .values()
+            .map(|host| &host.profile)
+            .any(|profile| profile.ipv6 && profile.has_ipv6_address);
 
         underlay.ipv6.is_enabled() && (underlay.profile().has_ipv6_address || has_other_address)
     }
@@ -161,8 +164,11 @@ impl State {
                 continue;
             }
 
-            let mut devices = attached.devices.iter();
-            let Some(device) = devices.find(|it| it.network == interface.network) else {
+            let Some(device) = attached
+                .devices
+                .iter()
+                .find(|device| device.network == interface.network)
+            else {
                 continue;
             };
             let addresses: Vec<IpNet> = addresses
@@ -205,7 +211,7 @@ impl State {
     ) -> Vec<PublishedPort> {
         let members = self.members(attached.netns.inode());
         let earlier = members.take_while(|(other, _)| *other != id);
-        let ports = earlier.flat_map(|(_, it)| &it.workload.host_ports);
+        let ports = earlier.flat_map(|(_, attached)| &attached.workload.host_ports);
         let taken: BTreeSet<PortKey> = ports.map(PublishedPort::key).collect();
 
         let mut served = attached.workload.host_ports.clone();
@@ -231,8 +237,10 @@ fn other_subnets(network: &Network, addresses: &[IpNet]) -> Vec<IpNet> {
     let mut others = Vec::new();
     for subnet in network.subnets.iter().map(IpNet::trunc) {
         let is_ipv4 = subnet.addr().is_ipv4();
-        let has_version = addresses.iter().any(|it| it.addr().is_ipv4() == is_ipv4);
-        if has_version && addresses.iter().all(|it| it.trunc() != subnet) {
+        let has_version = addresses
+            .iter()
+            .any(|address| address.addr().is_ipv4() == is_ipv4);
+        if has_version && addresses.iter().all(|address| address.trunc() != subnet) {
             others.push(subnet);
         }
     }

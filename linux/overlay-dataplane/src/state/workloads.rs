@@ -169,7 +169,7 @@ impl State {
         let ports: BTreeMap<_, _> = workload
             .host_ports
             .iter()
-            .map(|it| (it.key(), it))
+            .map(|port| (port.key(), port))
             .collect();
 
         for (other_id, other) in self.workloads().filter(|(other_id, _)| *other_id != id) {
@@ -190,7 +190,7 @@ impl State {
         let mut devices = Vec::new();
         for interface in &workload.interfaces {
             let state = self.networks.get(&interface.network);
-            if state.is_none_or(|it| it.network.is_ingress()) {
+            if state.is_none_or(|state| state.network.is_ingress()) {
                 continue;
             }
 
@@ -240,7 +240,9 @@ impl State {
 
     /// The workloads of this host.
     pub fn workloads(&self) -> impl Iterator<Item = (&WorkloadId, &Workload)> {
-        self.workloads.iter().map(|(id, it)| (id, &it.workload))
+        self.workloads
+            .iter()
+            .map(|(id, attached)| (id, &attached.workload))
     }
 
     /// Returns a workload's address on the gateway bridge. For a workload with only internal
@@ -258,7 +260,7 @@ impl State {
             match self
                 .networks
                 .get(&interface.network)
-                .map(|it| it.network.kind)
+                .map(|state| state.network.kind)
             {
                 Some(NetworkKind::Normal) => return false,
                 Some(NetworkKind::Internal) => is_internal = true,
@@ -274,7 +276,10 @@ fn check_foreign_links(
     devices: &[Device],
     gateway_interface: &LinkName,
 ) -> Result<(), UpdateError> {
-    let mut names = devices.iter().map(|it| &it.name).chain([gateway_interface]);
+    let mut names = devices
+        .iter()
+        .map(|device| &device.name)
+        .chain([gateway_interface]);
 
     match names.find(|name| inventory.foreign_links.contains(*name)) {
         Some(name) => Err(UpdateError::InterfaceExists { name: name.clone() }),

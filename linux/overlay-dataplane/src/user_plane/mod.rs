@@ -138,7 +138,7 @@ impl UserNetworks {
         let outcome = self.networks.reconcile(&plane, forwarding_tables(state));
         report.changes += outcome.steps;
         for (vni, error) in outcome.failed {
-            let object = match topology.networks().find(|(_, it)| it.vni == vni) {
+            let object = match topology.networks().find(|(_, network)| network.vni == vni) {
                 Some((id, _)) => FailedObject::Network(id.clone()),
                 None => FailedObject::Host,
             };
@@ -329,7 +329,11 @@ fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &Ingress
         return;
     };
     table.add_local(port, MacAddr::from_ipv4(ingress.address), []);
-    for endpoint in topology.workloads.values().filter_map(|it| it.ingress) {
+    for endpoint in topology
+        .workloads
+        .values()
+        .filter_map(|workload| workload.ingress)
+    {
         table.add_local(port, endpoint.mac, []);
     }
 

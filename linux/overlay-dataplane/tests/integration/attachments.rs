@@ -110,7 +110,11 @@ pub(crate) fn restart_with(cluster: &mut Cluster, numbers: &[u8]) {
 pub(crate) fn expect_ports(cluster: &Cluster, number: u8, server: &str) {
     let published = 8000 + u16::from(number);
     let mut paths = vec![(10, 9000 + u16::from(number))];
-    paths.extend((10..).take(cluster.hosts.len()).map(|it| (it, published)));
+    paths.extend(
+        (10..)
+            .take(cluster.hosts.len())
+            .map(|host| (host, published)),
+    );
 
     for (host, port) in paths {
         for prefix in ["192.0.2.", "fd99::"] {
@@ -127,7 +131,9 @@ pub(crate) fn expect_ports(cluster: &Cluster, number: u8, server: &str) {
 /// The names of the links, each with its index.
 pub(crate) fn links(netns: &NetNs) -> Vec<(String, u32)> {
     let interfaces = Netlink::open_in(netns).unwrap().interfaces().unwrap();
-    let links = interfaces.iter().map(|it| (it.name.to_string(), it.index));
+    let links = interfaces
+        .iter()
+        .map(|interface| (interface.name.to_string(), interface.index));
     links.collect()
 }
 

@@ -24,8 +24,8 @@ fn a_contradiction_is_reported_with_both_objects_until_it_is_resolved() {
         let reported = report
             .failures
             .iter()
-            .filter(|it| it.object == FailedObject::Description);
-        let reasons: Vec<_> = reported.map(|it| it.reason.as_str()).collect();
+            .filter(|failure| failure.object == FailedObject::Description);
+        let reasons: Vec<_> = reported.map(|failure| failure.reason.as_str()).collect();
         assert!(reasons.contains(&expected), "{expected}: {reasons:#?}");
 
         // As a whole, the same description is rejected.
@@ -33,7 +33,10 @@ fn a_contradiction_is_reported_with_both_objects_until_it_is_resolved() {
         plane.replace(valid.clone()).unwrap();
         let error = plane.replace(invalid).unwrap_err();
         assert!(
-            error.refusals.iter().any(|it| it.to_string() == expected),
+            error
+                .refusals
+                .iter()
+                .any(|refusal| refusal.to_string() == expected),
             "{error:?}"
         );
 
@@ -61,7 +64,7 @@ fn an_interface_cannot_have_a_reserved_address() {
     let mut multicast = Interface::new("1", ip("10.0.1.50"));
     multicast.mac = "01:00:5e:00:00:01".parse().unwrap();
 
-    let reserved = ["10.0.1.0", "10.0.1.255", "fd00:1::"].map(|it| Interface::new("1", ip(it)));
+    let reserved = ["10.0.1.0", "10.0.1.255", "fd00:1::"].map(|addr| Interface::new("1", ip(addr)));
     for interface in reserved.into_iter().chain([multicast]) {
         let workload = Workload::new(NetNs::create().unwrap(), [interface.clone()]);
         cluster.planes[0].update(|state| {
@@ -285,11 +288,15 @@ fn contradictions() -> Vec<Contradiction> {
         ),
         (
             "workload w11: its endpoint in network 1 has a different host, IP address or MAC address",
-            |state| change_own_endpoint(state, |it| it.host = "1".into()),
+            |state| change_own_endpoint(state, |endpoint| endpoint.host = "1".into()),
         ),
         (
             "workload w11: its endpoint in network 1 has a different host, IP address or MAC address",
-            |state| change_own_endpoint(state, |it| it.interface.addresses[0] = ip("10.0.1.99")),
+            |state| {
+                change_own_endpoint(state, |endpoint| {
+                    endpoint.interface.addresses[0] = ip("10.0.1.99")
+                })
+            },
         ),
         ("host x: VTEP 192.0.2.11 also belongs to host 1", |state| {
             state.set_host("x", Host::new(ip("192.0.2.11")))

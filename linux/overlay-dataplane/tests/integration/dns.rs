@@ -75,7 +75,7 @@ fn whatever_a_workload_can_reach_can_be_its_upstream_server() {
         wait_until(&format!("{id} asks {upstream}"), TIMEOUT, || {
             let socket = udp_socket(netns, server, 53);
             let answer = try_exchange(&socket, &query(1, &["example", "com"]));
-            answer.is_some_and(|it| it.last() == Some(&expected))
+            answer.is_some_and(|answer| answer.last() == Some(&expected))
         });
     }
 }

@@ -62,9 +62,11 @@ fn a_firewall_that_blocks_the_tunnel_is_found_by_both_hosts() {
 
     wait_until("both hosts report the tunnel", TIMEOUT, || {
         let findings = [open.findings(), guarded.findings()];
-        findings
-            .iter()
-            .all(|it| it.iter().any(|it| it.cause == Cause::BlockedTunnel))
+        findings.iter().all(|finding| {
+            finding
+                .iter()
+                .any(|finding| finding.cause == Cause::BlockedTunnel)
+        })
     });
     assert_eq!(with_view(), ["4789/udp from host-0 to host-1"]);
     for plane in [open, guarded] {
@@ -99,8 +101,10 @@ fn an_uplink_that_does_not_forward_is_found() {
 }
 
 fn objects(findings: Vec<Finding>, cause: Cause) -> Vec<String> {
-    let with_cause = findings.into_iter().filter(|it| it.cause == cause);
-    with_cause.map(|it| it.object).collect()
+    let with_cause = findings
+        .into_iter()
+        .filter(|finding| finding.cause == cause);
+    with_cause.map(|finding| finding.object).collect()
 }
 
 /// Runs `nft` on host 1.

@@ -79,8 +79,9 @@ impl Cluster {
     fn guest_interface(&self, number: u8, network: u8) -> Interface {
         let id = network.to_string();
         let is_dual_stack = self.planes[0].read(|state| {
-            let mut networks = state.networks();
-            networks.any(|(other, it)| other.as_str() == id && it.subnets.len() > 1)
+            state
+                .networks()
+                .any(|(other, network)| other.as_str() == id && network.subnets.len() > 1)
         });
 
         let mut interface = Interface::new(id, [10, 0, network, number].into());

@@ -114,7 +114,10 @@ fn everything_is_removed_at_the_end_except_for_the_links_of_other_programs() {
     );
 
     let interfaces = netlink.interfaces().unwrap();
-    let names: BTreeSet<&str> = interfaces.iter().map(|it| it.name.as_str()).collect();
+    let names: BTreeSet<&str> = interfaces
+        .iter()
+        .map(|interface| interface.name.as_str())
+        .collect();
     assert_eq!(
         names,
         ["lo", "eth1", "ob000007", "ve.f0000123.0", "br-0123456789ab"].into()

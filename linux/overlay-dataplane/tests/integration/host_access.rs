@@ -38,7 +38,7 @@ fn a_router_leads_the_host_to_the_workloads_vips_and_names_of_its_network() {
     let socket = udp_socket(host, ip("10.0.1.11"), 53);
     wait_until("the host resolves a name", TIMEOUT, || {
         let answer = try_exchange(&socket, &query(1, &["web"]));
-        answer.is_some_and(|it| it.ends_with(&[10, 0, 1, 100]))
+        answer.is_some_and(|answer| answer.ends_with(&[10, 0, 1, 100]))
     });
 
     // The router is no way out of the internal network.

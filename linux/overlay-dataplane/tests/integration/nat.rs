@@ -28,7 +28,10 @@ fn plain_and_encrypted_networks_work_behind_nat() {
 
     cluster.update_all(|state| {
         for (id, public) in [("0", "203.0.113.10"), ("1", "203.0.113.11")] {
-            let (_, host) = state.hosts().find(|(it, _)| it.as_str() == id).unwrap();
+            let (_, host) = state
+                .hosts()
+                .find(|(other, _)| other.as_str() == id)
+                .unwrap();
             let mut host = host.clone();
             host.vtep = ip(public);
             state.set_host(id, host);

@@ -16,7 +16,9 @@ use crate::{
 fn a_foreign_default_route_stays_and_ours_follows_when_it_is_gone() {
     let mut cluster = Cluster::new(2);
     block_on(cluster.planes[0].stop());
-    let plane = cluster.start_plane_with(0, |it| it.check_interval = Duration::from_millis(300));
+    let plane = cluster.start_plane_with(0, |config| {
+        config.check_interval = Duration::from_millis(300)
+    });
     cluster.planes[0].update(|old| plane.update(|new| std::mem::swap(old, new)));
     cluster.planes[0] = plane;
     cluster.add_dual_stack_network(1, Kind::Kernel);

@@ -65,7 +65,10 @@ fn a_path_that_is_too_small_for_ipv6_is_reported_and_carries_ipv4() {
     assert!(report.is_complete(), "{report:?}");
     for text in ["network 1: IPv6 needs an MTU of 1280", "published ports"] {
         assert!(
-            report.failures.iter().any(|it| it.reason.contains(text)),
+            report
+                .failures
+                .iter()
+                .any(|failure| failure.reason.contains(text)),
             "{report:?}"
         );
     }

@@ -123,7 +123,8 @@ fn datagrams_of_an_encrypted_network_wait_in_both_directions() {
 #[test(namespaces)]
 fn no_socket_stays_when_its_workload_or_the_whole_network_is_removed() {
     let mut cluster = cluster_with_keeper(1);
-    let [removed, forgotten, last] = [11, 12, 13].map(|it| cluster.add_workload(0, it, &[], None));
+    let [removed, forgotten, last] =
+        [11, 12, 13].map(|number| cluster.add_workload(0, number, &[], None));
     for netns in [&removed, &forgotten, &last] {
         exchange(&dns_socket(netns), &query(1, &["w1"]));
     }

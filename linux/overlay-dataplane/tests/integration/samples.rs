@@ -117,7 +117,7 @@ fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
         start.elapsed() > 2 * OBSERVATION
             && faulty
                 .iter()
-                .all(|it| !it.cluster.planes[0].findings().is_empty())
+                .all(|case| !case.cluster.planes[0].findings().is_empty())
     });
 
     for Sender { cluster, .. } in &faulty {
@@ -205,7 +205,7 @@ struct Sender {
 
 impl Sender {
     fn new(cluster: Cluster, kind: Kind) -> Self {
-        cluster.add_network(1, |it| kind.configure(it));
+        cluster.add_network(1, |network| kind.configure(network));
         let workloads = [0, 1].map(|host| cluster.add_workload(host.into(), 10 + host, &[1], None));
         let socket = workloads[0]
             .run(|| UdpSocket::bind("0.0.0.0:0"))
@@ -226,7 +226,7 @@ fn wait_for_finding(cluster: &Cluster, kind: Cause) -> Finding {
         cluster.planes[0]
             .findings()
             .into_iter()
-            .find(|it| it.cause == kind)
+            .find(|finding| finding.cause == kind)
     })
 }
 

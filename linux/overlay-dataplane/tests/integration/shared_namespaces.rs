@@ -41,12 +41,18 @@ fn workloads_come_and_go_without_disturbing_the_others() {
         assert_eq!(link_names(&netns), ["lo", "net.b", "gw0", "eth0"]);
         expect("peer fd00:1::11", || ask(&netns, ip("fd00:1::21"), 80));
         expect_first(&netns, 1, 11);
-        assert!(streams.iter().all(|it| ask_again(it).is_some()), "{kind:?}");
+        assert!(
+            streams.iter().all(|stream| ask_again(stream).is_some()),
+            "{kind:?}"
+        );
 
         detach(&cluster, 11);
         assert_eq!(links(&netns), before, "{kind:?}");
         expect_first(&netns, 2, 12);
-        assert!(streams.iter().all(|it| ask_again(it).is_some()), "{kind:?}");
+        assert!(
+            streams.iter().all(|stream| ask_again(stream).is_some()),
+            "{kind:?}"
+        );
     }
 }
 
@@ -151,7 +157,7 @@ fn a_restart_with_another_order_changes_nothing_and_the_oldest_workload_can_go()
     restart_with(&mut cluster, &[13, 12]);
     detach(&cluster, 12);
     assert!(links(&netns).iter().all(|link| before.contains(link)));
-    assert!(streams.iter().all(|it| ask_again(it).is_some()));
+    assert!(streams.iter().all(|stream| ask_again(stream).is_some()));
     expect_ports(&cluster, 13, "web");
 }
 
@@ -283,7 +289,10 @@ fn two_networks(hosts: u8) -> Cluster {
 
 fn make_internal(cluster: &Cluster, id: &str) {
     cluster.update_all(|state| {
-        let (_, network) = state.networks().find(|(it, _)| it.as_str() == id).unwrap();
+        let (_, network) = state
+            .networks()
+            .find(|(other, _)| other.as_str() == id)
+            .unwrap();
         let mut network = network.clone();
         network.kind = NetworkKind::Internal;
         state.set_network(id, network).unwrap();

@@ -110,7 +110,8 @@ fn a_guest_serves_published_ports_and_host_ports_with_the_address_of_the_client(
 
     cluster.planes[1].update(|state| {
         let mut workload = state.workload("w11").unwrap().clone();
-        let ports = [Protocol::Tcp, Protocol::Udp].map(|it| PublishedPort::new(it, 9000, 80));
+        let ports =
+            [Protocol::Tcp, Protocol::Udp].map(|protocol| PublishedPort::new(protocol, 9000, 80));
         workload.host_ports.extend(ports);
         state.set_workload("w11", workload).unwrap();
     });
@@ -280,7 +281,10 @@ fn a_deleted_tap_device_is_a_failure_of_its_workload_until_it_exists_again() {
     expect("failed", || {
         let report = cluster.sync(0);
         let workload = FailedObject::Workload("w11".into());
-        let is_confined = report.failures.iter().all(|it| it.object == workload);
+        let is_confined = report
+            .failures
+            .iter()
+            .all(|failure| failure.object == workload);
         (is_confined && report.workload_failure("w11").is_some()).then(|| "failed".to_owned())
     });
 
@@ -399,7 +403,7 @@ fn add_service(cluster: &Cluster, name: &'static str, last: u8) -> &'static str 
 
 fn link_indexes(netns: &NetNs) -> Vec<u32> {
     let interfaces = Netlink::open_in(netns).unwrap().interfaces().unwrap();
-    interfaces.iter().map(|it| it.index).collect()
+    interfaces.iter().map(|interface| interface.index).collect()
 }
 
 #[track_caller]

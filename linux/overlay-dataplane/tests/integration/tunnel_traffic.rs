@@ -50,7 +50,7 @@ fn send_in_each_network(cluster: &Cluster) {
 
 /// Sends a block from host 0 to host 1 in a new network, and waits until it has arrived.
 fn send_block(cluster: &Cluster, network: u8, kind: Kind) {
-    cluster.add_network(network, |it| kind.configure(it));
+    cluster.add_network(network, |network| kind.configure(network));
     let client = cluster.add_workload(0, network * 10, &[network], None);
     let server = cluster.add_workload(1, network * 10 + 1, &[network], None);
     serve(&server, "server");

@@ -25,7 +25,11 @@ fn a_workload_has_only_its_own_addresses_and_eth0_is_first() {
 
         let mut seen = Vec::new();
         for interface in &interfaces {
-            for net in interface.addresses.iter().filter(|it| it.addr().is_ipv4()) {
+            for net in interface
+                .addresses
+                .iter()
+                .filter(|address| address.addr().is_ipv4())
+            {
                 seen.push(format!("{} {}", interface.name, net.addr()));
             }
         }

@@ -161,7 +161,10 @@ pub(super) fn parse_table(
 
     let mut chains: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
     let mut position = 0;
-    for entry in entries.iter().filter(|it| !policies.contains(&it.offset)) {
+    for entry in entries
+        .iter()
+        .filter(|entry| !policies.contains(&entry.offset))
+    {
         let Some((start, chain)) = starts.range(..=entry.offset).next_back() else {
             continue;
         };

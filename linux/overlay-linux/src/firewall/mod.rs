@@ -141,8 +141,9 @@ impl Firewall {
     /// The first rule or policy that certainly drops the packet at this hook.
     #[must_use]
     pub fn find_drop(&self, hook: &Hook, packet: &Packet) -> Option<Blocker> {
-        let mut tables = self.tables.iter();
-        tables.find_map(|table| table.find_drop(hook, packet))
+        self.tables
+            .iter()
+            .find_map(|table| table.find_drop(hook, packet))
     }
 }
 

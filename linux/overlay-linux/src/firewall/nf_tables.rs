@@ -52,7 +52,10 @@ impl Nft {
         let mut tables = Vec::new();
         for key in keys {
             let chains = self.list_in(&key, "list chains", NFT_MSG_GETCHAIN)?;
-            let base_chains: Vec<_> = chains.iter().filter_map(|it| filter_chain(it)).collect();
+            let base_chains: Vec<_> = chains
+                .iter()
+                .filter_map(|chain| filter_chain(chain))
+                .collect();
             if !base_chains.is_empty() {
                 tables.push(empty_table(key, base_chains));
             }
@@ -230,7 +233,7 @@ impl Decoder<'_> {
         match find_u32(data, NFTA_LOOKUP_DREG) {
             None => {
                 let flags = find_u32(data, NFTA_LOOKUP_FLAGS).unwrap_or(0);
-                let ranges = elements.into_iter().map(|it| it.range).collect();
+                let ranges = elements.into_iter().map(|element| element.range).collect();
                 self.conditions
                     .push(loaded.is_in(ranges, flags & NFT_LOOKUP_F_INV != 0));
             }
@@ -331,7 +334,7 @@ fn empty_table(key: TableKey, base_chains: Vec<BaseChain>) -> Table {
     let has_iptables_names = ["filter", "mangle", "raw"].contains(&key.name.as_str())
         && base_chains
             .iter()
-            .all(|it| it.name == it.name.to_uppercase());
+            .all(|chain| chain.name == chain.name.to_uppercase());
     let tool = match version {
         Some(version) if has_iptables_names => Tool::IptablesNft(version),
         Some(_) | None => Tool::Nft,

@@ -133,8 +133,10 @@ impl Packet {
         match field {
             Field::InputName => Some(padded_name(self.input.as_ref())),
             Field::OutputName => Some(padded_name(self.output.as_ref())),
-            Field::InputIndex => Some(number(self.input.as_ref().map_or(0, |it| it.index))),
-            Field::OutputIndex => Some(number(self.output.as_ref().map_or(0, |it| it.index))),
+            Field::InputIndex => Some(number(self.input.as_ref().map_or(0, |device| device.index))),
+            Field::OutputIndex => Some(number(
+                self.output.as_ref().map_or(0, |device| device.index),
+            )),
             Field::Family => Some(vec![self.family()]),
             Field::Protocol => Some(vec![self.protocol()]),
             Field::State => Some(number(self.state_bit(NFT_UNTRACKED))),
@@ -203,7 +205,7 @@ fn number(value: u32) -> Vec<u8> {
 }
 
 fn padded_name(device: Option<&Device>) -> Vec<u8> {
-    let mut name = device.map_or_else(Vec::new, |it| it.name.clone().into_bytes());
+    let mut name = device.map_or_else(Vec::new, |device| device.name.clone().into_bytes());
     name.resize(libc::IFNAMSIZ, 0);
     name
 }

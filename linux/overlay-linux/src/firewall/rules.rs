@@ -84,7 +84,9 @@ impl Table {
 
     pub(super) fn base_chains_at(&self, hook: &Hook) -> impl Iterator<Item = &BaseChain> {
         let hook = hook.number(Family::Inet);
-        self.base_chains.iter().filter(move |it| it.hook == hook)
+        self.base_chains
+            .iter()
+            .filter(move |chain| chain.hook == hook)
     }
 
     /// iptables has one program for each family, and `nft` takes the family before the name.

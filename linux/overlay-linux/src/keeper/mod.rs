@@ -100,7 +100,7 @@ impl SocketKeeper {
         let started = Sockets::new().and_then(|mut sockets| {
             if let Some(former) = &former {
                 let queue = process::queue_of(former);
-                sockets.failure = queue.and_then(|it| sockets.inherit(it.as_fd())).err();
+                sockets.failure = queue.and_then(|queue| sockets.inherit(queue.as_fd())).err();
             }
             sockets.start_process(file, hold_time)?;
             Ok(sockets)
@@ -185,7 +185,10 @@ impl SocketKeeper {
     /// network namespace alive.
     pub fn close_unclaimed(&self) {
         let mut sockets = self.sockets();
-        let Some(sockets) = sockets.as_mut().filter(|it| !it.inherited.is_empty()) else {
+        let Some(sockets) = sockets
+            .as_mut()
+            .filter(|sockets| !sockets.inherited.is_empty())
+        else {
             return;
         };
 
@@ -232,7 +235,9 @@ impl Shared {
             let (mut guard, _) = self
                 .changed
                 .wait_timeout_while(self.sockets(), CHECK_INTERVAL, |sockets| {
-                    sockets.as_ref().is_some_and(|it| !it.has_unwanted)
+                    sockets
+                        .as_ref()
+                        .is_some_and(|sockets| !sockets.has_unwanted)
                 })
                 .unwrap_or_else(PoisonError::into_inner);
             let Some(sockets) = guard.as_mut() else {

@@ -61,8 +61,11 @@ impl Queue {
 
     pub(super) fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
         for batch in entries.chunks(BATCH_LEN) {
-            let text: String = batch.iter().map(|it| line(it.id, &it.name)).collect();
-            let fds: Vec<RawFd> = batch.iter().map(|it| it.fd.as_raw_fd()).collect();
+            let text: String = batch
+                .iter()
+                .map(|socket| line(socket.id, &socket.name))
+                .collect();
+            let fds: Vec<RawFd> = batch.iter().map(|socket| socket.fd.as_raw_fd()).collect();
             self.send(&text, &fds)?;
         }
         Ok(())

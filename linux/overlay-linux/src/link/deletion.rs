@@ -49,11 +49,11 @@ impl Netlink {
             let Change::DeleteLink { name, group } = &op.change else {
                 return false;
             };
-            let Ok(other) = op.netns.as_ref().map(|it| self.other(it)).transpose() else {
+            let Ok(other) = op.netns.as_ref().map(|netns| self.other(netns)).transpose() else {
                 return false;
             };
 
-            let key = (op.netns.as_ref().map(|it| it.inode()), *group);
+            let key = (op.netns.as_ref().map(|netns| netns.inode()), *group);
             let (_, names) = batches.entry(key).or_insert((other, Vec::new()));
             names.push(name);
         }
@@ -93,8 +93,9 @@ impl Netlink {
         let mut indexes = Vec::new();
         for name in names {
             let link = self.link_by_name(name)?;
-            let owned = link.filter(|it| it.group == group || it.group == group.for_deletion());
-            indexes.extend(owned.map(|it| it.index));
+            let owned =
+                link.filter(|link| link.group == group || link.group == group.for_deletion());
+            indexes.extend(owned.map(|link| link.index));
         }
 
         let links = match indexes[..] {

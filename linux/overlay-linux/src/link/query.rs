@@ -31,8 +31,10 @@ impl Netlink {
     ///
     /// See [`interfaces`](Self::interfaces).
     pub fn interface(&self, name: &str) -> Result<Option<Interface>, LinkError> {
-        let mut interfaces = self.interfaces()?.into_iter();
-        Ok(interfaces.find(|interface| interface.name.as_str() == name))
+        Ok(self
+            .interfaces()?
+            .into_iter()
+            .find(|interface| interface.name.as_str() == name))
     }
 
     /// The unicast routes of the main table, ordered by destination and metric.

@@ -121,7 +121,9 @@ impl Socket {
                 interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
                 match message.kind {
                     NLMSG_DONE if interrupted => return Err(RequestError::Interrupted),
-                    NLMSG_DONE => return Ok(ErrorReply::parse(message).and_then(|it| it.errno)),
+                    NLMSG_DONE => {
+                        return Ok(ErrorReply::parse(message).and_then(|reply| reply.errno));
+                    }
                     NLMSG_ERROR => {
                         let ErrorReply { errno, reason } =
                             ErrorReply::parse(message).ok_or(RequestError::Malformed)?;

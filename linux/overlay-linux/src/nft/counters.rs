@@ -47,7 +47,9 @@ impl Nft {
         let mut counter = None;
         self.socket
             .request(kind, 0, &[&header, &request], |message| {
-                counter = message.netfilter().and_then(|it| first_counter(it.1));
+                counter = message
+                    .netfilter()
+                    .and_then(|payload| first_counter(payload.1));
             })
             .map_err(|error| NftError::new(operation, error))?;
 
@@ -120,7 +122,7 @@ impl Nft {
             &filter,
             |_, message| {
                 let elements = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
-                counters.extend(attributes(elements).filter_map(|(_, it)| read(it)));
+                counters.extend(attributes(elements).filter_map(|(_, element)| read(element)));
             },
         )?;
         Ok(counters)

@@ -231,7 +231,7 @@ impl Nft {
             self.commit(ops, generation)?;
 
             // Each transaction increases the generation by one. The kernel skips 0.
-            generation = generation.map(|it| it.wrapping_add(1).max(1));
+            generation = generation.map(|generation| generation.wrapping_add(1).max(1));
         }
 
         self.known_generation = generation;

@@ -78,8 +78,11 @@ impl PortBalancer<'_> {
         self.add_maps(table);
 
         let exact = (1..=MAX_EXACT_SLOTS).map(|count| (SlotHash::ClientSocket, count));
-        let by_address = by_address.into_iter();
-        for (hash, count) in exact.chain(by_address.map(|it| (SlotHash::ClientAddress, it))) {
+        for (hash, count) in exact.chain(
+            by_address
+                .into_iter()
+                .map(|count| (SlotHash::ClientAddress, count)),
+        ) {
             let chain = Chain::regular().rule(self.dnat(hash, count, 0));
             table.chain(self.chain(hash, count), chain);
         }

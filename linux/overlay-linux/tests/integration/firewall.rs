@@ -141,7 +141,9 @@ fn compare(script: &str, ip: IpAddr, expected: &str) {
         let output = shell.args(["-ec", script]).output().unwrap();
         assert!(output.status.success(), "{script}: {output:?}");
 
-        let found = blocker(ip).map(|it| it.to_string()).unwrap_or_default();
+        let found = blocker(ip)
+            .map(|blocker| blocker.to_string())
+            .unwrap_or_default();
         let is_expected = found.contains(expected) && found.is_empty() == expected.is_empty();
         assert!(is_expected, "{script}: {found:?}");
 

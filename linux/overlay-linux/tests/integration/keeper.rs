@@ -103,7 +103,9 @@ fn stopped_keepers_leave_no_threads_descriptors_or_children() {
     let before = usage();
 
     // With a file of its own, no keeper is ended by its successor.
-    let files: Vec<_> = (0..50).map(|it| dir.path().join(it.to_string())).collect();
+    let files: Vec<_> = (0..50)
+        .map(|number| dir.path().join(number.to_string()))
+        .collect();
     for (number, file) in files.iter().enumerate() {
         let keeper = SocketKeeper::start(file, 10 * HOLD_TIME).unwrap();
         let _kept = open(&keeper, "socket");

@@ -44,7 +44,10 @@ fn links_that_are_deleted_together_take_no_others_with_them() {
     assert!(netlink.apply(&ops).is_ok());
 
     let interfaces = netlink.interfaces().unwrap();
-    let mut names: Vec<&str> = interfaces.iter().map(|it| it.name.as_str()).collect();
+    let mut names: Vec<&str> = interfaces
+        .iter()
+        .map(|interface| interface.name.as_str())
+        .collect();
     names.sort_unstable();
     assert_eq!(names, ["foreign", "kept", "lo"]);
 }

@@ -26,7 +26,11 @@ fn only_the_namespace_that_has_changed_gets_a_new_version() {
             .unwrap()
             .is_ok()
     );
-    let versions = || namespaces.each_ref().map(|it| host.version_of(it).unwrap());
+    let versions = || {
+        namespaces
+            .each_ref()
+            .map(|netns| host.version_of(netns).unwrap())
+    };
 
     // The kernel adds IPv6 addresses and routes for a while, which are changes too.
     wait_until("only one version changes", Duration::from_secs(30), || {

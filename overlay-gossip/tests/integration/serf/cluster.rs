@@ -117,8 +117,10 @@ impl Cluster {
     }
 
     fn next_output(&mut self) -> Option<(usize, Output)> {
-        let mut nodes = self.nodes.iter_mut().enumerate();
-        nodes.find_map(|(i, node)| node.poll_output().map(|output| (i, output)))
+        self.nodes
+            .iter_mut()
+            .enumerate()
+            .find_map(|(i, node)| node.poll_output().map(|output| (i, output)))
     }
 
     fn dial(&mut self, i: usize, id: DialId, to: usize, payload: &[u8]) {

@@ -89,17 +89,22 @@ impl Model {
         net: IpNet,
         request: &SubnetRequest,
     ) -> Result<(), &'static str> {
-        let mut nets = self
+        if self
             .networks
             .values()
             .flat_map(|network| &network.subnets)
-            .map(|known| known.subnet.net);
-        if nets.any(|other| other != old.net && overlap(other, net)) {
+            .map(|known| known.subnet.net)
+            .any(|other| other != old.net && overlap(other, net))
+        {
             return Err("SubnetOverlap");
         }
 
-        let mut prefixes = self.exclusions.values().flatten();
-        if prefixes.any(|prefix| overlap(*prefix, net) && !overlap(*prefix, old.net)) {
+        if self
+            .exclusions
+            .values()
+            .flatten()
+            .any(|prefix| overlap(*prefix, net) && !overlap(*prefix, old.net))
+        {
             return Err("RouteOverlap");
         }
 

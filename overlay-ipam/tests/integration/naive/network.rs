@@ -61,10 +61,10 @@ impl Network {
         let SubnetModel { subnet, cursor, .. } = &self.subnets[index];
         let range = subnet.range.unwrap_or(subnet.net);
         let (low, high) = (bits(range.network()), bits(range.broadcast()));
-        let mut candidates = (*cursor..=high)
+        let found = (*cursor..=high)
             .chain(low..*cursor)
-            .map(|bits| addr(range, bits));
-        let found = candidates.find(|candidate| self.check_free(*candidate, "").is_ok())?;
+            .map(|bits| addr(range, bits))
+            .find(|candidate| self.check_free(*candidate, "").is_ok())?;
         self.subnets[index].cursor = if bits(found) == high {
             low
         } else {

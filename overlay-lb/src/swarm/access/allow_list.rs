@@ -61,8 +61,9 @@ impl AllowList<String> {
     /// Whether the workloads of a service may connect to this port.
     #[must_use]
     pub fn allows_service(&self, name: &str, protocol: Protocol, port: u16) -> bool {
-        let mut entries = self.0.iter();
-        entries.any(|it| it.peer == name && it.covers(protocol, port))
+        self.0
+            .iter()
+            .any(|entry| entry.peer == name && entry.covers(protocol, port))
     }
 }
 
@@ -70,16 +71,19 @@ impl AllowList<IpNet> {
     /// Whether a connection from or to this address may use this port.
     #[must_use]
     pub fn allows_address(&self, addr: IpAddr, protocol: Protocol, port: u16) -> bool {
-        let mut entries = self.0.iter();
-        entries.any(|it| it.peer.contains(&addr) && it.covers(protocol, port))
+        self.0
+            .iter()
+            .any(|entry| entry.peer.contains(&addr) && entry.covers(protocol, port))
     }
 
     /// What both lists allow.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let pairs = self.0.iter().flat_map(|one| {
-            let others = other.0.iter();
-            others.filter_map(move |other| one.intersection(other))
+            other
+                .0
+                .iter()
+                .filter_map(move |other| one.intersection(other))
         });
         pairs.collect()
     }
@@ -101,8 +105,9 @@ impl<P> Permission<P> {
     /// Whether this entry allows the given port.
     #[must_use]
     pub fn covers(&self, protocol: Protocol, port: u16) -> bool {
-        self.ports
-            .is_none_or(|it| it.protocol == protocol && (it.first..=it.last).contains(&port))
+        self.ports.is_none_or(|ports| {
+            ports.protocol == protocol && (ports.first..=ports.last).contains(&port)
+        })
     }
 }
 

@@ -79,13 +79,13 @@ fn service_entry(entry: &str) -> Result<Permission<String>, Mistake<'_>> {
 
     let has_valid_characters = name
         .chars()
-        .all(|it| it.is_ascii_alphanumeric() || it == '-' || it == '_');
+        .all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     if !(1..=63).contains(&name.len()) || !has_valid_characters {
         return Err((name, "is not the name of a service"));
     }
 
     // In `api:80,443`, the user almost certainly meant a second port, not a service named 443.
-    if name.chars().all(|it| it.is_ascii_digit()) {
+    if name.chars().all(|c| c.is_ascii_digit()) {
         return Err((name, "is a port without a service; repeat the name"));
     }
 

@@ -46,7 +46,10 @@ impl Outbox {
     /// carry no origin.
     fn number_of(&self, change: &MemberChange) -> Option<u64> {
         let wanted = Proposal::Change(change.clone());
-        let (number, _) = self.sent.iter().find(|(_, it)| it.proposal == wanted)?;
+        let (number, _) = self
+            .sent
+            .iter()
+            .find(|(_, pending)| pending.proposal == wanted)?;
         Some(*number)
     }
 }
@@ -75,8 +78,8 @@ impl Consensus {
         let proposal = Proposal::Change(MemberChange::Add { id, context });
 
         let pending = self.outbox.unsent.values().chain(self.outbox.sent.values());
-        let joins: Vec<&Pending> = pending.filter(|it| it.id.is_none()).collect();
-        let is_repeated = joins.iter().any(|it| it.proposal == proposal);
+        let joins: Vec<&Pending> = pending.filter(|pending| pending.id.is_none()).collect();
+        let is_repeated = joins.iter().any(|join| join.proposal == proposal);
         if !is_known && !is_repeated && joins.len() < MAX_JOINS {
             self.forward(None, proposal);
         }
@@ -121,7 +124,7 @@ impl Consensus {
             .outbox
             .sent
             .iter()
-            .filter(|(_, it)| it.repeat_at <= now);
+            .filter(|(_, pending)| pending.repeat_at <= now);
         let numbers: Vec<u64> = due.map(|(number, _)| *number).collect();
         for number in numbers {
             self.send_forward(leader, number);

@@ -31,7 +31,11 @@ fn proposals_wait_for_a_transfer_of_the_leadership() {
     world.run(500);
 
     assert_eq!(world.leader(), Some(1));
-    assert!(values.iter().all(|it| world.confirmed.contains_key(it)));
+    assert!(
+        values
+            .iter()
+            .all(|value| world.confirmed.contains_key(value))
+    );
 }
 
 #[test]

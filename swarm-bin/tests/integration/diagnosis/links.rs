@@ -287,8 +287,8 @@ pub(super) fn switch_namespace(cluster: &Cluster) -> String {
             .starts_with("net:")
             .then(|| path.display().to_string())
     });
-    let switch =
-        namespaces.find(|it| run_in(cluster, it, &["ip", "link", "show", "switch"]).succeeded);
+    let switch = namespaces
+        .find(|namespace| run_in(cluster, namespace, &["ip", "link", "show", "switch"]).succeeded);
     switch.expect("a namespace with the switch")
 }
 

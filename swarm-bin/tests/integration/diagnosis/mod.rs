@@ -130,7 +130,10 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = parse_findings(None, &diagnosis["swarm_findings"]);
 
     for node in list(&diagnosis["nodes"]) {
-        let index = cluster.nodes.iter().position(|it| node["name"] == it.name);
+        let index = cluster
+            .nodes
+            .iter()
+            .position(|known| node["name"] == known.name);
         findings.extend(parse_findings(index, &node["report"]["findings"]));
     }
     findings

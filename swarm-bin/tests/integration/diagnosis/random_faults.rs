@@ -69,7 +69,7 @@ fn trace_locates_random_faults_and_raises_no_false_alarm() {
 
 impl<'a> Lane<'a> {
     fn start(cluster: &'a Cluster, index: usize) -> Self {
-        let nodes = [2 * index, 2 * index + 1].map(|it| &cluster.nodes[it]);
+        let nodes = [2 * index, 2 * index + 1].map(|position| &cluster.nodes[position]);
         let ports = format!("-p 900{index}:80 -p 900{index}:80/udp");
 
         for (role, node, ports) in [
@@ -113,7 +113,7 @@ impl<'a> Lane<'a> {
                 let trace = self.trace(Traffic::random(&mut rng));
                 let steps = trace["steps"].as_array().unwrap();
                 assert!(
-                    trace["connected"] == true && steps.iter().all(|it| it["remedy"].is_null()),
+                    trace["connected"] == true && steps.iter().all(|step| step["remedy"].is_null()),
                     "{trace:#}"
                 );
             }
@@ -138,7 +138,7 @@ impl<'a> Lane<'a> {
         let mut rule = String::new();
         if fault.is_in_tunnel() {
             let [from, to] = [fault.is_reply, !fault.is_reply]
-                .map(|it| &self.cluster.nodes[2 * self.index + usize::from(it)].addr);
+                .map(|is_reply| &self.cluster.nodes[2 * self.index + usize::from(is_reply)].addr);
             write!(rule, "ip saddr {from} ip daddr {to} udp dport 4789 ").unwrap();
         }
         rule += &fault.rule;
@@ -340,13 +340,17 @@ impl Fault {
         if self.is_reply {
             expected.reverse();
         }
-        let found = ["last_seen", "first_missed"].map(|it| step["loss"][it].as_str());
-        assert_eq!(found, expected.map(|it| Some(CHECKPOINTS[it])), "{context}");
+        let found = ["last_seen", "first_missed"].map(|key| step["loss"][key].as_str());
+        assert_eq!(
+            found,
+            expected.map(|index| Some(CHECKPOINTS[index])),
+            "{context}"
+        );
     }
 }
 
 fn setting(name: &str, default: usize) -> usize {
-    env::var(name).map_or(default, |it| it.parse().unwrap())
+    env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
 const SWITCH: usize = 2;

@@ -45,7 +45,7 @@ fn reboots_are_not_reported_as_a_crash_loop() {
 
     let all = findings(&cluster);
     assert!(
-        !all.iter().any(|it| it.problem.contains("steady")),
+        !all.iter().any(|finding| finding.problem.contains("steady")),
         "{all:#?}"
     );
 

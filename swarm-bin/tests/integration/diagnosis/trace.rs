@@ -507,7 +507,7 @@ pub(super) fn wait_for_tasks(cluster: &Cluster, services: &str) {
             .docker(0, &format!("{list} --format {{{{.CurrentState}}}}"))
             .stdout;
         states.lines().count() >= services.split(' ').count()
-            && states.lines().all(|it| it.starts_with("Running"))
+            && states.lines().all(|line| line.starts_with("Running"))
     });
 }
 

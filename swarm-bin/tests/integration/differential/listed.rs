@@ -74,8 +74,9 @@ fn matches(pattern: &str, key: &str) -> bool {
         return pattern == key;
     };
     key.strip_prefix(start).is_some_and(|key| {
-        let mut ends = (0..=key.len()).filter_map(|index| key.get(index..));
-        ends.any(|end| matches(rest, end))
+        (0..=key.len())
+            .filter_map(|index| key.get(index..))
+            .any(|end| matches(rest, end))
     })
 }
 

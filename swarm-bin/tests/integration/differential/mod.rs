@@ -93,7 +93,10 @@ impl Comparison {
 
     /// Creates, updates and removes a service for each scenario, and compares after each step.
     fn run(&mut self, scenarios: &[Scenario]) {
-        let mut services: Vec<Service> = scenarios.iter().map(|it| self.create(it)).collect();
+        let mut services: Vec<Service> = scenarios
+            .iter()
+            .map(|scenario| self.create(scenario))
+            .collect();
         for service in &services {
             for swarm in &self.swarms {
                 swarm.wait_for_tasks(&service.name);
@@ -106,11 +109,17 @@ impl Comparison {
         let all_options: Vec<&str> = scenarios.iter().map(Scenario::describe).collect();
         self.compare("the swarm", &all_options.join(" "), Swarm::observe_swarm);
 
-        for service in services.iter().filter(|it| it.scenario.needs_update()) {
+        for service in services
+            .iter()
+            .filter(|service| service.scenario.needs_update())
+        {
             self.update(service);
         }
 
-        for service in services.iter().filter(|it| it.scenario.runs_once()) {
+        for service in services
+            .iter()
+            .filter(|service| service.scenario.runs_once())
+        {
             for swarm in &self.swarms {
                 swarm.end_tasks(service);
             }
@@ -124,7 +133,9 @@ impl Comparison {
         }
         for Service { name, scenario, .. } in &services {
             let subject = format!("{name}, removed");
-            self.compare(&subject, scenario.describe(), |it| it.observe_removed(name));
+            self.compare(&subject, scenario.describe(), |swarm| {
+                swarm.observe_removed(name)
+            });
         }
     }
 
@@ -159,7 +170,9 @@ impl Comparison {
     fn compare_service(&mut self, service: &Service, step: &str) {
         let Service { name, scenario, .. } = service;
         let subject = format!("{name}, {step}");
-        self.compare(&subject, scenario.describe(), |it| it.observe_service(name));
+        self.compare(&subject, scenario.describe(), |swarm| {
+            swarm.observe_service(name)
+        });
     }
 
     /// Records the differences between two observations. Both swarms update DNS and the API
@@ -179,7 +192,7 @@ impl Comparison {
 
             let unlisted = differences
                 .iter()
-                .find(|it| !self.listed.contains(&it.key, options));
+                .find(|difference| !self.listed.contains(&difference.key, options));
             match unlisted {
                 Some(difference) if !is_last_attempt => {
                     println!("{subject}, not yet: {difference}")

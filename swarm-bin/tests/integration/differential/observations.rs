@@ -84,7 +84,7 @@ impl Observations {
 
         let mut differences = Vec::new();
         for key in keys {
-            let [docker, ours] = [docker, ours].map(|it| it.0.get(key).unwrap_or(&none));
+            let [docker, ours] = [docker, ours].map(|side| side.0.get(key).unwrap_or(&none));
             if docker != ours {
                 differences.push(Difference {
                     key: key.clone(),
@@ -125,7 +125,7 @@ impl Placeholders {
 
     /// Describes an address, which may have a prefix length.
     pub fn add_address(&mut self, address: &Value, description: &str) {
-        if let Some((address, _)) = address.as_str().and_then(|it| it.split_once('/')) {
+        if let Some((address, _)) = address.as_str().and_then(|address| address.split_once('/')) {
             self.0
                 .insert(address.to_owned(), format!("<{description}>"));
         }
@@ -140,8 +140,8 @@ impl Placeholders {
         }
 
         let is_address_part = |c: char| c.is_ascii_digit() || c == '.';
-        let text = replace_runs(text, |c| c.is_ascii_alphanumeric(), |it| self.id(it));
-        replace_runs(&text, is_address_part, |it| self.address(it))
+        let text = replace_runs(text, |c| c.is_ascii_alphanumeric(), |run| self.id(run));
+        replace_runs(&text, is_address_part, |run| self.address(run))
     }
 
     fn id(&self, word: &str) -> Option<String> {

@@ -36,7 +36,9 @@ impl Samples {
             "options.txt needs a sample for {missing:?}, or a reason why they are not compared"
         );
 
-        let samples = lines.iter().filter_map(|it| Sample::parse(it, &options));
+        let samples = lines
+            .iter()
+            .filter_map(|line| Sample::parse(line, &options));
         Self(samples.collect())
     }
 
@@ -49,12 +51,18 @@ impl Samples {
                 None => services.push(vec![sample]),
             }
         }
-        services.iter().map(|it| Scenario::new(it)).collect()
+        services
+            .iter()
+            .map(|service| Scenario::new(service))
+            .collect()
     }
 
     /// One service for each sample, so that no other option hides its effect.
     pub fn separate(&self) -> Vec<Scenario> {
-        self.0.iter().map(|it| Scenario::new(&[it])).collect()
+        self.0
+            .iter()
+            .map(|option| Scenario::new(&[option]))
+            .collect()
     }
 
     /// Services with random combinations of samples.
@@ -80,8 +88,11 @@ impl Samples {
 impl Scenario {
     /// Unless a sample chooses the networks, the service shares one with the peer.
     fn new(samples: &[&Sample]) -> Self {
-        let mut arguments: Vec<&str> = samples.iter().map(|it| it.arguments).collect();
-        if !arguments.iter().any(|it| it.starts_with("--network")) {
+        let mut arguments: Vec<&str> = samples.iter().map(|sample| sample.arguments).collect();
+        if !arguments
+            .iter()
+            .any(|argument| argument.starts_with("--network"))
+        {
             arguments.push("--network front");
         }
         Self(arguments.join(" "))
@@ -140,8 +151,9 @@ impl Sample {
     }
 
     fn excludes(&self, other: &Self) -> bool {
-        let mut prefixes = self.conflicts.iter();
-        prefixes.any(|prefix| other.arguments.starts_with(prefix))
+        self.conflicts
+            .iter()
+            .any(|prefix| other.arguments.starts_with(prefix))
     }
 }
 

@@ -74,7 +74,9 @@ impl Swarm {
         }
         wait_until(&format!("the tasks of {name} end"), TIMEOUT, || {
             let tasks = self.tasks(name);
-            tasks.iter().all(|it| it["Status"]["State"] != "running")
+            tasks
+                .iter()
+                .all(|task| task["Status"]["State"] != "running")
         });
     }
 
@@ -128,7 +130,10 @@ impl Swarm {
             seen.add_json("task", &task);
         }
 
-        if let Some(task) = tasks.iter().find(|it| it["Status"]["State"] == "running") {
+        if let Some(task) = tasks
+            .iter()
+            .find(|task| task["Status"]["State"] == "running")
+        {
             self.observe_container(task, &mut seen);
             self.observe_dns(name, task, &peer, &mut seen);
 
@@ -152,7 +157,7 @@ impl Swarm {
 
         // The status has the form "Up 3 seconds (healthy)".
         let mut entry = self.list("/containers/json", "id", id).remove(0);
-        let health = text(&entry["Status"]).split_once('(').map(|it| it.1);
+        let health = text(&entry["Status"]).split_once('(').map(|parts| parts.1);
         entry["Status"] = health.unwrap_or_default().into();
         seen.add_json("ps", &entry);
     }
@@ -161,7 +166,7 @@ impl Swarm {
         let hostname = self.exec(task, "hostname").unwrap_or_default();
         let hostname = hostname.trim();
         let slot = task["Slot"].as_u64().filter(|slot| *slot > 0);
-        let slot = slot.map_or(text(&task["NodeID"]).to_owned(), |it| it.to_string());
+        let slot = slot.map_or(text(&task["NodeID"]).to_owned(), |slot| slot.to_string());
         let container = self.get(&format!("/containers/{}/json", container_id(task)));
 
         let mut queries = format!(
@@ -229,7 +234,10 @@ impl Swarm {
 
     /// Removes services, and waits until their containers are gone.
     pub fn remove_services(&self, services: &[Service]) {
-        let names: Vec<&str> = services.iter().map(|it| it.name.as_str()).collect();
+        let names: Vec<&str> = services
+            .iter()
+            .map(|service| service.name.as_str())
+            .collect();
         self.sh(&format!("docker service rm {}", names.join(" ")));
 
         self.machine.eventually_within(
@@ -385,7 +393,12 @@ fn start_machine() -> Machine {
 fn addresses(task: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let attachments = task["NetworksAttachments"].as_array().into_iter().flatten();
     attachments
-        .map(|it| (text(&it["Network"]["Spec"]["Name"]), &it["Addresses"][0]))
+        .map(|attachment| {
+            (
+                text(&attachment["Network"]["Spec"]["Name"]),
+                &attachment["Addresses"][0],
+            )
+        })
         .filter(|(_, address)| address.is_string())
 }
 

@@ -78,7 +78,7 @@ impl<'a> Host<'a> {
         let mut names: Vec<String> = self
             .attachments()
             .iter()
-            .map(|it| it["Options"]["Name"].as_str().unwrap().to_owned())
+            .map(|attachment| attachment["Options"]["Name"].as_str().unwrap().to_owned())
             .collect();
         names.sort();
         names

@@ -127,8 +127,7 @@ fn run(root: &Path, line: &str) -> CommandOutput {
 /// The action and the relative path of each file in a report.
 fn changes(root: &Path, output: &CommandOutput) -> Vec<String> {
     let report: Value = serde_json::from_str(&output.stdout).unwrap();
-    let files = report["files"].as_array().unwrap().iter();
-    let changes = files.map(|file| {
+    let changes = report["files"].as_array().unwrap().iter().map(|file| {
         let path = Path::new(file["path"].as_str().unwrap());
         let path = path.strip_prefix(root).unwrap().display();
         format!("{} {path}", file["action"].as_str().unwrap())

@@ -78,8 +78,11 @@ fn replay(transcript: &str) -> Vec<Value> {
     }
 
     replay.remove_namespaces();
-    let attachments = replay.attachments.iter();
-    attachments.map(|it| it["Options"].clone()).collect()
+    replay
+        .attachments
+        .iter()
+        .map(|attachment| attachment["Options"].clone())
+        .collect()
 }
 
 struct Replay<'a> {
@@ -93,8 +96,11 @@ struct Replay<'a> {
 impl Replay<'_> {
     /// Runtimes repeat the addresses that they have got, and the test plugin had fixed ones.
     fn with_own_addresses(&self, line: &str) -> String {
-        let mut attachments = self.attachments.iter();
-        let Some(last) = attachments.rfind(|it| it["Network"] == "backend") else {
+        let Some(last) = self
+            .attachments
+            .iter()
+            .rfind(|attachment| attachment["Network"] == "backend")
+        else {
             return line.to_owned();
         };
         let address = last["Addresses"][0].as_str().unwrap();
@@ -115,8 +121,11 @@ impl Replay<'_> {
         let interface = interface.or(input["network_options"]["interface_name"].as_str());
         let id = id.or(input["container_id"].as_str());
         let owner = format!(":{}:{}", id.unwrap_or(""), interface.unwrap_or(""));
-        let mut attachments = self.host.attachments().into_iter();
-        let found = attachments.find(|it| it["Owner"].as_str().unwrap().ends_with(&owner));
+        let found = self
+            .host
+            .attachments()
+            .into_iter()
+            .find(|attachment| attachment["Owner"].as_str().unwrap().ends_with(&owner));
 
         match command.or(line["argv"][0].as_str()).unwrap() {
             "ADD" | "setup" => {
@@ -156,8 +165,9 @@ impl Replay<'_> {
         }
 
         let interfaces = self.host.interfaces(namespace);
-        let mut lines = interfaces.lines();
-        let has_address = lines.any(|line| line.starts_with(interface) && line.contains(address));
+        let has_address = interfaces
+            .lines()
+            .any(|line| line.starts_with(interface) && line.contains(address));
         assert!(has_address, "{interfaces}");
         // Some runtimes leave `lo` down, and then it has no address.
         assert!(interfaces.contains("127.0.0.1/8"), "{interfaces}");

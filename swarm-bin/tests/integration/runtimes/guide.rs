@@ -53,8 +53,12 @@ impl<'a> Guide<'a> {
 
     fn execute_commands(&self, block: &str) {
         for command in documented_commands(block, "# ") {
-            let mut nodes = self.hosts.nodes().into_iter();
-            let host = nodes.find(|node| node.name == command.host).unwrap();
+            let host = self
+                .hosts
+                .nodes()
+                .into_iter()
+                .find(|node| node.name == command.host)
+                .unwrap();
 
             let line = &self.with_token(command.line);
             run(host, &DocumentedCommand { line, ..command });

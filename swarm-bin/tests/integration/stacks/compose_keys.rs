@@ -39,7 +39,10 @@ fn keys_work(engine: &str, files: &[&str]) {
     }
     wait_for_services(node);
 
-    let failures: Vec<String> = files.iter().flat_map(|it| run_checks(node, it)).collect();
+    let failures: Vec<String> = files
+        .iter()
+        .flat_map(|file| run_checks(node, file))
+        .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 
     node.sh("docker stack rm keys");

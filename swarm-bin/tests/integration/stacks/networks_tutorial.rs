@@ -180,7 +180,10 @@ fn request_many(client: &Machine, url: &str) -> Vec<Value> {
 }
 
 fn distinct<'a>(answers: &'a [Value], key: &str) -> BTreeSet<&'a str> {
-    answers.iter().map(|it| it[key].as_str().unwrap()).collect()
+    answers
+        .iter()
+        .map(|answer| answer[key].as_str().unwrap())
+        .collect()
 }
 
 const DEPLOY: &str = "docker stack deploy --resolve-image never -c stack.yml";

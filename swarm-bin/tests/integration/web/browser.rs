@@ -92,7 +92,9 @@ impl Browser {
 
     #[track_caller]
     pub fn wait_for_text(&self, selector: &str, text: &str) {
-        self.wait_for(selector, |texts| texts.iter().any(|it| it.contains(text)));
+        self.wait_for(selector, |texts| {
+            texts.iter().any(|shown| shown.contains(text))
+        });
     }
 
     #[track_caller]
@@ -121,8 +123,11 @@ impl Browser {
     /// Exceptions and violations of the Content-Security-Policy since the last call.
     pub fn errors(&self) -> Vec<String> {
         let log = self.command("se/log", &json!({"type": "browser"})).unwrap();
-        let entries = log.as_array().unwrap().iter();
-        let errors = entries.filter(|entry| entry["source"] != "network");
+        let errors = log
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|entry| entry["source"] != "network");
         errors.map(|entry| entry["message"].to_string()).collect()
     }
 

@@ -120,8 +120,11 @@ impl Node {
     /// list is empty on a healthy node. Available in every state.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        let findings = self.raw.findings().into_iter();
-        findings.map(in_plain_words).collect()
+        self.raw
+            .findings()
+            .into_iter()
+            .map(in_plain_words)
+            .collect()
     }
 
     /// Subscribes to changes to peers, networks, services, attachments and findings. The stream starts with

@@ -129,13 +129,15 @@ impl NetworkOptions {
         if self.internal && !network.internal {
             return Some("is not internal".to_owned());
         }
-        if self.ipv6 && !network.subnets.iter().any(|it| it.addr().is_ipv6()) {
+        if self.ipv6 && !network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
             return Some("has no IPv6".to_owned());
         }
 
         // A subnet may have grown since it was requested.
-        let mut requested = self.subnets.iter();
-        let missing = requested.find(|it| !network.subnets.iter().any(|own| own.contains(*it)))?;
+        let missing = self
+            .subnets
+            .iter()
+            .find(|subnet| !network.subnets.iter().any(|own| own.contains(*subnet)))?;
         Some(format!("does not have the subnet {missing}"))
     }
 }

@@ -202,12 +202,17 @@ impl ServiceOptions {
     /// Whether the service needs no change.
     pub(crate) fn are_met_by(&self, service: &Service) -> bool {
         self.has_ports_of(service)
-            && self.access.as_ref().is_none_or(|it| *it == service.access)
-            && self.balancing.is_none_or(|it| it == service.balancing)
+            && self
+                .access
+                .as_ref()
+                .is_none_or(|access| *access == service.access)
+            && self
+                .balancing
+                .is_none_or(|balancing| balancing == service.balancing)
             && self
                 .virtual_ips
                 .iter()
-                .all(|it| service.virtual_ips.contains(it))
+                .all(|ip| service.virtual_ips.contains(ip))
     }
 
     /// Whether the service has exactly these ports.
@@ -238,8 +243,11 @@ impl ServicePort {
 
 impl Service {
     pub(crate) fn new(state: &State, service: &object::Service) -> Self {
-        let targets = service.spec.task_networks().iter();
-        let networks = targets.filter_map(|it| state.network(it.target.parse().ok()?));
+        let networks = service
+            .spec
+            .task_networks()
+            .iter()
+            .filter_map(|target| state.network(target.target.parse().ok()?));
 
         // The ingress VIP is allocated but never used, so leave it out.
         let ingress = state.ingress().map(|ingress| ingress.id);
@@ -266,7 +274,7 @@ impl Service {
         Self {
             id: Id(service.id.into()),
             name: service.spec.name.clone(),
-            networks: networks.map(|it| it.spec.name.clone()).collect(),
+            networks: networks.map(|network| network.spec.name.clone()).collect(),
             virtual_ips: vips.map(|vip| vip.addr.addr()).collect(),
             ports: ports.collect(),
             members: members.collect(),

@@ -72,7 +72,9 @@ impl Diagnostics {
     /// The findings about this node's addresses, its data plane and host, and its links to other nodes.
     pub(crate) fn network_findings(&self) -> Vec<Finding> {
         let assignment = self.node.assignment();
-        let may_have_peers = assignment.as_ref().is_none_or(|it| it.nodes.len() > 1);
+        let may_have_peers = assignment
+            .as_ref()
+            .is_none_or(|assignment| assignment.nodes.len() > 1);
         let mut findings = addresses::examine(&self.node.addresses, may_have_peers);
 
         let blocked = self.links.borrow();

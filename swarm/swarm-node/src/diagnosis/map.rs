@@ -101,11 +101,11 @@ impl ConnectionMap {
         let is_complete = |id| {
             answers
                 .get(id)
-                .is_some_and(|it| it.len() < Connections::MAX_PER_HOST)
+                .is_some_and(|rows| rows.len() < Connections::MAX_PER_HOST)
         };
         let incomplete = state.nodes().iter().filter(|(id, _)| !is_complete(id));
         let mut incomplete_nodes: Vec<_> = incomplete
-            .map(|(_, it)| it.display_name().to_owned())
+            .map(|(_, node)| node.display_name().to_owned())
             .collect();
         incomplete_nodes.sort();
 
@@ -144,7 +144,11 @@ impl MapPeer {
             }
             Peer::Workload(id) => {
                 let attachment = state.attachments().get(&id.as_str().parse().ok()?);
-                Self::Attachment(attachment.map_or("(removed)", |it| &it.name).to_owned())
+                Self::Attachment(
+                    attachment
+                        .map_or("(removed)", |attachment| &attachment.name)
+                        .to_owned(),
+                )
             }
             Peer::Address(subnet) => Self::Address(subnet.trunc()),
         })
@@ -186,8 +190,13 @@ fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
 
     // Services in the host's network cannot have a policy.
     let services = state.services().values();
-    let services =
-        services.filter(|it| !it.spec.task_networks().iter().any(NetworkTarget::is_host));
+    let services = services.filter(|service| {
+        !service
+            .spec
+            .task_networks()
+            .iter()
+            .any(NetworkTarget::is_host)
+    });
     let mut policies: Vec<_> = services
         .map(|service| {
             let name = service.spec.name.as_str();

@@ -89,8 +89,8 @@ pub(super) async fn welcome(
     }
 
     let newest = manager.credentials().epoch.epoch();
-    let epoch =
-        manager.read(|state| ProvenEpoch::new(newest, state.cluster().map(|it| &it.root_ca)));
+    let epoch = manager
+        .read(|state| ProvenEpoch::new(newest, state.cluster().map(|cluster| &cluster.root_ca)));
     let is_sent = connection.send(&Welcome { epoch, refusal }).await.is_ok();
     is_sent && refusal.is_none()
 }

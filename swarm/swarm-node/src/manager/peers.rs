@@ -30,14 +30,18 @@ impl ManagerCore {
             .filter_map(|member| member.addr.parse().ok())
             .collect();
 
-        let members = self.gossip.get().map(|it| it.members()).unwrap_or_default();
+        let members = self
+            .gossip
+            .get()
+            .map(|gossip| gossip.members())
+            .unwrap_or_default();
         let alive = members
             .iter()
-            .find(|it| it.state.is_up() && it.name.as_str() == member.node.as_str());
+            .find(|peer| peer.state.is_up() && peer.name.as_str() == member.node.as_str());
 
         let hints = AddressHints {
             recorded: member.addr.parse().ok()?,
-            gossip: alive.map(|it| it.addr.ip()),
+            gossip: alive.map(|peer| peer.addr.ip()),
             managers: &managers,
         };
         Some(self.address_book().lookup(member.node, hints))
@@ -53,7 +57,9 @@ impl ManagerCore {
             .ok();
 
         // Even the wrong manager has proved its identity, so remember where we found it.
-        let answered = connection.as_ref().and_then(|it| Some(it.peer()?.node_id));
+        let answered = connection
+            .as_ref()
+            .and_then(|connection| Some(connection.peer()?.node_id));
         if let Some(node) = answered {
             self.record_address(node, addr);
         }
@@ -73,7 +79,11 @@ impl ManagerCore {
         if node == self.node {
             return addr != self.credentials().addresses.manager_addr();
         }
-        let Some(member) = self.members().into_iter().find(|it| it.node == node) else {
+        let Some(member) = self
+            .members()
+            .into_iter()
+            .find(|member| member.node == node)
+        else {
             return false;
         };
 

@@ -39,7 +39,7 @@ pub(super) async fn answer(
             Ok(Response::Catalog(catalog))
         }
         Request::Time => manager.read(|state| {
-            let leader = state.node(manager.node).map(|it| it.display_name());
+            let leader = state.node(manager.node).map(|node| node.display_name());
             Ok(Response::Time {
                 time: clock::now(),
                 leader: leader.unwrap_or_default().to_owned(),
@@ -161,7 +161,9 @@ async fn report_attachments(
     let is_allowed = manager.read(|state| {
         reports.retain(|(id, report)| {
             let attachment = state.attachments().get(id);
-            attachment.is_some_and(|it| it.node_id == node && it.report != *report)
+            attachment.is_some_and(|attachment| {
+                attachment.node_id == node && attachment.report != *report
+            })
         });
         state.allows_reservations()
     });

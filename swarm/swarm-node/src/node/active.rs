@@ -158,7 +158,11 @@ impl ActiveNode {
 
     /// Returns when `stop` or `remove` begins.
     pub(super) async fn stopped(&self) {
-        let _ = self.has_stopped.subscribe().wait_for(|it| *it).await;
+        let _ = self
+            .has_stopped
+            .subscribe()
+            .wait_for(|has_stopped| *has_stopped)
+            .await;
     }
 
     pub(super) async fn hand_over_leadership(&self) {

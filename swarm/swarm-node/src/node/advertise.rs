@@ -336,7 +336,11 @@ impl Host<'_> {
     fn behind_nat(&self, public: IpAddr, peer: Option<IpAddr>) -> Result<IpAddr, RequestError> {
         // There is no NAT within a subnet, so an on-link address must belong to another machine.
         for interface in &self.interfaces {
-            if let Some(own) = interface.addresses.iter().find(|it| it.contains(&public)) {
+            if let Some(own) = interface
+                .addresses
+                .iter()
+                .find(|address| address.contains(&public))
+            {
                 return Err(invalid_argument(format!(
                     "this host does not have the address {public}: its address in that subnet is \
                      {} on {}",
@@ -546,7 +550,7 @@ fn is_container_bridge(interface: &Interface) -> bool {
     // Docker names the bridge of a user-defined network `br-` plus the first 12 hex digits of its id.
     let has_network_id = name
         .strip_prefix("br-")
-        .is_some_and(|id| id.len() == 12 && id.chars().all(|it| it.is_ascii_hexdigit()));
+        .is_some_and(|id| id.len() == 12 && id.chars().all(|c| c.is_ascii_hexdigit()));
 
     interface.kind == "bridge"
         && (has_network_id || name.starts_with("docker") || name.starts_with("podman"))

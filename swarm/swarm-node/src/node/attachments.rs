@@ -143,7 +143,9 @@ impl RawNode {
             // it, or it would keep the attachment's namespace alive.
             self.stop_standby().await;
             let records = Records::new(&self.inner.config.data_dir);
-            records.abandon(move |it| it.is_of(&owner, &network)).await;
+            records
+                .abandon(move |status| status.is_of(&owner, &network))
+                .await;
             self.start_standby().await;
             return Ok(());
         }
@@ -158,7 +160,10 @@ impl RawNode {
         };
 
         let statuses = attachments::statuses(&node.worker.attachments());
-        statuses.into_iter().map(|it| self.handle_of(it)).collect()
+        statuses
+            .into_iter()
+            .map(|status| self.handle_of(status))
+            .collect()
     }
 
     fn handle_of(&self, status: AttachmentStatus) -> Attachment {

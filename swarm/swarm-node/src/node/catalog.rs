@@ -60,11 +60,11 @@ impl RawNode {
     ) -> Result<Option<Network>, RequestError> {
         let assignment = self.active().and_then(|node| node.assignment());
         let known = assignment.and_then(|assignment| {
-            let mut attachable = assignment
+            let found = assignment
                 .networks
                 .iter()
-                .filter(|it| it.attachable && !it.ingress);
-            let found = attachable.find(|it| it.name == name || it.id.as_str() == name);
+                .filter(|network| network.attachable && !network.ingress)
+                .find(|network| network.name == name || network.id.as_str() == name);
             found.map(Network::of_assigned)
         });
         if known.is_none() {
@@ -195,7 +195,11 @@ impl RawNode {
 
         // Look again before reporting an error, because another manager may have just made the same change.
         match self.find_service(name).await? {
-            Some(it) if it.networks.contains(&network.name) && options.are_met_by(&it) => Ok(it),
+            Some(service)
+                if service.networks.contains(&network.name) && options.are_met_by(&service) =>
+            {
+                Ok(service)
+            }
             Some(_) | None => Err(changed.err().unwrap_or_else(|| changed_meanwhile(name))),
         }
     }

@@ -247,7 +247,7 @@ mod tests {
             (21, None),
         ] {
             let left = time_until_renewal(&certificate, renewal_time, PeerIdentity::at_hour(hour));
-            assert_eq!(left.map(|it| it.as_secs() / 3600), hours_left, "{hour}");
+            assert_eq!(left.map(|left| left.as_secs() / 3600), hours_left, "{hour}");
         }
     }
 

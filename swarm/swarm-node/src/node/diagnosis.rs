@@ -30,7 +30,11 @@ impl RawNode {
         let Some(node) = self.active() else {
             return Vec::new();
         };
-        let Some(manager) = node.manager.as_ref().filter(|it| it.leader().is_some()) else {
+        let Some(manager) = node
+            .manager
+            .as_ref()
+            .filter(|manager| manager.leader().is_some())
+        else {
             return Vec::new();
         };
 

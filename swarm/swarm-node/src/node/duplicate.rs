@@ -119,8 +119,9 @@ impl RawNode {
 
         while self.clone_finding().is_some() {
             if let Some(saved) = worker::load_assignment(&config.data_dir, id).await {
-                let managers = worker::manager_addresses(&saved).into_iter();
-                let reports = managers.map(|addr| credentials.dial(addr, &Hello::Duplicate));
+                let reports = worker::manager_addresses(&saved)
+                    .into_iter()
+                    .map(|addr| credentials.dial(addr, &Hello::Duplicate));
                 let probe = runs_at(original, config, &credentials, &saved);
                 tokio::join!(join_all(reports), probe);
             }

@@ -238,14 +238,22 @@ impl Snapshot {
         }
 
         if let Some(catalog) = catalog {
-            let networks = catalog.networks.iter().map(|it| (it.id, it.clone()));
+            let networks = catalog
+                .networks
+                .iter()
+                .map(|network| (network.id, network.clone()));
             snapshot.networks.extend(networks);
-            let services = catalog.services.iter().map(|it| (it.id, it.clone()));
+            let services = catalog
+                .services
+                .iter()
+                .map(|service| (service.id, service.clone()));
             snapshot.services.extend(services);
         }
 
         if let Some(assignment) = worker.assignment() {
-            let up = Peer::all_in(&assignment).into_iter().filter(|it| it.is_up);
+            let up = Peer::all_in(&assignment)
+                .into_iter()
+                .filter(|peer| peer.is_up);
             snapshot.peers.extend(up.map(|peer| (peer.id, peer)));
             snapshot.add_members(worker, &assignment);
         }
@@ -262,7 +270,9 @@ impl Snapshot {
                     && let Ok(id) = id.as_str().parse()
                     && let Ok(node) = endpoint.host.as_str().parse()
                 {
-                    let attachment = assignment.attachment(id).map(|it| it.name.clone());
+                    let attachment = assignment
+                        .attachment(id)
+                        .map(|attachment| attachment.name.clone());
                     let member = Member {
                         service: service.name.clone(),
                         id: Id(id.into()),
@@ -307,7 +317,7 @@ fn changed_in<'a, K: Ord, V: Clone + PartialEq>(
 ) -> impl Iterator<Item = V> {
     new.iter()
         .filter(|(key, value)| old.get(key).is_some_and(|old| old != *value))
-        .map(|(_, it)| it.clone())
+        .map(|(_, value)| value.clone())
 }
 
 /// Poll interval for the sources that have no change notification: membership, the catalog and findings.

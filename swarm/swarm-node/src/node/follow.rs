@@ -24,7 +24,7 @@ impl RawNode {
     /// Makes `node` the current membership and watches it until it stops.
     pub(super) fn activate(&self, node: ActiveNode) {
         let node = Arc::new(node);
-        *lock(&self.inner.data_key) = node.manager.as_ref().map(|it| it.data_key());
+        *lock(&self.inner.data_key) = node.manager.as_ref().map(|manager| manager.data_key());
         tracing::info!(
             node = %node.node_id,
             cluster = %node.cluster_id,

@@ -43,8 +43,12 @@ impl RawNode {
                 continue;
             };
 
-            let task_name = assignment.task(task).map(|it| it.task.container_name());
-            let attachment_name = assignment.attachment(task).map(|it| it.name.clone());
+            let task_name = assignment
+                .task(task)
+                .map(|assigned| assigned.task.container_name());
+            let attachment_name = assignment
+                .attachment(task)
+                .map(|attachment| attachment.name.clone());
             if let Some(name) = task_name.or(attachment_name) {
                 endpoints.push(GatewayEndpoint {
                     task,

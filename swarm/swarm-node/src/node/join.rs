@@ -266,7 +266,7 @@ impl Enrollment<'_> {
             match self.with(*addr).await {
                 Ok(enrolled) => return Ok(enrolled),
                 // Keep a definite rejection, which tells the user more than another manager's timeout.
-                Err(_) if failure.as_ref().is_some_and(|it| !it.is_temporary()) => {}
+                Err(_) if failure.as_ref().is_some_and(|error| !error.is_temporary()) => {}
                 Err(error) => failure = Some(error),
             }
         }

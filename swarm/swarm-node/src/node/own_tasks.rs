@@ -42,11 +42,13 @@ impl RawNode {
 
         let mut tasks = node.worker.assigned_tasks();
         let ended = self.read(|state| {
-            let ended = state.tasks_on(node.node_id).filter(|it| it.has_ended());
-            ended.map(|it| with_service(state, it)).collect::<Vec<_>>()
+            let ended = state.tasks_on(node.node_id).filter(|task| task.has_ended());
+            ended
+                .map(|task| with_service(state, task))
+                .collect::<Vec<_>>()
         });
         for ended in ended.unwrap_or_default() {
-            if tasks.iter().all(|it| it.task.id != ended.task.id) {
+            if tasks.iter().all(|task| task.task.id != ended.task.id) {
                 tasks.push(ended);
             }
         }
@@ -62,7 +64,7 @@ impl RawNode {
                 container,
             })
         });
-        own.filter(|it| !it.container.id.is_empty()).collect()
+        own.filter(|task| !task.container.id.is_empty()).collect()
     }
 
     /// Returns the output of one of the [`own_tasks`](Self::own_tasks). This works without a leader.
@@ -133,12 +135,12 @@ impl RawNode {
 }
 
 fn with_service(state: &State, task: &Task) -> AssignedTask {
-    let spec = state.service(task.service_id).map(|it| &it.spec);
+    let spec = state.service(task.service_id).map(|service| &service.spec);
     AssignedTask {
         rollout: swarm_state::Rollout::default(),
         task: task.clone(),
-        service_name: spec.map(|it| it.name.clone()).unwrap_or_default(),
-        service_labels: spec.map(|it| it.labels.clone()).unwrap_or_default(),
+        service_name: spec.map(|spec| spec.name.clone()).unwrap_or_default(),
+        service_labels: spec.map(|spec| spec.labels.clone()).unwrap_or_default(),
         is_service_removed: spec.is_none(),
         registry_auth: None,
         access: AccessPolicy::default(),

@@ -81,8 +81,10 @@ impl RawNode {
             node.propose(update).await?;
 
             // If we demoted ourselves, a subsequent `leave` can only wait for that once it is in our assignment.
-            node.wait_for_assignment(|it| it.node != id || it.desired_role == role.to_spec())
-                .await;
+            node.wait_for_assignment(|assignment| {
+                assignment.node != id || assignment.desired_role == role.to_spec()
+            })
+            .await;
             Ok(())
         })
         .await
@@ -105,8 +107,10 @@ impl RawNode {
             }
 
             // Make sure that `peers`, which reads the assignment, no longer lists the node.
-            node.wait_for_assignment(|it| it.nodes.iter().all(|node| node.id != id))
-                .await;
+            node.wait_for_assignment(|assignment| {
+                assignment.nodes.iter().all(|node| node.id != id)
+            })
+            .await;
             Ok(())
         })
         .await
@@ -118,7 +122,8 @@ impl RawNode {
         let Some(mut assignments) = self.active().map(|node| node.assignments()) else {
             return;
         };
-        let changed = assignments.wait_for(|it| it.as_deref().is_none_or(&has_change));
+        let changed =
+            assignments.wait_for(|assignment| assignment.as_deref().is_none_or(&has_change));
         let _ = timeout(ASSIGNMENT_TIMEOUT, changed).await;
     }
 

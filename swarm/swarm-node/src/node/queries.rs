@@ -121,7 +121,7 @@ impl RawNode {
             .filter(|network| {
                 let has_attachment = attachments
                     .iter()
-                    .any(|it| it.status().network_id == network.id);
+                    .any(|attachment| attachment.status().network_id == network.id);
                 has_attachment || !assignment.has_only_reservations_in(network.id)
             })
             .cloned()

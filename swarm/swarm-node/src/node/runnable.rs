@@ -20,7 +20,7 @@ impl RawNode {
         if !options.is_empty()
             && built_in
                 .as_ref()
-                .is_some_and(|it| *it != BuiltInImage::HelloWorld)
+                .is_some_and(|image| *image != BuiltInImage::HelloWorld)
         {
             return Some(format!(
                 "no node can run this service: {image:.200} runs without a container, so it does \

@@ -101,8 +101,9 @@ impl StateFile {
 
     /// Whether the file names a manager other than this node.
     pub(super) fn has_other_managers(&self) -> bool {
-        let mut managers = self.manager_addresses().into_iter();
-        managers.any(|addr| addr != self.manager_addr())
+        self.manager_addresses()
+            .into_iter()
+            .any(|addr| addr != self.manager_addr())
     }
 
     /// The advertised address of this node's manager.

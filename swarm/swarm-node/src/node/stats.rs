@@ -68,7 +68,7 @@ impl RawNode {
 
         Some(NodeStats {
             manager,
-            gossip: node.worker.gossip().map(|it| gossip_stats(&it)),
+            gossip: node.worker.gossip().map(|gossip| gossip_stats(&gossip)),
             data_plane: node.worker.data_plane().stats(),
             services: services.unwrap_or_default(),
         })
@@ -79,7 +79,10 @@ fn gossip_stats(agent: &Agent) -> GossipStats {
     let members = agent.members();
 
     let counts = MEMBER_STATES.map(|(name, state)| {
-        let count = members.iter().filter(|it| it.state == state).count();
+        let count = members
+            .iter()
+            .filter(|member| member.state == state)
+            .count();
         (name, count)
     });
 

@@ -41,8 +41,10 @@ impl RawNode {
 
         // Only a manager knows all workloads, and the names of nodes.
         let on_manager = self.read(|state| {
-            let workloads = Workload::find(state, term).into_iter();
-            let names: BTreeSet<String> = workloads.map(|it| it.host.name).collect();
+            let names: BTreeSet<String> = Workload::find(state, term)
+                .into_iter()
+                .map(|workload| workload.host.name)
+                .collect();
             Vec::from_iter(names)
         });
         let nodes = on_manager.unwrap_or_else(|_| node.worker.peers_with_workload(term));

@@ -61,15 +61,15 @@ pub(crate) fn binary_gossip(table: &str) -> Vec<Vec<u8>> {
     let parse = |hex: &str| {
         let pairs = (0..hex.len()).step_by(2).map(|at| &hex[at..at + 2]);
         pairs
-            .map(|it| u8::from_str_radix(it, 16).unwrap())
+            .map(|pair| u8::from_str_radix(pair, 16).unwrap())
             .collect()
     };
     gossip_samples(table).into_iter().map(parse).collect()
 }
 
 fn gossip_samples(kind: &str) -> Vec<&'static str> {
-    let lines = include_str!("../../tests/fixtures/0.2/gossip.txt").lines();
-    let samples: Vec<_> = lines
+    let samples: Vec<_> = include_str!("../../tests/fixtures/0.2/gossip.txt")
+        .lines()
         .map(|line| line.split_once(' ').unwrap_or((line, "")))
         .filter_map(|(name, sample)| (name == kind).then_some(sample))
         .collect();

@@ -38,7 +38,7 @@ impl Worker {
     pub(crate) fn assigned_tasks(&self) -> Vec<AssignedTask> {
         let assignment = self.assignment();
         assignment
-            .map(|it| self.reports.with_statuses(&it))
+            .map(|assignment| self.reports.with_statuses(&assignment))
             .unwrap_or_default()
     }
 

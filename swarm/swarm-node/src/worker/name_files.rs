@@ -15,7 +15,7 @@ pub(super) fn name_files(cluster: &ClusterView, network: &NodeNetwork, id: TaskI
     }
 
     let settings = network.data_plane.settings(id.as_str());
-    let server = settings.map_or(dns::SERVER_ADDR.into(), |it| it.dns_server);
+    let server = settings.map_or(dns::SERVER_ADDR.into(), |settings| settings.dns_server);
     NameFiles {
         resolv_conf: format!("nameserver {server}\noptions ndots:0\n"),
         hosts: LOCALHOST.to_owned(),

@@ -70,7 +70,7 @@ pub(super) async fn run(data_dir: PathBuf, cluster: ClusterView) {
 /// next daemon answers DNS from these files after a crash, but grows so that writing takes only a small share
 /// of the time.
 pub(super) fn pause_after(write: Duration, assignment: Option<&Assignment>) -> Duration {
-    let for_swarm = batch_interval(assignment.map_or(0, |it| it.nodes.len())) * 4;
+    let for_swarm = batch_interval(assignment.map_or(0, |assignment| assignment.nodes.len())) * 4;
     (write * 50).clamp(MIN_PAUSE, MAX_PAUSE).max(for_swarm)
 }
 
@@ -117,17 +117,17 @@ fn invalidate_if_outdated(file: &Path, current: &Assignment) {
 fn can_stand_in(saved: &Assignment, current: &Assignment) -> bool {
     let has_tasks = current.tasks.iter().all(|task| {
         let saved = saved.task(task.task.id);
-        saved.is_some_and(|it| it.access == task.access)
+        saved.is_some_and(|saved| saved.access == task.access)
     });
     let has_attachments = current
         .own_attachments()
-        .all(|it| saved.attachment(it.id).is_some());
+        .all(|attachment| saved.attachment(attachment.id).is_some());
 
     // Service policies cover members and published ports. A service that is missing from `saved` would have neither, so
     // it exposes nothing.
     let has_policies = current.services.iter().all(|service| {
         let saved = saved.service(service.id);
-        saved.is_none_or(|it| it.access == service.access)
+        saved.is_none_or(|saved| saved.access == service.access)
     });
     has_tasks && has_attachments && has_policies
 }

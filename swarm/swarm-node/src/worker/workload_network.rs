@@ -46,14 +46,15 @@ impl Worker {
     /// Returns the addresses of peers that run a matching workload in a network shared with this node.
     pub(crate) fn peers_with_workload(&self, term: &str) -> Vec<String> {
         self.network.data_plane.read(|state| {
-            let service = state.services().find(|(_, it)| it.name == term);
+            let service = state.services().find(|(_, service)| service.name == term);
             let found = state.endpoints().filter(|(id, endpoint)| {
                 // A task's container name ends with its id, which users leave out.
                 let full_name = endpoint.name.as_deref().unwrap_or_default();
                 let name = full_name
                     .strip_suffix(&format!(".{id}"))
                     .unwrap_or(full_name);
-                let is_member = service.is_some_and(|it| endpoint.service.as_ref() == Some(it.0));
+                let is_member =
+                    service.is_some_and(|service| endpoint.service.as_ref() == Some(service.0));
                 is_member || id.as_str().parse().is_ok_and(|id| is_named(term, name, id))
             });
             let hosts: Vec<_> = found.map(|(_, endpoint)| &endpoint.host).collect();
@@ -67,9 +68,9 @@ impl Worker {
     /// Returns a matching workload's id and name, and whether it uses host networking.
     fn find_workload(&self, term: &str) -> Option<(TaskId, String, bool)> {
         let mut tasks = self.assigned_tasks();
-        tasks.retain(|it| {
+        tasks.retain(|task| {
             matches!(
-                it.task.status.state,
+                task.task.status.state,
                 TaskState::Starting | TaskState::Running
             )
         });
@@ -78,19 +79,28 @@ impl Worker {
         // should run.
         let found = tasks
             .into_iter()
-            .filter(|it| it.service_name == term || is_named(term, &it.task.name, it.task.id))
-            .min_by_key(|it| (!it.task.should_run(), it.task.slot));
+            .filter(|task| {
+                task.service_name == term || is_named(term, &task.task.name, task.task.id)
+            })
+            .min_by_key(|task| (!task.task.should_run(), task.task.slot));
         if let Some(assigned) = found {
-            let is_on_host = assigned.task.spec.networks.iter().any(|it| it.is_host());
+            let is_on_host = assigned
+                .task
+                .spec
+                .networks
+                .iter()
+                .any(|network| network.is_host());
             return Some((assigned.task.id, assigned.task.name, is_on_host));
         }
 
         // Search the local table, because the assignment includes stopped attachments and lacks any started
         // without a leader.
         let attachments = attachments::statuses(&self.attachments);
-        let found = attachments.into_iter().find(|it| {
-            let is_member = it.options.service.as_deref() == Some(term);
-            is_member || it.owner == term || is_named(term, &it.options.name, it.id)
+        let found = attachments.into_iter().find(|attachment| {
+            let is_member = attachment.options.service.as_deref() == Some(term);
+            is_member
+                || attachment.owner == term
+                || is_named(term, &attachment.options.name, attachment.id)
         })?;
         Some((found.id, found.options.name, false))
     }

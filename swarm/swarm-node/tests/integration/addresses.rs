@@ -306,9 +306,12 @@ fn check_connections_in_grown_network(cluster: &Cluster, network: NetworkId, ser
             let interfaces = Netlink::open_in(&netns).unwrap().interfaces().unwrap();
             let own: Vec<IpNet> = interfaces
                 .iter()
-                .flat_map(|it| it.addresses.clone())
+                .flat_map(|interface| interface.addresses.clone())
                 .collect();
-            own.contains(addr) && !own.iter().any(|it| it.addr() == addr.addr() && it != addr)
+            own.contains(addr)
+                && !own
+                    .iter()
+                    .any(|net| net.addr() == addr.addr() && net != addr)
         });
         for (_, other) in if original.contains(&addr.addr()) {
             &new
@@ -332,10 +335,10 @@ fn check_connections_in_grown_network(cluster: &Cluster, network: NetworkId, ser
 
 /// Why a task of the service is not assigned to a node yet.
 fn waiting_reason(state: &State, service: ServiceId) -> Option<String> {
-    let mut waiting = state
+    state
         .tasks_of(service)
-        .filter(|task| task.status.state < TaskState::Assigned);
-    waiting.find_map(|task| (!task.status.err.is_empty()).then(|| task.status.err.clone()))
+        .filter(|task| task.status.state < TaskState::Assigned)
+        .find_map(|task| (!task.status.err.is_empty()).then(|| task.status.err.clone()))
 }
 
 fn free_addresses(cluster: &Cluster, network: NetworkId) -> u128 {

@@ -439,8 +439,11 @@ fn trust_new_root(cluster: &Cluster, manager: usize, old: &str) -> bool {
     cluster.read(manager, |state| {
         let root = &state.cluster().unwrap().root_ca.certificate;
         let has_it = |tls_info: &TlsInfo| tls_info.trust_root == *root;
-        let mut nodes = state.nodes().values();
-        *root != old && nodes.all(|node| node.description.tls_info.as_ref().is_some_and(has_it))
+        *root != old
+            && state
+                .nodes()
+                .values()
+                .all(|node| node.description.tls_info.as_ref().is_some_and(has_it))
     })
 }
 

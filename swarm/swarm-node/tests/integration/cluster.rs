@@ -443,9 +443,11 @@ impl Cluster {
         for node in self.nodes.iter().filter(|node| node.runtime.is_some()) {
             let name = &node.name;
             match node.handle.read(State::audit) {
-                Ok(conflicts) => {
-                    findings.extend(conflicts.iter().map(|it| format!("{name}: {it}")))
-                }
+                Ok(conflicts) => findings.extend(
+                    conflicts
+                        .iter()
+                        .map(|conflict| format!("{name}: {conflict}")),
+                ),
                 Err(error) if node.handle.local_status().is_manager => {
                     findings.push(format!("{name} cannot be audited: {}", error.message));
                 }

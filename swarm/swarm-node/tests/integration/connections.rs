@@ -351,7 +351,7 @@ fn request_regularly(nodes: &[SocketAddr], stop: &AtomicBool) -> (Vec<Duration>,
         let to = nodes[requests as usize % nodes.len()];
         let sent = Instant::now();
         let answer = TcpStream::connect_timeout(&to, TIMEOUT)
-            .and_then(|it| send_request(it, "/json", TIMEOUT));
+            .and_then(|stream| send_request(stream, "/json", TIMEOUT));
         failures.extend(
             answer
                 .err()

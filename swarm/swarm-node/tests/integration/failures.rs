@@ -226,9 +226,10 @@ fn restart_as_manager(cluster: &mut Cluster, network: &str) {
     // A node that has stopped no longer reports its id.
     let name = &cluster.nodes[2].name;
     let node = cluster.read(1, |state| {
-        let mut nodes = state.nodes().values();
-        nodes
-            .find(|it| it.description.hostname == *name)
+        state
+            .nodes()
+            .values()
+            .find(|node| node.description.hostname == *name)
             .unwrap()
             .id
     });
@@ -236,7 +237,7 @@ fn restart_as_manager(cluster: &mut Cluster, network: &str) {
         state
             .node(node)
             .and_then(|node| node.manager.as_ref())
-            .map(|it| it.raft_id)
+            .map(|manager| manager.raft_id)
     };
     let former = cluster.read(1, raft_id);
     let network = cluster.create_network_at(1, network);

@@ -49,7 +49,13 @@ impl Net {
         let tasks = cluster.read(0, |state| {
             let attachments = state.tasks_of(web).filter_map(|task| task.attachment(id));
             attachments
-                .map(|it| it.addresses.iter().map(ipnet::IpNet::addr).collect())
+                .map(|attachment| {
+                    attachment
+                        .addresses
+                        .iter()
+                        .map(ipnet::IpNet::addr)
+                        .collect()
+                })
                 .collect()
         });
         Self {

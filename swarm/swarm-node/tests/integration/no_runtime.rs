@@ -71,7 +71,7 @@ fn errors(cluster: &Cluster, service: ServiceId, wanted: TaskState) -> Vec<Strin
     cluster.read(0, |state| {
         let tasks = state
             .tasks_of(service)
-            .filter(|it| it.status.state == wanted);
-        tasks.map(|it| it.status.err.clone()).collect()
+            .filter(|task| task.status.state == wanted);
+        tasks.map(|task| task.status.err.clone()).collect()
     })
 }

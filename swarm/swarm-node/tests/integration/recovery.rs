@@ -167,11 +167,11 @@ fn managers_keep_their_votes_with_new_addresses() {
             Duration::from_secs(20),
             || {
                 let is_known = |state: &State| {
-                    let mut managers = state
+                    state
                         .nodes()
                         .values()
-                        .filter_map(|node| node.manager.as_ref());
-                    managers.any(|manager| manager.addr == addr)
+                        .filter_map(|node| node.manager.as_ref())
+                        .any(|manager| manager.addr == addr)
                 };
                 cluster.read(other, is_known)
                     && cluster.nodes[other]

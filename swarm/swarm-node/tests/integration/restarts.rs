@@ -27,7 +27,9 @@ fn a_node_reports_that_its_sockets_are_not_kept() {
 
     let reports = |node: usize| {
         let findings = cluster.nodes[node].handle.findings();
-        findings.iter().any(|it| it.cause == Cause::SocketsNotKept)
+        findings
+            .iter()
+            .any(|finding| finding.cause == Cause::SocketsNotKept)
     };
     assert_eq!([0, 1].map(reports), [false, true]);
 }
@@ -40,7 +42,10 @@ fn a_task_that_is_starting_survives_a_restart() {
     let node = cluster.nodes[1].handle.clone();
     cluster.run(1, async move {
         let has_begun = async {
-            while !node.assignment().is_some_and(|it| has_starting_task(&it)) {
+            while !node
+                .assignment()
+                .is_some_and(|assignment| has_starting_task(&assignment))
+            {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -56,8 +61,10 @@ fn a_task_that_is_starting_survives_a_restart() {
 }
 
 fn has_starting_task(assignment: &Assignment) -> bool {
-    let mut tasks = assignment.tasks.iter();
-    tasks.any(|it| it.task.status.state >= TaskState::Starting)
+    assignment
+        .tasks
+        .iter()
+        .any(|task| task.task.status.state >= TaskState::Starting)
 }
 
 /// No gossip runs while the node is locked, so the answers come from what it has saved.

@@ -548,9 +548,10 @@ fn addresses_of_the_routing_mesh_are_closed_for_others() {
                 .entries(IpVersion::V4)
                 .unwrap();
             let of_tasks = Ipv4Addr::UNSPECIFIED..Ipv4Addr::new(1, 0, 0, 0);
-            let mut translated = entries.iter().filter_map(Entry::translated_destination);
-            task =
-                translated.find(|to| matches!(to.ip(), IpAddr::V4(ip) if of_tasks.contains(&ip)));
+            task = entries
+                .iter()
+                .filter_map(Entry::translated_destination)
+                .find(|to| matches!(to.ip(), IpAddr::V4(ip) if of_tasks.contains(&ip)));
             task.is_some()
         },
     );

@@ -104,7 +104,9 @@ fn a_task_serves_only_while_it_is_healthy_also_across_a_restart() {
     for _ in 0..2 {
         wait_until("checks have failed", TIMEOUT, || {
             let health = cluster.nodes[0].handle.task_health(id);
-            health.is_some_and(|it| it.log.len() > 2 && it.status == HealthStatus::Starting)
+            health.is_some_and(|health| {
+                health.log.len() > 2 && health.status == HealthStatus::Starting
+            })
         });
         wait_until("peers find the starting task", TIMEOUT, || {
             resolve(&client, "all-tasks.helloworld", false).1.len() == 1
@@ -127,7 +129,7 @@ fn a_task_serves_only_while_it_is_healthy_also_across_a_restart() {
     let error = wait_for("the task has failed", TIMEOUT, || {
         let failed = tasks(&cluster, service)
             .into_iter()
-            .find(|it| it.id == id)?;
+            .find(|task| task.id == id)?;
         (failed.status.state == TaskState::Failed).then_some(failed.status.err)
     });
     assert_eq!(
@@ -162,7 +164,7 @@ fn the_error_of_a_task_names_a_timeout_of_its_check_or_of_its_stop() {
         wait_until(cause, TIMEOUT, || {
             tasks(&cluster, service)
                 .iter()
-                .any(|it| it.status.err.contains(cause))
+                .any(|task| task.status.err.contains(cause))
         });
     }
 }
@@ -177,7 +179,7 @@ fn host_ports_without_a_number_get_one_and_keep_it_across_a_restart() {
 
     let ports = tasks(&cluster, service)
         .into_iter()
-        .map(|it| it.status.port_status[0].published_port);
+        .map(|task| task.status.port_status[0].published_port);
     let ports: Vec<u16> = ports.collect();
     assert_ne!(ports[0], ports[1]);
 

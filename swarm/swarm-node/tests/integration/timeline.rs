@@ -59,8 +59,9 @@ pub fn unexpected_returns() -> Vec<String> {
 pub fn print() {
     let events = EVENTS.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(start) = events.start else { return };
-    let by_node = events.by_node.iter();
-    let mut lines: Vec<_> = by_node
+    let mut lines: Vec<_> = events
+        .by_node
+        .iter()
         .flat_map(|(node, events)| events.iter().map(move |(at, text)| (*at, node, text)))
         .collect();
     lines.sort();

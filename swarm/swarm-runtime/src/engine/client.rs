@@ -211,8 +211,12 @@ impl BodyReader {
     /// Reads a line including its line feed, or `None` at EOF. Lines longer than `max_len` are split.
     pub(super) async fn line(&mut self, max_len: usize) -> Result<Option<Bytes>, ApiError> {
         loop {
-            let mut searched = self.buffer.iter().take(max_len);
-            if let Some(end) = searched.position(|byte| *byte == b'\n') {
+            if let Some(end) = self
+                .buffer
+                .iter()
+                .take(max_len)
+                .position(|byte| *byte == b'\n')
+            {
                 return Ok(Some(self.take(end + 1)));
             }
             if self.buffer.len() >= max_len || !self.fill().await? {

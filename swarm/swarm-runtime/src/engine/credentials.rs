@@ -51,8 +51,9 @@ fn config_path() -> PathBuf {
 
 /// Finds a registry's entry, whose key may be a hostname or a URL.
 fn find_server<'a, T>(entries: &'a BTreeMap<String, T>, server: &str) -> Option<&'a T> {
-    let mut entries = entries.iter();
-    entries.find_map(|(key, entry)| (host(key) == host(server)).then_some(entry))
+    entries
+        .iter()
+        .find_map(|(key, entry)| (host(key) == host(server)).then_some(entry))
 }
 
 fn host(server: &str) -> &str {

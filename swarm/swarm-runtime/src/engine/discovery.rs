@@ -114,7 +114,8 @@ impl Engine {
             return None;
         }
 
-        let newest = ApiVersion::parse(&answer.api_version).filter(|it| *it >= OLDEST_VERSION);
+        let newest =
+            ApiVersion::parse(&answer.api_version).filter(|version| *version >= OLDEST_VERSION);
         let Some(newest) = newest else {
             let reason = format!(
                 "the container engine has API version {}; install Docker 20.10, Podman 4, or a later version",
@@ -128,8 +129,11 @@ impl Engine {
         let oldest = ApiVersion::parse(&answer.min_api_version).unwrap_or(OLDEST_VERSION);
         client.version = Some(newest.min(NEWEST_VERSION).max(oldest));
 
-        let mut components = answer.components.iter().flatten();
-        let is_podman = components.any(|component| component.name.starts_with(PODMAN));
+        let is_podman = answer
+            .components
+            .iter()
+            .flatten()
+            .any(|component| component.name.starts_with(PODMAN));
         let status = EngineStatus {
             socket: socket.to_owned(),
             name: if is_podman { PODMAN } else { "Docker" }.to_owned(),

@@ -115,7 +115,11 @@ impl HeldNamespace {
         let Ok(socket) = UnixStream::connect(engine).await else {
             return false;
         };
-        let Some(pid) = socket.peer_cred().ok().and_then(|it| it.pid()) else {
+        let Some(pid) = socket
+            .peer_cred()
+            .ok()
+            .and_then(|credentials| credentials.pid())
+        else {
             return false;
         };
 
@@ -227,8 +231,8 @@ pub async fn remove_default_route(path: &Path, gateway: IpAddr) -> io::Result<()
     blocking(move || {
         let netlink = Netlink::open_in(&NetNs::open(path)?)?;
         let mut routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
-        routes.retain(|it| {
-            it.dest.prefix_len() == 0 && it.via == Some(gateway) && it.table == Route::MAIN
+        routes.retain(|route| {
+            route.dest.prefix_len() == 0 && route.via == Some(gateway) && route.table == Route::MAIN
         });
 
         for route in routes {

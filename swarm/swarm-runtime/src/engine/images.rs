@@ -61,7 +61,10 @@ impl Image {
     }
 
     fn has_tag(&self) -> bool {
-        self.repo_tags.iter().flatten().any(|it| !it.contains('@'))
+        self.repo_tags
+            .iter()
+            .flatten()
+            .any(|tag| !tag.contains('@'))
     }
 
     /// Returns `false` for an image that was built or loaded locally and never pushed.

@@ -58,7 +58,7 @@ impl MemoryDir {
     /// Whether the directory exists and belongs to us. After a reboot, any user could have created it.
     pub(super) fn is_trusted(&self) -> bool {
         let metadata = fs::symlink_metadata(&self.0);
-        metadata.is_ok_and(|it| it.is_dir() && it.uid() == geteuid().as_raw())
+        metadata.is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == geteuid().as_raw())
     }
 
     pub(super) fn remove(&self) {

@@ -134,7 +134,7 @@ fn parse_resolv_conf(text: &str) -> NameDefaults {
         let mut words = line.split_ascii_whitespace().map(str::to_owned);
         match words.next().as_deref() {
             Some("nameserver") => {
-                let server = words.next().and_then(|it| it.parse::<IpAddr>().ok());
+                let server = words.next().and_then(|word| word.parse::<IpAddr>().ok());
                 parsed.servers.extend(server);
             }
             Some("search" | "domain") => parsed.search = words.collect(),
@@ -154,11 +154,11 @@ fn gateway_addresses(hosts: &str) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for line in hosts.lines() {
         let mut words = line.split_ascii_whitespace();
-        let address = words.next().and_then(|it| it.parse::<IpAddr>().ok());
+        let address = words.next().and_then(|word| word.parse::<IpAddr>().ok());
         // The probe runs in the host's network, where newer versions of Podman map the name to
         // loopback.
         if words.any(|name| name == GATEWAY_NAME) {
-            addresses.extend(address.filter(|it| !it.is_loopback()));
+            addresses.extend(address.filter(|address| !address.is_loopback()));
         }
     }
     addresses

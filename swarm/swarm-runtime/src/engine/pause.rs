@@ -318,7 +318,9 @@ fn bind(source: &Path, target: &str) -> Value {
 /// The path of our executable. If an upgrade has replaced it, this refers to the new file.
 fn own_executable() -> io::Result<PathBuf> {
     let path = env::current_exe()?;
-    let replaced = path.to_str().and_then(|it| it.strip_suffix(" (deleted)"));
+    let replaced = path
+        .to_str()
+        .and_then(|path| path.strip_suffix(" (deleted)"));
     Ok(replaced.map_or(path.clone(), PathBuf::from))
 }
 

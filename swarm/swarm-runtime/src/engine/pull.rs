@@ -97,7 +97,8 @@ impl Pull {
     ) -> Result<(), String> {
         let mut states = self.state.clone();
         if let Some(patience) = patience {
-            let answer = states.wait_for(|it| it.progress.is_some() || it.result.is_some());
+            let answer =
+                states.wait_for(|state| state.progress.is_some() || state.result.is_some());
             if timeout(patience, answer).await.is_err() {
                 let seconds = patience.as_secs();
                 return Err(format!("the registry has not answered within {seconds} s"));

@@ -103,7 +103,7 @@ fn load_tasks(shared: &Shared) -> io::Result<Vec<(Task, Option<LoadError>)>> {
         let launch = dir.launch();
         let lacks_launch = launch
             .as_ref()
-            .is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         if lacks_launch && container.is_none() && container_error.is_none() {
             let _ = dir.remove();
             continue;

@@ -382,7 +382,8 @@ impl TaskRuntime for EngineRuntime {
     fn engine_changed<'a>(&'a self, known: Option<&'a EngineStatus>) -> BoxFuture<'a, ()> {
         async move {
             let mut engines = self.shared.engine.subscribe();
-            let changed = engines.wait_for(|now| now.as_ref().map(|it| &it.status) != known);
+            let changed =
+                engines.wait_for(|now| now.as_ref().map(|engine| &engine.status) != known);
             let _ = changed.await;
         }
         .boxed()

@@ -51,12 +51,15 @@ impl Info {
             .collect();
 
         // In both modes, a pause container lacks the privileges to enter our namespace.
-        let mut options = self.security_options.iter().flatten();
-        let setting = options.find_map(|option| match option.as_str() {
-            "name=userns" => Some("userns-remap"),
-            "name=rootless" => Some("rootless"),
-            _ => None,
-        });
+        let setting =
+            self.security_options
+                .iter()
+                .flatten()
+                .find_map(|option| match option.as_str() {
+                    "name=userns" => Some("userns-remap"),
+                    "name=rootless" => Some("rootless"),
+                    _ => None,
+                });
         status.incompatibility = setting.map(|setting| {
             format!(
                 "dockerd runs with the setting {setting}, under which its containers cannot join \

@@ -95,9 +95,9 @@ pub(super) async fn find_container(
     client: &Client,
     task: &str,
 ) -> Result<Option<String>, ApiError> {
-    let mut containers = list(shared, client).await?.into_iter();
-    let found =
-        containers.find(|it| it.task() == Some(task) && !it.labels.contains_key(ROLE_LABEL));
+    let found = list(shared, client).await?.into_iter().find(|container| {
+        container.task() == Some(task) && !container.labels.contains_key(ROLE_LABEL)
+    });
     Ok(found.map(|container| container.id))
 }
 

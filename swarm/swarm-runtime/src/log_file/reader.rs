@@ -96,9 +96,9 @@ impl LogIndex {
             file.read_at(&mut header, 0)?;
             let identity = (file.metadata()?.ino(), header);
 
-            let same = known.iter_mut().find(|it| it.identity == identity);
+            let same = known.iter_mut().find(|file| file.identity == identity);
             let mut blocks = same
-                .map(|it| std::mem::take(&mut it.blocks))
+                .map(|file| std::mem::take(&mut file.blocks))
                 .unwrap_or_default();
 
             // Rescan the last block, so that many small appends do not produce many small blocks.
@@ -366,7 +366,7 @@ mod tests {
             .unwrap();
         let lines = reader
             .take(3)
-            .map_ok(|it| (it.at_ns, it.stream, it.line.len()));
+            .map_ok(|entry| (entry.at_ns, entry.stream, entry.line.len()));
         assert_eq!(
             lines.try_collect::<Vec<_>>().await.unwrap(),
             [

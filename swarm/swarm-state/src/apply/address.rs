@@ -343,7 +343,10 @@ pub(super) fn network_attachment(
 /// The virtual IPs among these leases, in the same order.
 pub(super) fn virtual_ips(state: &State, leases: &[Lease]) -> Vec<VirtualIp> {
     let mut virtual_ips = Vec::new();
-    for lease in leases.iter().filter(|it| matches!(it.owner, Owner::Vip(_))) {
+    for lease in leases
+        .iter()
+        .filter(|lease| matches!(lease.owner, Owner::Vip(_)))
+    {
         if let Some(network) = state.network_of(&lease.network) {
             virtual_ips.push(VirtualIp {
                 network: network.id,

@@ -82,7 +82,7 @@ impl State {
     /// Removes all attachments of a node that is removed.
     pub(super) fn detach_all_of(&mut self, changes: &mut Vec<Change>, node: NodeId) {
         let attachments = self.attachments.find(&Key::Node(node));
-        let ids: Vec<TaskId> = attachments.map(|it| it.id).collect();
+        let ids: Vec<TaskId> = attachments.map(|attachment| attachment.id).collect();
         for id in ids {
             self.detach(changes, id);
         }
@@ -126,7 +126,9 @@ impl State {
         // Nodes resend a request until their assignment confirms it, so a repeated one has to succeed.
         let id = request.id;
         let active = self.attachment_of(node, id);
-        if active.is_some_and(|it| !request.is_running || request.is_confirmed_by(it)) {
+        if active
+            .is_some_and(|attachment| !request.is_running || request.is_confirmed_by(attachment))
+        {
             return Ok(());
         }
 
@@ -180,7 +182,7 @@ impl State {
             name: request.name.clone(),
             requested_names: request.names().cloned().collect(),
             interface,
-            service_name: service.map(|it| it.spec.name.clone()),
+            service_name: service.map(|service| service.spec.name.clone()),
             service_id: checked.service,
             ingress: checked
                 .ingress
@@ -195,7 +197,9 @@ impl State {
     }
 
     pub(super) fn attachment_of(&self, node: NodeId, id: TaskId) -> Option<&Attachment> {
-        self.attachments.get(&id).filter(|it| it.node_id == node)
+        self.attachments
+            .get(&id)
+            .filter(|attachment| attachment.node_id == node)
     }
 
     /// Checks that the node may have another attachment or reservation with this id.
@@ -224,7 +228,7 @@ impl State {
             Some(term) => Some(self.service_to_join(term, network)?),
             None => None,
         };
-        let service_id = service.map(|it| it.id);
+        let service_id = service.map(|service| service.id);
         let replaced = request.replaces.and_then(|id| self.attachment_of(node, id));
 
         Ok(Checked {
@@ -232,7 +236,7 @@ impl State {
             node,
             network: network.id,
             service: service_id,
-            ingress: service.and_then(|it| self.ingress_of_members(it)),
+            ingress: service.and_then(|service| self.ingress_of_members(service)),
             dns_names: self.dns_names(request, network, service_id)?,
             replaced: replaced.cloned(),
         })
@@ -267,7 +271,7 @@ impl State {
 
         if self
             .node(node)
-            .is_none_or(|it| it.role != NodeRole::Manager)
+            .is_none_or(|node| node.role != NodeRole::Manager)
         {
             let text = format!(
                 "only a manager can expose network {}, because it is not attachable; use a \
@@ -322,7 +326,9 @@ impl State {
         let key = network_key(network);
         for &addr in &former.addresses {
             // An explicit request for another address of this IP version takes precedence.
-            let of_same_version = wanted.iter().find(|it| it.is_ipv4() == addr.is_ipv4());
+            let of_same_version = wanted
+                .iter()
+                .find(|wanted| wanted.is_ipv4() == addr.is_ipv4());
             if of_same_version.is_some_and(|requested| *requested != addr) {
                 continue;
             }
@@ -364,9 +370,12 @@ impl State {
         }
 
         let key = Key::Network(network.id);
-        let replaced = checked.replaced.as_ref().map(|it| it.id);
-        let mut attachments = self.attachments.find(&key);
-        match attachments.find(|it| it.interface.mac == mac && Some(it.id) != replaced) {
+        let replaced = checked.replaced.as_ref().map(|attachment| attachment.id);
+        match self
+            .attachments
+            .find(&key)
+            .find(|attachment| attachment.interface.mac == mac && Some(attachment.id) != replaced)
+        {
             Some(other) => {
                 let other = &other.name;
                 let text = format!("the MAC address {mac} in network {name} is in use by {other}");
@@ -401,7 +410,10 @@ fn addr_with_mac(network: &Network, mac: MacAddr) -> Option<IpAddr> {
         return None;
     };
 
-    let has_ipv4 = network.subnets.iter().any(|it| it.net.addr().is_ipv4());
+    let has_ipv4 = network
+        .subnets
+        .iter()
+        .any(|subnet| subnet.net.addr().is_ipv4());
     network.subnets.iter().find_map(|subnet| {
         let addr = match subnet.net.network() {
             IpAddr::V4(_) => IpAddr::from(Ipv4Addr::new(a, b, c, d)),

@@ -19,7 +19,7 @@ impl State {
         let serving: Vec<&Task> = running
             .iter()
             .copied()
-            .filter(|it| it.should_run())
+            .filter(|task| task.should_run())
             .collect();
 
         let listening = serving.iter().find(|task| !task.expected_ports.is_empty());
@@ -36,7 +36,10 @@ impl State {
             let running_for = self.now.since(peer.running_since.unwrap_or(self.now));
             if running_for >= UNPUBLISHED_PORT_TIMEOUT && is_comparable(peer, model) {
                 common.retain(|port| port.is_among(&peer.expected_ports));
-            } else if !common.iter().all(|it| it.is_among(&peer.expected_ports)) {
+            } else if !common
+                .iter()
+                .all(|port| port.is_among(&peer.expected_ports))
+            {
                 new.may_be_standby = true;
             }
         }

@@ -47,7 +47,7 @@ impl State {
         except: Option<ServiceId>,
     ) -> Result<(), RequestError> {
         let services = self.services.find(&Key::FixedTaskAddresses);
-        for service in services.filter(|it| Some(it.id) != except) {
+        for service in services.filter(|service| Some(service.id) != except) {
             let ranges = service.spec.fixed_addresses().task_ranges;
             if let Some(addr) = wanted.iter().find(|addr| is_in(&ranges, **addr)) {
                 let name = &service.spec.name;
@@ -126,13 +126,22 @@ impl State {
 
     /// The network of a service that contains an address. The ingress network does not count.
     fn network_with(&self, service: &Service, addr: IpAddr) -> Option<NetworkId> {
-        let mut networks = task_networks(self, service).into_iter().map(|it| it.id);
-        networks.find(|id| self.is_in_network(*id, addr))
+        task_networks(self, service)
+            .into_iter()
+            .map(|network| network.id)
+            .find(|id| self.is_in_network(*id, addr))
     }
 
     pub(super) fn is_in_network(&self, network: NetworkId, addr: IpAddr) -> bool {
-        let network = self.network(network).filter(|it| !it.is_ingress());
-        network.is_some_and(|it| it.subnets.iter().any(|subnet| subnet.net.contains(&addr)))
+        let network = self
+            .network(network)
+            .filter(|network| !network.is_ingress());
+        network.is_some_and(|network| {
+            network
+                .subnets
+                .iter()
+                .any(|subnet| subnet.net.contains(&addr))
+        })
     }
 
     /// Returns the virtual IPs to request in a network, and makes them available. This changes the
@@ -145,10 +154,12 @@ impl State {
         let mut wanted = service.spec.fixed_addresses().virtual_ips;
         wanted.retain(|addr| self.is_in_network(network, *addr));
 
-        let vips = service.endpoint.virtual_ips.iter();
-        let present: Vec<IpAddr> = vips
-            .filter(|it| it.network == network)
-            .map(|it| it.addr.addr())
+        let present: Vec<IpAddr> = service
+            .endpoint
+            .virtual_ips
+            .iter()
+            .filter(|vip| vip.network == network)
+            .map(|vip| vip.addr.addr())
             .collect();
         if wanted.iter().all(|addr| present.contains(addr)) {
             return wanted;
@@ -157,7 +168,10 @@ impl State {
         // Releasing drops the VIPs of both IP versions, so request the one that stays again.
         self.release(network, vip_owner(service.id));
         for addr in present {
-            if wanted.iter().all(|it| it.is_ipv4() != addr.is_ipv4()) {
+            if wanted
+                .iter()
+                .all(|wanted| wanted.is_ipv4() != addr.is_ipv4())
+            {
                 wanted.push(addr);
             }
         }
@@ -189,7 +203,7 @@ impl State {
     pub(crate) fn fixed_task_ranges(&self) -> Vec<RangeInclusive<IpAddr>> {
         let services = self.services.find(&Key::FixedTaskAddresses);
         services
-            .flat_map(|it| it.spec.fixed_addresses().task_ranges)
+            .flat_map(|service| service.spec.fixed_addresses().task_ranges)
             .collect()
     }
 }
@@ -197,8 +211,10 @@ impl State {
 impl Task {
     /// Whether one of its addresses is in one of these ranges.
     pub(crate) fn has_address_in(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
-        let mut addresses = self.networks.iter().flat_map(|it| &it.addresses);
-        addresses.any(|it| is_in(ranges, it.addr()))
+        self.networks
+            .iter()
+            .flat_map(|network| &network.addresses)
+            .any(|address| is_in(ranges, address.addr()))
     }
 }
 

@@ -98,7 +98,9 @@ impl State {
     pub(crate) fn next_growth(&self) -> Option<Operation> {
         self.networks.values().find_map(|network| {
             let subnet = self.crowded_subnet(network)?;
-            let doubled = subnet.supernet().filter(|it| self.is_free_around(*it))?;
+            let doubled = subnet
+                .supernet()
+                .filter(|supernet| self.is_free_around(*supernet))?;
             Some(Operation::GrowNetwork {
                 id: network.id,
                 subnet: Box::new(IpamConfig {
@@ -111,7 +113,10 @@ impl State {
 
     fn crowded_subnet(&self, network: &Network) -> Option<IpNet> {
         // Subnets that a user specified or added, and small ones, were sized deliberately.
-        let mut ipv4 = network.subnets.iter().filter(|it| it.net.addr().is_ipv4());
+        let mut ipv4 = network
+            .subnets
+            .iter()
+            .filter(|subnet| subnet.net.addr().is_ipv4());
         let (Some(subnet), None) = (ipv4.next(), ipv4.next()) else {
             return None;
         };
@@ -119,13 +124,13 @@ impl State {
             .spec
             .subnets()
             .iter()
-            .any(|it| !it.subnet.is_empty());
+            .any(|subnet| !subnet.subnet.is_empty());
         if is_named || !GROWING_PREFIX_LENS.contains(&subnet.net.prefix_len()) {
             return None;
         }
 
         let usages = self.ipam.usage(&network_key(network.id));
-        let usage = usages.iter().find(|it| it.subnet == subnet.net)?;
+        let usage = usages.iter().find(|usage| usage.subnet == subnet.net)?;
 
         // The ingress network has an address for each node, and cannot get a second subnet. It has to
         // grow early, before another network takes the addresses next to it.
@@ -137,7 +142,10 @@ impl State {
     /// Whether a doubled subnet is inside a pool, and neither a host nor another network uses it.
     fn is_free_around(&self, doubled: IpNet) -> bool {
         let mut pools = self.ipam.config().pools.iter();
-        let mut routed = self.host_networks.values().flat_map(|it| &it.routed);
+        let mut routed = self
+            .host_networks
+            .values()
+            .flat_map(|network| &network.routed);
         let mut excluded = self.ipam.exclusions().flat_map(|(_, nets)| nets);
 
         // The only overlapping subnet must be the one that is being doubled.
@@ -160,7 +168,9 @@ impl State {
             .attachments
             .values_mut()
             .chain(self.reservations.values_mut())
-            .flat_map(|it| std::iter::once(&mut it.interface).chain(&mut it.ingress));
+            .flat_map(|attachment| {
+                std::iter::once(&mut attachment.interface).chain(&mut attachment.ingress)
+            });
         for attachment in tasks.chain(attachments) {
             if attachment.network_id == id {
                 for address in &mut attachment.addresses {

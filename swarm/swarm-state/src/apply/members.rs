@@ -56,8 +56,10 @@ impl State {
             &request.aliases
         };
         for name in std::iter::once(&request.name).chain(required_aliases) {
-            let mut services = self.services_named(network.id, name);
-            if let Some(service) = services.find(|it| Some(it.id) != own_service) {
+            if let Some(service) = self
+                .services_named(network.id, name)
+                .find(|service| Some(service.id) != own_service)
+            {
                 let text = format!(
                     "the name {name} belongs to service {}; use another name, or join the service",
                     service.spec.name
@@ -84,8 +86,12 @@ impl State {
                 continue;
             }
 
-            let mut names = attachment.interface.aliases.iter();
-            if let Some(name) = names.find(|name| self.is_name_of(service, network, name)) {
+            if let Some(name) = attachment
+                .interface
+                .aliases
+                .iter()
+                .find(|name| self.is_name_of(service, network, name))
+            {
                 let text = format!(
                     "the name {name} is already in use by {}; use another name, or stop that workload first",
                     self.describe_holder(attachment)
@@ -107,7 +113,7 @@ impl State {
         let node = self.node(attachment.node_id).map_or("", Node::display_name);
         let network = self
             .network(attachment.interface.network_id)
-            .map_or("", |it| it.spec.name.as_str());
+            .map_or("", |network| network.spec.name.as_str());
         format!("{} (network {network}, node {node})", attachment.name)
     }
 
@@ -118,7 +124,7 @@ impl State {
         };
 
         self.attachments_naming(service)
-            .filter(|it| accepts_members_in(&service.spec, it.interface.network_id))
+            .filter(|attachment| accepts_members_in(&service.spec, attachment.interface.network_id))
             .map(|member| request(ingress, &task_owner(member.id)))
             .collect()
     }
@@ -197,8 +203,9 @@ impl State {
                 attachment.interface.aliases.iter()
             };
             let is_concerned = requested.clone().any(|name| {
-                let mut versions = versions.iter();
-                versions.any(|service| self.is_name_of(service, network, name))
+                versions
+                    .iter()
+                    .any(|service| self.is_name_of(service, network, name))
             });
 
             if !is_concerned {
@@ -234,8 +241,9 @@ impl State {
     }
 
     fn services_named(&self, network: NetworkId, name: &str) -> impl Iterator<Item = &Service> {
-        let services = self.services.values();
-        services.filter(move |service| self.is_name_of(service, network, name))
+        self.services
+            .values()
+            .filter(move |service| self.is_name_of(service, network, name))
     }
 
     /// Whether an attachment of `network` with this name could get the traffic of the service.
@@ -257,18 +265,22 @@ impl State {
                 .rsplit_once('.')
                 .filter(|(_, suffix)| suffix.eq_ignore_ascii_case(&own.spec.name));
 
-            let mut own_names = std::iter::once(&service.spec.name).chain(&target.aliases);
-            own_names.any(|own_name| {
-                (own.id == network && is_form_of(own_name, &name))
-                    || qualified.is_some_and(|(short, _)| is_form_of(own_name, short))
-            })
+            std::iter::once(&service.spec.name)
+                .chain(&target.aliases)
+                .any(|own_name| {
+                    (own.id == network && is_form_of(own_name, &name))
+                        || qualified.is_some_and(|(short, _)| is_form_of(own_name, short))
+                })
         })
     }
 }
 
 fn accepts_members_in(spec: &ServiceSpec, network: NetworkId) -> bool {
-    let mut targets = spec.task_networks().iter();
-    spec.is_attachable() && targets.any(|it| it.target == network.as_str())
+    spec.is_attachable()
+        && spec
+            .task_networks()
+            .iter()
+            .any(|target| target.target == network.as_str())
 }
 
 /// Whether a lower-case DNS name refers to this service or one of its tasks, as `web`, `tasks.web`,
@@ -287,7 +299,7 @@ fn is_form_of(service: &str, name: &str) -> bool {
     // The name of a task has its slot or its node after the name of the service, and then its id.
     let after_service = name
         .strip_prefix(&service)
-        .and_then(|it| it.strip_prefix('.'));
+        .and_then(|rest| rest.strip_prefix('.'));
     after_service
         .and_then(|rest| rest.split_once('.'))
         .is_some_and(|(slot, id)| is_number(slot) || id.parse::<TaskId>().is_ok())

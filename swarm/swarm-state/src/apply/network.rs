@@ -231,8 +231,11 @@ impl State {
 
         // Tasks that are stopping do not count, so a network can be removed directly after its
         // services.
-        let mut tasks = self.tasks.find(&Key::Network(id));
-        if let Some(task) = tasks.find(|task| task.is_live()) {
+        if let Some(task) = self
+            .tasks
+            .find(&Key::Network(id))
+            .find(|task| task.is_live())
+        {
             let text = format!("network {id} is in use by task {}", task.id);
             return Err(failed_precondition(text));
         }

@@ -19,7 +19,8 @@ impl State {
         // A demoted node can be removed as soon as it has left the Raft group.
         if let Operation::RemoveNode { id, .. } = operation {
             let node = self.nodes.get(id);
-            return node.is_some_and(|it| it.spec.role == NodeRole::Worker && it.manager.is_some());
+            return node
+                .is_some_and(|node| node.spec.role == NodeRole::Worker && node.manager.is_some());
         }
 
         // The last manager can be demoted once its successor is in the Raft group.
@@ -111,7 +112,7 @@ impl State {
             // local addresses, which are the same apart from additions or removals.
             let known = self
                 .host_networks(node.id)
-                .map_or(&[][..], |it| &it.addresses);
+                .map_or(&[][..], |host| &host.addresses);
             let addresses = &new.networks.addresses;
             let has_new_address = addresses.iter().any(|addr| !known.contains(addr));
             let lacks_known_address = known.iter().any(|addr| !addresses.contains(addr));
@@ -146,7 +147,9 @@ impl State {
 
         // A node that registers has learned of the current epoch, so it no longer needs to be told.
         if let Some(cluster) = &mut self.cluster {
-            cluster.replaced_managers.retain(|it| it.ip() != addr);
+            cluster
+                .replaced_managers
+                .retain(|manager| manager.ip() != addr);
         }
         Ok(ReplyValue::Done)
     }
@@ -338,7 +341,7 @@ impl State {
     fn begin_epoch(&mut self, changes: &mut Vec<Change>, epoch: Epoch, manager: SocketAddr) {
         if let Some(cluster) = &mut self.cluster {
             let managers = self.nodes.values().filter_map(|node| node.manager.as_ref());
-            let replaced = managers.filter_map(|it| it.addr.parse::<SocketAddr>().ok());
+            let replaced = managers.filter_map(|manager| manager.addr.parse::<SocketAddr>().ok());
             cluster.replaced_managers.extend(replaced);
             cluster.replaced_managers.remove(&manager);
             cluster.epoch = epoch;
@@ -418,8 +421,10 @@ impl State {
 
     /// Whether another member of the Raft group stays a manager.
     fn has_other_manager(&self, node: NodeId) -> bool {
-        let mut others = self.nodes.values().filter(|other| other.id != node);
-        others.any(|other| other.spec.role == NodeRole::Manager && other.manager.is_some())
+        self.nodes
+            .values()
+            .filter(|other| other.id != node)
+            .any(|other| other.spec.role == NodeRole::Manager && other.manager.is_some())
     }
 }
 

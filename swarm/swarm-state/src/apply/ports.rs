@@ -73,7 +73,7 @@ impl State {
         // Host-mode ports only conflict for certain if the service runs on every node.
         let placement = spec.task_template.placement.as_ref();
         let runs_everywhere = matches!(spec.mode, ServiceMode::Global { .. })
-            && placement.is_none_or(|it| it.constraints.is_empty());
+            && placement.is_none_or(|placement| placement.constraints.is_empty());
 
         for port in &spec.endpoint().ports {
             let protocol = port.protocol();
@@ -82,8 +82,9 @@ impl State {
                 continue;
             }
 
-            let is_own = before.ports.iter().any(|it| {
-                it.mode() == port.mode() && (it.protocol(), it.published_port) == (protocol, number)
+            let is_own = before.ports.iter().any(|own| {
+                own.mode() == port.mode()
+                    && (own.protocol(), own.published_port) == (protocol, number)
             });
             if !is_own && let Some(holder) = self.host_port_user(protocol, number) {
                 return Err(invalid_argument(format!(
@@ -96,8 +97,9 @@ impl State {
     }
 
     fn host_port_user(&self, protocol: Protocol, port: u16) -> Option<&Attachment> {
-        let mut attachments = self.attachments.values();
-        attachments.find(|it| it.report.has_host_port(protocol, port))
+        self.attachments
+            .values()
+            .find(|attachment| attachment.report.has_host_port(protocol, port))
     }
 
     /// The purpose of a port that nodes use among each other. No service can publish it.
@@ -194,7 +196,9 @@ fn select_port(
     // search is over, so that the pool does not offer them again.
     let mut skipped = Vec::new();
     let number = loop {
-        let candidate = pool.allocate().and_then(|it| u16::try_from(it).ok());
+        let candidate = pool
+            .allocate()
+            .and_then(|number| u16::try_from(number).ok());
         match candidate {
             Some(number) if is_host_port(number) => skipped.push(number),
             Some(_) | None => break candidate,

@@ -32,8 +32,8 @@ impl State {
             return true;
         }
 
-        let nodes = self.nodes.values();
-        nodes
+        self.nodes
+            .values()
             .filter(|node| node.role == NodeRole::Manager || node.spec.role == NodeRole::Manager)
             .all(|node| node.description.supports_reservations)
     }
@@ -42,24 +42,28 @@ impl State {
     pub fn has_room_for_spare(&self, node: NodeId, network: NetworkId) -> bool {
         let grants = self.grants(&Key::Node(node));
         let own: Vec<_> = grants
-            .filter(|it| it.interface.network_id == network)
+            .filter(|grant| grant.interface.network_id == network)
             .collect();
         let spares = own
             .iter()
-            .filter(|it| it.reservation == Some(Reservation::Spare));
+            .filter(|grant| grant.reservation == Some(Reservation::Spare));
 
         // Short-lived workloads leave dormant grants behind until the network is nearly full. Those
         // count as room, because the oldest ones are recalled as soon as a spare takes an address.
         let reservations = self.reservations.find(&Key::Network(network));
-        let recallable = reservations.filter(|it| {
-            it.reservation == Some(Reservation::Dormant)
-                && self.node(it.node_id).is_some_and(Node::may_be_running)
+        let recallable = reservations.filter(|reservation| {
+            reservation.reservation == Some(Reservation::Dormant)
+                && self
+                    .node(reservation.node_id)
+                    .is_some_and(Node::may_be_running)
         });
         let room = recallable.count().saturating_sub(PROTECTED_DORMANT);
 
         // A node must not enter a network, and get its keys, just by asking for spares.
         !own.is_empty()
-            && self.network(network).is_some_and(|it| it.spec.attachable)
+            && self
+                .network(network)
+                .is_some_and(|network| network.spec.attachable)
             && spares.count() < Reservation::SPARES_PER_NETWORK
             && self.shortage(network, SPARE_MARGIN) <= room
     }
@@ -74,7 +78,9 @@ impl State {
     }
 
     pub(super) fn reservation_of(&self, node: NodeId, id: TaskId) -> Option<&Attachment> {
-        self.reservations.get(&id).filter(|it| it.node_id == node)
+        self.reservations
+            .get(&id)
+            .filter(|grant| grant.node_id == node)
     }
 
     pub(super) fn reserve(
@@ -153,13 +159,12 @@ impl State {
             let range = subnet.range.unwrap_or(subnet.net);
             if found
                 .iter()
-                .any(|it| it.is_ipv4() == range.addr().is_ipv4())
+                .any(|addr| addr.is_ipv4() == range.addr().is_ipv4())
             {
                 continue;
             }
 
-            let mut candidates = range.hosts().rev().take(MAX_CANDIDATES);
-            found.extend(candidates.find(|addr| {
+            found.extend(range.hosts().rev().take(MAX_CANDIDATES).find(|addr| {
                 let state = self.ipam.explain(*addr).state;
                 matches!(state, AddressState::Free { dynamic: true, .. })
             }));
@@ -184,8 +189,8 @@ impl State {
 
         let term = wanted.service.as_deref();
         let service = term.and_then(|term| self.service_to_join(term, network).ok());
-        let service_name = service.map(|it| it.spec.name.as_str()).or(term);
-        let ingress = service.and_then(|it| self.ingress_of_members(it));
+        let service_name = service.map(|service| service.spec.name.as_str()).or(term);
+        let ingress = service.and_then(|service| self.ingress_of_members(service));
 
         let mut attachment = Attachment {
             id,
@@ -196,7 +201,7 @@ impl State {
             requested_names: wanted.names().cloned().collect(),
             interface: grant.interface,
             service_name: service_name.map(str::to_owned),
-            service_id: service.map(|it| it.id),
+            service_id: service.map(|service| service.id),
             ingress: grant.ingress,
             report: AttachmentReport::default(),
             reservation: None,
@@ -233,8 +238,7 @@ impl State {
     /// Applies a change of a service to dormant attachments. Otherwise a node could take the
     /// service's traffic by starting one. `versions` are the service before and after the change.
     pub(super) fn update_dormant(&mut self, versions: &[Arc<Service>]) {
-        let reservations = self.reservations.values();
-        let concerned = reservations.filter(|dormant| {
+        let concerned = self.reservations.values().filter(|dormant| {
             let network = dormant.interface.network_id;
             versions.iter().any(|service| {
                 let mut names = dormant.requested_names.iter();
@@ -253,8 +257,11 @@ impl State {
                 let service = self.service_to_join(name, network).ok()?;
                 (service.spec.name == name).then_some(service)
             });
-            dormant.service_id = service.map(|it| it.id);
-            if service.and_then(|it| self.ingress_of_members(it)).is_none() {
+            dormant.service_id = service.map(|service| service.id);
+            if service
+                .and_then(|service| self.ingress_of_members(service))
+                .is_none()
+            {
                 self.leave_ingress(&mut dormant);
             }
 
@@ -270,7 +277,7 @@ impl State {
 
     /// Releases the reservations of a node or a network that is being removed.
     pub(super) fn release_reservations(&mut self, key: &Key) {
-        let ids: Vec<TaskId> = self.reservations.find(key).map(|it| it.id).collect();
+        let ids: Vec<TaskId> = self.reservations.find(key).map(|grant| grant.id).collect();
         for id in ids {
             self.release_reservation(id);
         }
@@ -289,8 +296,12 @@ impl State {
         let mut conflicts = Vec::new();
         for reserved in self.reservations.find(&Key::Network(network)) {
             let interface = &reserved.interface;
-            let mut addresses = interface.addresses.iter().map(ipnet::IpNet::addr);
-            if let Some(addr) = addresses.find(|addr| wanted.addresses.contains(addr)) {
+            if let Some(addr) = interface
+                .addresses
+                .iter()
+                .map(ipnet::IpNet::addr)
+                .find(|addr| wanted.addresses.contains(addr))
+            {
                 conflicts.push((reserved.id, reserved.node_id, addr.to_string()));
             } else if wanted.mac == Some(interface.mac) {
                 conflicts.push((reserved.id, reserved.node_id, interface.mac.to_string()));
@@ -319,7 +330,7 @@ impl State {
         }
 
         let reservations = self.reservations.find(&Key::Network(network));
-        let holders = reservations.filter_map(|it| self.node(it.node_id));
+        let holders = reservations.filter_map(|reservation| self.node(reservation.node_id));
         // Prefer naming a node that is running, because the caller then only has to wait.
         let Some(holder) = holders.max_by_key(|node| node.may_be_running()) else {
             return error;
@@ -357,14 +368,17 @@ impl State {
             // A node that is down would not answer. Earlier recalls count towards the shortage, and
             // spares go last because there are few of them.
             let mut candidates: Vec<&Attachment> = reservations
-                .filter(|it| self.node(it.node_id).is_some_and(Node::may_be_running))
+                .filter(|reservation| {
+                    self.node(reservation.node_id)
+                        .is_some_and(Node::may_be_running)
+                })
                 .collect();
-            candidates.sort_by_key(|it| {
-                let is_recalled = it.reservation == Some(Reservation::Recalled);
-                let is_spare = it.reservation == Some(Reservation::Spare);
-                (!is_recalled, is_spare, it.meta.version)
+            candidates.sort_by_key(|candidate| {
+                let is_recalled = candidate.reservation == Some(Reservation::Recalled);
+                let is_spare = candidate.reservation == Some(Reservation::Spare);
+                (!is_recalled, is_spare, candidate.meta.version)
             });
-            recalled.extend(candidates.iter().take(shortage).map(|it| it.id));
+            recalled.extend(candidates.iter().take(shortage).map(|grant| grant.id));
         }
 
         for id in recalled {
@@ -375,7 +389,10 @@ impl State {
     fn recall(&mut self, id: TaskId) {
         // `get_mut` counts as a change of the table, which makes the leader compare all assignments, so avoid
         // it if the reservation has been recalled already.
-        let before = self.reservations.get(&id).and_then(|it| it.reservation);
+        let before = self
+            .reservations
+            .get(&id)
+            .and_then(|grant| grant.reservation);
         if before != Some(Reservation::Recalled)
             && let Some(reserved) = self.reservations.get_mut(&id)
         {
@@ -387,12 +404,13 @@ impl State {
     /// `margin` more are free or about to become free.
     fn shortage(&self, network: NetworkId, margin: u128) -> usize {
         let usages = self.ipam.usage(&network_key(network));
-        let (ipv4, ipv6): (Vec<&Usage>, Vec<&Usage>) =
-            usages.iter().partition(|it| it.subnet.addr().is_ipv4());
+        let (ipv4, ipv6): (Vec<&Usage>, Vec<&Usage>) = usages
+            .iter()
+            .partition(|usage| usage.subnet.addr().is_ipv4());
 
         // An attachment needs an address of each IP version, so the scarcer version decides.
         let mut shortage: u128 = 0;
-        for subnets in [ipv4, ipv6].iter().filter(|it| !it.is_empty()) {
+        for subnets in [ipv4, ipv6].iter().filter(|subnets| !subnets.is_empty()) {
             let mut free: u128 = 0;
             let mut in_use: u128 = 0;
             for usage in subnets {

@@ -69,7 +69,10 @@ impl State {
 
     /// Whether the prefix overlaps with the subnet of a network or contains the address of a node.
     pub fn is_used_by_swarm(&self, net: IpNet) -> bool {
-        let mut addresses = self.host_networks.values().flat_map(|it| &it.addresses);
+        let mut addresses = self
+            .host_networks
+            .values()
+            .flat_map(|network| &network.addresses);
         self.network_at(net).is_some() || addresses.any(|addr| net.contains(addr))
     }
 
@@ -143,8 +146,10 @@ impl State {
         let mut warnings = Vec::new();
         for subnet in subnets.iter().map(|subnet| subnet.net) {
             let overlapping = self.host_networks.iter().find_map(|(node, host)| {
-                let mut routed = host.routed.iter();
-                let route = routed.find(|it| it.contains(&subnet) || subnet.contains(*it))?;
+                let route = host
+                    .routed
+                    .iter()
+                    .find(|route| route.contains(&subnet) || subnet.contains(*route))?;
                 Some((*node, route))
             });
 

@@ -281,7 +281,7 @@ impl State {
     /// service determines what the entry resolves to, so their assignments have to be rebuilt.
     fn touch_policies_naming(&mut self, name: &str) {
         let servers = self.services.find(&Key::Client(name.to_owned()));
-        for id in servers.map(|it| it.id).collect::<Vec<_>>() {
+        for id in servers.map(|server| server.id).collect::<Vec<_>>() {
             self.services.get_mut(&id); // marks the service as changed
         }
     }

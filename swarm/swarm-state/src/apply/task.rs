@@ -171,9 +171,13 @@ impl State {
         });
 
         // A host name template can refer to the node, so it can only be expanded now.
-        let hostname = self.tasks.get(&id).and_then(|it| self.fill_hostname(it));
+        let hostname = self
+            .tasks
+            .get(&id)
+            .and_then(|task| self.fill_hostname(task));
         if hostname.is_some() {
-            self.tasks.update(&id, |it| it.filled_hostname = hostname);
+            self.tasks
+                .update(&id, |task| task.filled_hostname = hostname);
         }
         true
     }
@@ -332,7 +336,7 @@ impl State {
     fn allocate_addresses(&mut self, service: &Service, task: &mut Task) {
         let networks = task_networks(self, service);
         let requests = task_requests(self, service, task);
-        let has_fixed_address = requests.iter().any(|it| !it.addrs.is_empty());
+        let has_fixed_address = requests.iter().any(|request| !request.addrs.is_empty());
 
         // Leave an address for the first node of each network, or the task could never run.
         let with_node = task_and_node_requests(self, service, task);
@@ -404,15 +408,17 @@ impl State {
     fn new_task(&self, service: &Service, create: &CreateTask) -> Task {
         // Reuse another task's `Arc`s, so that a service with many replicas holds its specification in memory
         // only once.
-        let mut others = self.tasks.find(&Key::Service(service.id));
-        let (spec, endpoint_spec) =
-            match others.find(|other| other.spec_version == service.spec_version) {
-                Some(other) => (Arc::clone(&other.spec), Arc::clone(&other.endpoint_spec)),
-                None => (
-                    Arc::new(service.spec.task_template.clone()),
-                    Arc::new(service.endpoint.spec.clone()),
-                ),
-            };
+        let (spec, endpoint_spec) = match self
+            .tasks
+            .find(&Key::Service(service.id))
+            .find(|other| other.spec_version == service.spec_version)
+        {
+            Some(other) => (Arc::clone(&other.spec), Arc::clone(&other.endpoint_spec)),
+            None => (
+                Arc::new(service.spec.task_template.clone()),
+                Arc::new(service.endpoint.spec.clone()),
+            ),
+        };
         let suffix = match create.node {
             Some(node) => node.to_string(),
             None => create.slot.to_string(),

@@ -104,10 +104,10 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
         let mut changes = Self::default();
         let mut former = former.iter().peekable();
         for item in next {
-            while let Some(removed) = former.next_if(|it| it.id() < item.id()) {
+            while let Some(removed) = former.next_if(|old| old.id() < item.id()) {
                 changes.removed.push(removed.id());
             }
-            if former.next_if(|it| it.id() == item.id()) != Some(item) {
+            if former.next_if(|old| old.id() == item.id()) != Some(item) {
                 changes.changed.push(item.clone());
             }
         }

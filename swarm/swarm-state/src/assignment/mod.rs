@@ -122,7 +122,7 @@ impl Assignment {
     /// clone, and the original may still be using the assignment.
     pub fn is_for(&self, addr: IpAddr) -> bool {
         let own = self.nodes.iter().find(|node| node.id == self.node);
-        own.and_then(|node| node.addr).is_none_or(|it| it == addr)
+        own.and_then(|node| node.addr).is_none_or(|own| own == addr)
     }
 
     /// Returns a copy without task secrets and registry credentials, which is safe to write to a
@@ -150,32 +150,37 @@ impl Assignment {
     pub fn attachment(&self, id: TaskId) -> Option<&Arc<Attachment>> {
         let at = self
             .attachments
-            .binary_search_by_key(&id, |it| it.id)
+            .binary_search_by_key(&id, |attachment| attachment.id)
             .ok()?;
         self.attachments.get(at)
     }
 
     /// The attachments and reservations of this node.
     pub fn own_attachments(&self) -> impl Iterator<Item = &Arc<Attachment>> {
-        self.attachments.iter().filter(|it| it.node_id == self.node)
+        self.attachments
+            .iter()
+            .filter(|attachment| attachment.node_id == self.node)
     }
 
     /// Whether the node is in this network only because it has reservations there.
     pub fn has_only_reservations_in(&self, network: NetworkId) -> bool {
         let mut own = self
             .own_attachments()
-            .filter(|it| it.interface.network_id == network)
+            .filter(|attachment| attachment.interface.network_id == network)
             .peekable();
         let mut tasks = self.tasks.iter();
 
         own.peek().is_some()
-            && own.all(|it| !it.is_active())
-            && tasks.all(|it| it.task.attachment(network).is_none())
+            && own.all(|task| !task.is_active())
+            && tasks.all(|task| task.task.attachment(network).is_none())
     }
 
     /// Returns the service with this id.
     pub fn service(&self, id: ServiceId) -> Option<&AssignedService> {
-        let at = self.services.binary_search_by_key(&id, |it| it.id).ok()?;
+        let at = self
+            .services
+            .binary_search_by_key(&id, |service| service.id)
+            .ok()?;
         self.services.get(at).map(|service| &**service)
     }
 
@@ -227,8 +232,8 @@ impl Assignment {
             && *secrets == other.secrets
             && *configs == other.configs
             && *managers == other.managers
-            && nodes.iter().find(|it| it.id == *node)
-                == other.nodes.iter().find(|it| it.id == *node)
+            && nodes.iter().find(|peer| peer.id == *node)
+                == other.nodes.iter().find(|peer| peer.id == *node)
             && *trust_root == other.trust_root
             && *certificate_issuer == other.certificate_issuer
             && *gossip_keys == other.gossip_keys
@@ -518,8 +523,8 @@ fn attachments(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<Attachm
     }
 
     // A member of a service with published ports is in two networks.
-    attachments.sort_by_key(|it| it.id);
-    attachments.dedup_by_key(|it| it.id);
+    attachments.sort_by_key(|attachment| attachment.id);
+    attachments.dedup_by_key(|attachment| attachment.id);
     attachments
 }
 
@@ -545,7 +550,9 @@ fn assigned_task(state: &State, task: &Task) -> AssignedTask {
     AssignedTask {
         task: task.clone(),
         service_name: name.to_owned(),
-        access: service.map(|it| state.access_of(it)).unwrap_or_default(),
+        access: service
+            .map(|service| state.access_of(service))
+            .unwrap_or_default(),
         is_service_removed: service.is_none(),
         rollout: Rollout::default(),
         registry_auth: service.and_then(|service| service.spec.registry_auth.clone()),

@@ -89,7 +89,7 @@ impl SentAssignment {
         let current = &mut self.assignment;
 
         let networks_before: BTreeSet<NetworkId> =
-            current.networks.iter().map(|it| it.id).collect();
+            current.networks.iter().map(|network| network.id).collect();
         let own_tasks_changed = affected
             .as_ref()
             .is_none_or(|affected| concerns_tasks(current, affected));

@@ -61,7 +61,7 @@ impl SharedParts {
             .entry(&*all & networks)
             .or_insert_with_key(|common| {
                 let next = assigned_service(state, id, common);
-                let unchanged = views.former.remove(common).filter(|it| *it == next);
+                let unchanged = views.former.remove(common).filter(|former| *former == next);
                 unchanged.unwrap_or(next)
             });
         view.clone()
@@ -78,7 +78,7 @@ impl SharedParts {
                 // The node table also changes in ways that assignments do not show. Keep the old `Arc` in
                 // that case, so that sessions still find it unchanged.
                 let all: Arc<[AssignedNode]> = nodes(state).into();
-                let unchanged = known.map(|it| it.all).filter(|it| *it == all);
+                let unchanged = known.map(|known| known.all).filter(|former| *former == all);
                 NodeParts {
                     version,
                     all: unchanged.unwrap_or(all),
@@ -105,7 +105,7 @@ impl SharedParts {
             return;
         };
 
-        for id in changed.iter().filter_map(|it| it.service) {
+        for id in changed.iter().filter_map(|change| change.service) {
             if state.service(id).is_none() {
                 self.services.remove(&id);
             } else if let Some(views) = self.services.get_mut(&id)
@@ -124,8 +124,10 @@ fn networks_of(state: &State, id: ServiceId) -> BTreeSet<NetworkId> {
     let targets = state
         .service(id)
         .into_iter()
-        .flat_map(|it| it.spec.task_networks());
-    let of_service = targets.filter_map(|it| it.target.parse().ok());
-    let of_tasks = state.tasks_of(id).flat_map(|it| &it.networks);
-    of_service.chain(of_tasks.map(|it| it.network_id)).collect()
+        .flat_map(|service| service.spec.task_networks());
+    let of_service = targets.filter_map(|target| target.target.parse().ok());
+    let of_tasks = state.tasks_of(id).flat_map(|task| &task.networks);
+    of_service
+        .chain(of_tasks.map(|task| task.network_id))
+        .collect()
 }

@@ -90,7 +90,8 @@ impl Leader {
 
         if admission == Admission::Admitted {
             let node = state.node(claim.node);
-            if last_message.is_none() && node.is_some_and(|it| it.status.state == NodeState::Ready)
+            if last_message.is_none()
+                && node.is_some_and(|node| node.status.state == NodeState::Ready)
             {
                 self.last_arrival = now;
             }
@@ -107,7 +108,7 @@ impl Claim {
     fn continues(&self, node: &Node) -> bool {
         // A manager's address is trusted too, because the Raft group has already checked it.
         let manager = node.manager.as_ref();
-        let manager_addr = manager.and_then(|it| it.addr.parse::<SocketAddr>().ok());
+        let manager_addr = manager.and_then(|manager| manager.addr.parse::<SocketAddr>().ok());
 
         node.status.addr.is_none_or(|addr| self.is_host_of(addr))
             || manager_addr.is_some_and(|addr| addr.ip() == self.addr)
@@ -117,7 +118,7 @@ impl Claim {
     fn is_host_of(&self, addr: IpAddr) -> bool {
         let has_just_left = self
             .moved
-            .is_some_and(|it| it.while_running && it.from == addr);
+            .is_some_and(|moved| moved.while_running && moved.from == addr);
         self.addr == addr || has_just_left
     }
 

@@ -29,7 +29,7 @@ impl Leader {
             let is_absent = members.away.contains(&node) || !members.gets_traffic(node);
             let session = self.sessions.get(&node);
             let has_lost_connection =
-                session.is_some_and(|it| !it.is_connected && !it.is_restarting);
+                session.is_some_and(|session| !session.is_connected && !session.is_restarting);
             if has_lost_connection && !is_absent {
                 self.lost_connections.push_back(node);
             }
@@ -88,7 +88,10 @@ impl Leader {
     fn timeout(&self, node: NodeId, period: Duration, queueing: Duration) -> Duration {
         // A node without a session in this term may have announced its restart to a previous leader, so it is given the
         // longer timeout too.
-        let may_restart = self.sessions.get(&node).is_none_or(|it| it.is_restarting);
+        let may_restart = self
+            .sessions
+            .get(&node)
+            .is_none_or(|session| session.is_restarting);
         let shortest = if may_restart {
             RESTART_TIMEOUT
         } else {

@@ -138,7 +138,9 @@ impl Leader {
         };
         let shared = &mut self.shared_parts;
         let session = self.sessions.get_mut(&id.node);
-        let Some(session) = session.filter(|it| it.number == id.number && it.is_connected) else {
+        let Some(session) =
+            session.filter(|session| session.number == id.number && session.is_connected)
+        else {
             return SessionOutput::Close;
         };
 

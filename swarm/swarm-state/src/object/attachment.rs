@@ -72,7 +72,7 @@ impl Attachment {
     /// Whether the attachment has an `allow-from` list of its own, or one left over from a removed service.
     pub fn has_own_allow_from(&self) -> bool {
         let former = self.former_access.as_deref();
-        self.report.has_allow_from || former.is_some_and(|it| it.allow_from.is_some())
+        self.report.has_allow_from || former.is_some_and(|access| access.allow_from.is_some())
     }
 
     /// The attachment's own network, followed by the ingress network if it serves published ports.
@@ -82,6 +82,7 @@ impl Attachment {
 
     /// The attachment's addresses in a network.
     pub fn in_network(&self, network: NetworkId) -> Option<&NetworkAttachment> {
-        self.networks().find(|it| it.network_id == network)
+        self.networks()
+            .find(|interface| interface.network_id == network)
     }
 }

@@ -74,7 +74,8 @@ impl AttachmentReport {
     }
 
     pub(crate) fn has_host_port(&self, protocol: Protocol, port: u16) -> bool {
-        let mut ranges = self.host_ports.iter();
-        ranges.any(|it| it.protocol == protocol && (it.first..=it.last).contains(&port))
+        self.host_ports
+            .iter()
+            .any(|range| range.protocol == protocol && (range.first..=range.last).contains(&port))
     }
 }

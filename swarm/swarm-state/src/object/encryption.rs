@@ -195,8 +195,8 @@ impl Keyring {
     /// Adds a key that is accepted but not used yet. `None` if there are too few random bytes.
     pub(crate) fn install(&mut self, random: &KeyBytes) -> Option<()> {
         // Take the first unused id after the active one, so that `use_newest` recognises the key as newer.
-        let mut ids = std::iter::successors(Some(self.active), |id| Some(id.wrapping_add(1)));
-        let id = ids.find(|id| !self.keys.contains_key(id))?;
+        let id = std::iter::successors(Some(self.active), |id| Some(id.wrapping_add(1)))
+            .find(|id| !self.keys.contains_key(id))?;
         self.keys.insert(id, random.key(self.cipher)?);
         Some(())
     }

@@ -145,7 +145,7 @@ impl Task {
     /// The host name in its specification, which may be a template; empty if there is none.
     pub(crate) fn specified_hostname(&self) -> &str {
         let container = self.spec.container_spec.as_ref();
-        container.map_or("", |it| &it.hostname)
+        container.map_or("", |container| &container.hostname)
     }
 
     /// Calls `fill` with the values of the placeholders in its templates.
@@ -247,8 +247,9 @@ impl TaskPort {
             return ports.contains(&self);
         }
 
-        let mut ports = ports.iter();
-        ports.any(|port| port.protocol == self.protocol && port.is_ephemeral())
+        ports
+            .iter()
+            .any(|port| port.protocol == self.protocol && port.is_ephemeral())
     }
 
     /// The port to which a published port forwards.

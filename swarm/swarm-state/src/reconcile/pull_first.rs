@@ -15,7 +15,8 @@ use crate::table::Key;
 /// right away.
 pub(super) fn pulls_first(state: &State, service: &Service) -> bool {
     let container = service.spec.task_template.container_spec.as_ref();
-    let is_pulled = container.is_some_and(|it| BuiltInImage::parse(&it.image).is_none());
+    let is_pulled =
+        container.is_some_and(|container| BuiltInImage::parse(&container.image).is_none());
 
     state.has_container_engine()
         && is_pulled

@@ -114,8 +114,9 @@ fn run_job(
     let total_completions = mode.total_completions.unwrap_or(max_concurrent);
 
     // A job has one slot per required completion, numbered from 0.
-    let slots = service_tasks.task_slots.values();
-    let running = slots
+    let running = service_tasks
+        .task_slots
+        .values()
         .filter(|tasks| tasks.iter().any(|task| task.is_live()))
         .count();
     let available = usize::try_from(max_concurrent)

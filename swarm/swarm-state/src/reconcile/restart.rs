@@ -52,8 +52,11 @@ fn create_replacement(
     must_move: bool,
 ) {
     // During an update with `start-first`, the old task of the slot is still running.
-    let mut earlier = tasks.iter().take_while(|earlier| earlier.id != task.id);
-    let runs_alongside = earlier.find(|old| old.is_live()).map(|old| old.id);
+    let runs_alongside = tasks
+        .iter()
+        .take_while(|earlier| earlier.id != task.id)
+        .find(|old| old.is_live())
+        .map(|old| old.id);
 
     // The restart policy only applies to tasks that exited on their own. A task that lost its
     // node is always replaced, even if the node has already stopped it in order to shut down.

@@ -381,7 +381,7 @@ fn unfit_reason(
         Some(UnfitReason::Platform)
     } else if demand.needs_engine && engine.is_none() {
         Some(UnfitReason::NoEngine)
-    } else if demand.needs_engine && engine.is_some_and(|it| it.failure.is_some()) {
+    } else if demand.needs_engine && engine.is_some_and(|engine| engine.failure.is_some()) {
         Some(UnfitReason::FailedEngine)
     } else if host_ports(task).any(|port| load.host_ports.contains(&port)) {
         Some(UnfitReason::HostPort)

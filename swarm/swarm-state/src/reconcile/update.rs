@@ -85,8 +85,11 @@ pub(super) fn deadlines(
     let config = service.update_config();
 
     // Even after an update has finished, old tasks may be waiting for a restarted one to prove itself.
-    let mut task_slots = service_tasks.task_slots.values();
-    if task_slots.any(|tasks| tasks.iter().filter(|task| task.should_run()).count() > 1) {
+    if service_tasks
+        .task_slots
+        .values()
+        .any(|tasks| tasks.iter().filter(|task| task.should_run()).count() > 1)
+    {
         let serving = service_tasks.tasks().filter(|task| task.is_serving());
         let starts = serving.filter_map(|task| task.running_since);
         deadlines.extend(starts.map(|since| since.plus(config.monitor().duration())));
@@ -364,8 +367,9 @@ fn failure(
     now: Timestamp,
 ) -> Option<String> {
     let service = service_tasks.service;
-    let slots = service_tasks.task_slots.values();
-    let failures: Vec<&Task> = slots
+    let failures: Vec<&Task> = service_tasks
+        .task_slots
+        .values()
         .filter_map(|tasks| failed_task(service, tasks, config, now))
         .collect();
     let last = failures.iter().max_by_key(|task| task.ended_at)?;
@@ -490,8 +494,9 @@ fn is_complete(
     let service = service_tasks.service;
     match service.spec.replicas() {
         Some(replicas) => {
-            let slots = service_tasks.task_slots.values();
-            let complete = slots
+            let complete = service_tasks
+                .task_slots
+                .values()
                 .filter(|tasks| has_result(service, tasks, config, plan.now))
                 .count();
             u64::try_from(complete).unwrap_or(u64::MAX) >= replicas

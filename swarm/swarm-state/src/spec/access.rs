@@ -135,9 +135,9 @@ impl ServiceSpec {
             .and_then(|prefix| client.strip_prefix(&prefix));
 
         // Without its prefix, the name might no longer parse as a single entry. Keep the full name in that case.
-        let is_name = |it: &&str| {
-            it.parse::<AllowList<String>>()
-                .is_ok_and(|it| it.entries().len() == 1)
+        let is_name = |text: &&str| {
+            text.parse::<AllowList<String>>()
+                .is_ok_and(|list| list.entries().len() == 1)
         };
         short.filter(is_name).unwrap_or(client)
     }
@@ -149,9 +149,13 @@ impl ServiceSpec {
         }
 
         // Policy labels have no effect on containers, so reject them there unless the service has them too.
-        let containers = self.task_template.container_spec.iter();
-        let mut keys = containers.flat_map(|it| it.labels.keys());
-        match keys.find(|key| meant_rule(key).is_some() && !self.labels.contains_key(*key)) {
+        match self
+            .task_template
+            .container_spec
+            .iter()
+            .flat_map(|container| container.labels.keys())
+            .find(|key| meant_rule(key).is_some() && !self.labels.contains_key(*key))
+        {
             Some(key) => Err(AccessLabelError::OnContainers { key: key.clone() }),
             None => Ok(()),
         }

@@ -57,7 +57,7 @@ impl ServiceSpec {
     /// Whether the service can have tasks.
     pub fn has_image(&self) -> bool {
         let container = self.task_template.container_spec.as_ref();
-        container.is_some_and(|it| !it.image.is_empty())
+        container.is_some_and(|container| !container.image.is_empty())
     }
 
     /// Checks that the service can have members: tasks, attachments or both.
@@ -70,7 +70,7 @@ impl ServiceSpec {
         }
 
         let ports = self.endpoint().ports;
-        if self.is_attachable() && ports.iter().any(|it| it.mode() == PublishMode::Host) {
+        if self.is_attachable() && ports.iter().any(|port| port.mode() == PublishMode::Host) {
             return Err(AttachableError::HostPorts);
         }
 

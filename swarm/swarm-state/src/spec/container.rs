@@ -95,8 +95,10 @@ impl ContainerSpec {
 
     /// The container's health check; `None` if it has none of its own, or a malformed one.
     pub fn health_check(&self) -> Option<HealthCheck> {
-        let mut fields = self.extra.iter();
-        let (_, check) = fields.find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck"))?;
+        let (_, check) = self
+            .extra
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case("Healthcheck"))?;
         serde_json::from_value(check.clone()).ok()
     }
 }
@@ -186,7 +188,9 @@ impl FileTarget {
         let base = Path::new(if is_secret { "/run/secrets" } else { "/" });
         let path: PathBuf = base.join(&self.name).components().collect();
 
-        let leaves_directory = path.components().any(|it| it == Component::ParentDir);
+        let leaves_directory = path
+            .components()
+            .any(|component| component == Component::ParentDir);
         if leaves_directory || path == base || path.parent().is_none() || self.name.contains('\0') {
             return Err(format!(
                 "invalid target {:?} of a secret or config",

@@ -56,8 +56,11 @@ impl FixedAddresses {
     /// A label is malformed, or does not suit the service.
     pub fn of_service(spec: &ServiceSpec) -> Result<Self, FixedAddressError> {
         let entries = |key| {
-            let label = spec.labels.get(key).into_iter();
-            label.flat_map(|it: &String| it.split(',')).map(str::trim)
+            spec.labels
+                .get(key)
+                .into_iter()
+                .flat_map(|list: &String| list.split(','))
+                .map(str::trim)
         };
         let quoted = |entry: &str| entry.chars().take(100).collect();
 
@@ -85,8 +88,8 @@ impl FixedAddresses {
     pub fn of_slot(&self, slot: u64) -> Vec<IpAddr> {
         // Slot 0, which global services use, wraps around to an index that no range has.
         let index = usize::try_from(slot.wrapping_sub(1)).unwrap_or(usize::MAX);
-        let ranges = self.task_ranges.iter();
-        ranges
+        self.task_ranges
+            .iter()
             .filter_map(|range| addresses(range).nth(index))
             .collect()
     }
@@ -104,7 +107,10 @@ impl FixedAddresses {
         }
 
         // Each replica takes one address from every range, so the shortest range is the limit.
-        let lengths = self.task_ranges.iter().map(|it| addresses(it).count());
+        let lengths = self
+            .task_ranges
+            .iter()
+            .map(|range| addresses(range).count());
         let Some(len) = lengths.min() else {
             return Ok(());
         };
@@ -114,8 +120,12 @@ impl FixedAddresses {
             return Err(FixedAddressError::TooManyReplicas { replicas, len });
         }
 
-        let mut configs = spec.update_config.iter().chain(&spec.rollback_config);
-        if configs.any(|it| it.order() == UpdateOrder::StartFirst) {
+        if spec
+            .update_config
+            .iter()
+            .chain(&spec.rollback_config)
+            .any(|config| config.order() == UpdateOrder::StartFirst)
+        {
             return Err(FixedAddressError::StartFirst);
         }
         Ok(())

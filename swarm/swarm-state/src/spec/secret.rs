@@ -40,7 +40,7 @@ impl fmt::Debug for SecretSpec {
 pub fn is_template(extra: &Extra) -> bool {
     let driver = extra
         .get("Templating")
-        .and_then(|it| it.get("Name")?.as_str());
+        .and_then(|templating| templating.get("Name")?.as_str());
     driver.is_some_and(|name| !name.is_empty())
 }
 

@@ -117,7 +117,12 @@ fn with_separate_trims(text: &str) -> String {
 /// Parses a template, and makes two checks that the library's parser lacks.
 fn parse(text: &str) -> Result<(ListNode, Vec<DefineNode>)> {
     // The parser limits nesting, but recurses without a limit for each `else if`, which could overflow the stack.
-    if text.split("{{").filter(|it| is_chained_else(it)).count() > MAX_CHAINED_ELSES {
+    if text
+        .split("{{")
+        .filter(|action| is_chained_else(action))
+        .count()
+        > MAX_CHAINED_ELSES
+    {
         return Err(error(format!(
             "the template has more than {MAX_CHAINED_ELSES} times `else if` or `else with`"
         )));
@@ -274,7 +279,10 @@ fn call(pos: Pos, function: &str, argument: Expr) -> PipeNode {
 
 fn pay_for_block(budget: &Budget, args: &[Value]) -> Result<Value> {
     let cost = args.first().and_then(Value::as_int);
-    budget.pay(cost.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX))?;
+    budget.pay(
+        cost.and_then(|cost| cost.try_into().ok())
+            .unwrap_or(usize::MAX),
+    )?;
     Ok("".into())
 }
 
@@ -287,7 +295,9 @@ fn pay_for_value(budget: &Budget, args: &[Value]) -> Result<Value> {
 /// Roughly the length of a value when it is printed. Templates cannot create lists or maps.
 fn size(value: &Value) -> usize {
     if let Value::Map(entries) = value {
-        let sizes = entries.iter().map(|(key, it)| 2 + key.len() + size(it));
+        let sizes = entries
+            .iter()
+            .map(|(key, value)| 2 + key.len() + size(value));
         return sizes.sum();
     }
     value.as_str().map_or(SCALAR_SIZE, str::len)

@@ -25,7 +25,7 @@ pub(crate) struct FormerAttachment {
 impl FormerAttachments {
     pub(crate) fn insert(&mut self, former: FormerAttachment) {
         self.0
-            .retain(|it| !it.is_of(former.node, former.network, &former.owner));
+            .retain(|known| !known.is_of(former.node, former.network, &former.owner));
         if self.0.len() >= MAX_ENTRIES {
             self.0.pop_front();
         }
@@ -38,7 +38,9 @@ impl FormerAttachments {
         network: NetworkId,
         owner: &str,
     ) -> Option<&FormerAttachment> {
-        self.0.iter().find(|it| it.is_of(node, network, owner))
+        self.0
+            .iter()
+            .find(|known| known.is_of(node, network, owner))
     }
 }
 
@@ -49,7 +51,7 @@ impl FormerAttachment {
             node: attachment.node_id,
             network: attachment.interface.network_id,
             owner: attachment.owner.clone(),
-            addresses: addresses.map(|it| it.addr()).collect(),
+            addresses: addresses.map(|address| address.addr()).collect(),
             release_seq,
         }
     }

@@ -135,7 +135,10 @@ impl Endpoints {
             .map(|port| port.target_port);
 
         Self {
-            networks: networks.into_iter().map(|it| it.network_id).collect(),
+            networks: networks
+                .into_iter()
+                .map(|network| network.network_id)
+                .collect(),
             target_ports: target_ports.collect(),
         }
     }
@@ -268,7 +271,7 @@ impl EndpointSupervisor {
     /// Whether the wait for this condition has not been abandoned.
     pub fn awaits(&self, condition: &Condition) -> bool {
         let awaited = self.condition();
-        awaited.is_some_and(|it| discriminant(&it) == discriminant(condition))
+        awaited.is_some_and(|awaited| discriminant(&awaited) == discriminant(condition))
     }
 
     /// Ends a wait whose timeout has passed. Has no effect before [`Self::poll_timeout`].
@@ -315,7 +318,7 @@ impl EndpointSupervisor {
 
     fn is_in_mesh(&self) -> bool {
         let ingress = self.node.ingress;
-        ingress.is_some_and(|it| self.endpoints.networks.contains(&it))
+        ingress.is_some_and(|ingress| self.endpoints.networks.contains(&ingress))
     }
 
     /// Leaves a stage whose condition holds or whose timeout has passed.

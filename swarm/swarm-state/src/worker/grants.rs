@@ -57,7 +57,7 @@ impl Grants {
     pub fn distrusting(saved: &Assignment) -> Self {
         let grants = saved.own_attachments();
         Self::new(VoidGrants(
-            grants.map(|it| (it.id, it.meta.version)).collect(),
+            grants.map(|grant| (grant.id, grant.meta.version)).collect(),
         ))
     }
 
@@ -141,9 +141,15 @@ impl Grants {
         workloads: &[AttachRequest],
     ) -> Vec<GrantChange> {
         let mut changes = self.plan_idle(now, assignment, workloads);
-        let replaced: BTreeSet<TaskId> = workloads.iter().filter_map(|it| it.replaces).collect();
+        let replaced: BTreeSet<TaskId> = workloads
+            .iter()
+            .filter_map(|workload| workload.replaces)
+            .collect();
 
-        for request in workloads.iter().filter(|it| !replaced.contains(&it.id)) {
+        for request in workloads
+            .iter()
+            .filter(|workload| !replaced.contains(&workload.id))
+        {
             let grant = assignment.attachment(request.id);
             if grant.is_some_and(|grant| request.is_confirmed_by(grant)) {
                 continue;
@@ -163,8 +169,11 @@ impl Grants {
         }
 
         self.void.forget_oldest(assignment);
-        self.spare_users
-            .retain(|id, _| assignment.attachment(*id).is_some_and(|it| is_spare(it)));
+        self.spare_users.retain(|id, _| {
+            assignment
+                .attachment(*id)
+                .is_some_and(|grant| is_spare(grant))
+        });
         changes
     }
 
@@ -174,16 +183,24 @@ impl Grants {
         assignment: &Assignment,
         workloads: &[AttachRequest],
     ) -> Vec<GrantChange> {
-        let in_use: BTreeSet<TaskId> = workloads.iter().map(|it| it.id).collect();
-        let own = assignment.own_attachments().map(|it| &**it);
-        let mut idle: Vec<&Attachment> = own.filter(|it| !in_use.contains(&it.id)).collect();
+        let in_use: BTreeSet<TaskId> = workloads.iter().map(|workload| workload.id).collect();
+        let own = assignment.own_attachments().map(|attachment| &**attachment);
+        let mut idle: Vec<&Attachment> = own.filter(|grant| !in_use.contains(&grant.id)).collect();
 
         // Sort by what is most worth keeping: recently stopped workloads first, and spares last.
-        idle.sort_by_key(|it| (is_spare(it), !it.is_active(), Reverse(it.meta.version)));
+        idle.sort_by_key(|grant| {
+            (
+                is_spare(grant),
+                !grant.is_active(),
+                Reverse(grant.meta.version),
+            )
+        });
 
         let running: BTreeSet<(NetworkId, &str)> = workloads
             .iter()
-            .filter_map(|it| Some((network_of(assignment, it)?, it.owner.as_str())))
+            .filter_map(|workload| {
+                Some((network_of(assignment, workload)?, workload.owner.as_str()))
+            })
             .collect();
         let mut spares: BTreeMap<NetworkId, usize> =
             running.iter().map(|(network, _)| (*network, 0)).collect();
@@ -231,8 +248,12 @@ impl Grants {
         // not give it any elsewhere.
         for (network, count) in spares {
             let missing = Reservation::SPARES_PER_NETWORK.saturating_sub(count);
-            let mut own = assignment.own_attachments();
-            if may_reserve && missing > 0 && own.any(|it| it.interface.network_id == network) {
+            if may_reserve
+                && missing > 0
+                && assignment
+                    .own_attachments()
+                    .any(|grant| grant.interface.network_id == network)
+            {
                 changes.push(GrantChange::Spares(network, missing));
             }
         }
@@ -247,7 +268,7 @@ impl Grants {
         is_in_use: impl Fn(TaskId) -> bool,
     ) -> impl Iterator<Item = &'a Attachment> {
         let network = network_of(assignment, request);
-        let own = assignment.own_attachments().map(|it| &**it);
+        let own = assignment.own_attachments().map(|attachment| &**attachment);
         own.filter(move |grant| {
             Some(grant.interface.network_id) == network
                 && grant.reservation != Some(Reservation::Recalled)
@@ -265,13 +286,15 @@ impl VoidGrants {
     }
 
     fn version_of(&self, id: TaskId) -> Option<u64> {
-        let mut entries = self.0.iter();
-        entries.find(|it| it.0 == id).map(|(_, version)| *version)
+        self.0
+            .iter()
+            .find(|entry| entry.0 == id)
+            .map(|(_, version)| *version)
     }
 
     fn insert(&mut self, id: TaskId, version: u64) {
         if self.version_of(id).is_none_or(|known| known < version) {
-            self.0.retain(|it| it.0 != id);
+            self.0.retain(|entry| entry.0 != id);
             self.0.push((id, version));
         }
     }
@@ -295,8 +318,10 @@ impl VoidGrants {
 }
 
 fn network_of(assignment: &Assignment, request: &AttachRequest) -> Option<NetworkId> {
-    let mut networks = assignment.networks.iter();
-    let found = networks.find(|it| it.name == request.network || it.id.as_str() == request.network);
+    let found = assignment
+        .networks
+        .iter()
+        .find(|network| network.name == request.network || network.id.as_str() == request.network);
     found.map(|network| network.id)
 }
 

@@ -134,7 +134,8 @@ impl Liveness {
 
     /// Updates the swarm's nodes and their gossip status.
     pub fn set_nodes(&mut self, now: Instant, assignment: &Assignment, members: &[Member]) {
-        let members: BTreeMap<NodeId, &Member> = members.iter().map(|it| (it.node, it)).collect();
+        let members: BTreeMap<NodeId, &Member> =
+            members.iter().map(|member| (member.node, member)).collect();
         let mut former = std::mem::take(&mut self.peers);
 
         // Only managers exchange reports, so the list stays empty on a worker.
@@ -145,8 +146,11 @@ impl Liveness {
         }
         self.managers.retain(|id| *id != assignment.node);
 
-        let others = assignment.nodes.iter();
-        for node in others.filter(|node| node.id != assignment.node) {
+        for node in assignment
+            .nodes
+            .iter()
+            .filter(|node| node.id != assignment.node)
+        {
             let daemon = match members.get(&node.id) {
                 None => Daemon::Unseen,
                 Some(member) if member.has_left => Daemon::Left,

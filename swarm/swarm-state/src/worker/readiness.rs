@@ -72,7 +72,10 @@ impl Listeners {
                 && !assigned.task.may_be_standby
                 && !self.has_health_check;
             if must_listen || now < published_end {
-                verdict.missing = closed.filter(|it| expected.contains(it)).copied().collect();
+                verdict.missing = closed
+                    .filter(|port| expected.contains(port))
+                    .copied()
+                    .collect();
             }
             if now >= published_end {
                 verdict.overdue.clone_from(&verdict.missing);
@@ -129,8 +132,11 @@ pub(super) fn describe(ports: &BTreeSet<TaskPort>) -> Option<String> {
 
 /// The targets of the task's published ports, except for SCTP, whose sockets nodes cannot see.
 fn published_ports(assigned: &AssignedTask) -> BTreeSet<TaskPort> {
-    let published = assigned.task.endpoint_spec.ports.iter();
-    published
+    assigned
+        .task
+        .endpoint_spec
+        .ports
+        .iter()
         .map(TaskPort::target_of)
         .filter(|port| port.protocol != Protocol::Sctp)
         .collect()

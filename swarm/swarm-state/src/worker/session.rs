@@ -388,7 +388,7 @@ impl WorkerSession {
         // Try the lost leader last. Only the first loss repositions the rotation: an address can be
         // listed twice, and doing it every time could starve the managers after it.
         let managers = self.reachable_managers();
-        if let Some(position) = managers.iter().position(|it| *it == manager) {
+        if let Some(position) = managers.iter().position(|known| *known == manager) {
             self.attempts = position + 1;
         }
     }
@@ -507,19 +507,30 @@ impl WorkerSession {
     }
 
     fn gossip_addr(&self, node: NodeId) -> Option<IpAddr> {
-        let mut alive = self.members.iter().filter(|member| member.is_up);
-        Some(alive.find(|member| member.node == node)?.addr)
+        Some(
+            self.members
+                .iter()
+                .filter(|member| member.is_up)
+                .find(|member| member.node == node)?
+                .addr,
+        )
     }
 
     /// The node with this address according to the gossip, or else to the assignment.
     fn node_at(&self, addr: SocketAddr) -> Option<NodeId> {
-        let mut alive = self.members.iter().filter(|member| member.is_up);
-        if let Some(member) = alive.find(|member| member.addr == addr.ip()) {
+        if let Some(member) = self
+            .members
+            .iter()
+            .filter(|member| member.is_up)
+            .find(|member| member.addr == addr.ip())
+        {
             return Some(member.node);
         }
 
-        let mut managers = self.managers.iter();
-        managers.find(|it| self.present_addr(**it) == addr)?.node
+        self.managers
+            .iter()
+            .find(|manager| self.present_addr(**manager) == addr)?
+            .node
     }
 }
 

@@ -72,8 +72,8 @@ impl SocketReadiness {
         // to clients.
         let mut targets: BTreeSet<TaskPort> = published.iter().map(TaskPort::target_of).collect();
         targets.retain(|port| port.protocol != Protocol::Sctp);
-        open.retain(|it| {
-            it.protocol != Protocol::Udp || !it.is_ephemeral() || targets.contains(it)
+        open.retain(|socket| {
+            socket.protocol != Protocol::Udp || !socket.is_ephemeral() || targets.contains(socket)
         });
 
         let is_adopted = std::mem::take(&mut self.is_adopted);
@@ -96,7 +96,7 @@ impl SocketReadiness {
             self.is_listening = self.has_expected_ports(now, &open, &targets, others);
         } else if may_lack_ports {
             let others = known_others.insert(others());
-            if !others.ports.is_empty() && others.ports.iter().all(|it| it.is_superset(&open)) {
+            if !others.ports.is_empty() && others.ports.iter().all(|port| port.is_superset(&open)) {
                 self.is_listening = self.has_expected_ports(now, &open, &targets, others);
             }
         }
@@ -141,14 +141,15 @@ impl SocketReadiness {
         }
 
         let candidates = others.ports.first().into_iter().flatten();
-        let mut common = candidates.filter(|port| others.ports.iter().all(|it| it.contains(port)));
-        common.all(|port| {
-            if targets.contains(port) || self.served.contains(port) {
-                open.contains(port)
-            } else {
-                !is_starting || port.is_among(open)
-            }
-        })
+        candidates
+            .filter(|port| others.ports.iter().all(|ports| ports.contains(port)))
+            .all(|port| {
+                if targets.contains(port) || self.served.contains(port) {
+                    open.contains(port)
+                } else {
+                    !is_starting || port.is_among(open)
+                }
+            })
     }
 }
 
@@ -242,7 +243,7 @@ mod tests {
             let result = member.update(now, tcp(open), &published, || OtherMembers {
                 exist: true,
                 serve: !others.is_empty(),
-                ports: others.iter().map(|it| tcp(it)).collect(),
+                ports: others.iter().map(|ports| tcp(ports)).collect(),
             });
             assert_eq!(result, serves, "at {second} s with {open:?}");
         }

@@ -506,7 +506,9 @@ impl TaskSupervisor {
         let spec = self
             .task()
             .and_then(|task| task.spec.container_spec.as_ref());
-        let signal = spec.map(|it| it.stop_signal.clone()).unwrap_or_default();
+        let signal = spec
+            .map(|spec| spec.stop_signal.clone())
+            .unwrap_or_default();
         let grace = spec
             .and_then(|spec| u64::try_from(spec.stop_grace_period?.0).ok())
             .map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);

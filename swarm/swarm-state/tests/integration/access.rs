@@ -160,8 +160,8 @@ fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
     assert_eq!(clients.to_string(), "shop_api, edge_proxy");
 
     // A suggested label must never allow a different service than the one that was observed.
-    let names =
-        ["shop_api", "api", "shop_edge_proxy"].map(|it| world.state.name_for_policy(&db.spec, it));
+    let names = ["shop_api", "api", "shop_edge_proxy"]
+        .map(|name| world.state.name_for_policy(&db.spec, name));
     assert_eq!(names, [Some("api"), None, Some("shop_edge_proxy")]);
 }
 

@@ -209,15 +209,18 @@ fn removed_objects_release_their_addresses() {
     let mut world = World::new(2);
     let network = world.create_network(r#"{"Name":"n"}"#);
     let in_use = |world: &World| -> u128 {
-        let all = world.state.networks().keys();
-        all.flat_map(|n| {
-            world
-                .state
-                .ipam()
-                .usage(&overlay_ipam::NetworkKey::new(n.as_str()))
-        })
-        .map(|u| u.in_use)
-        .sum()
+        world
+            .state
+            .networks()
+            .keys()
+            .flat_map(|n| {
+                world
+                    .state
+                    .ipam()
+                    .usage(&overlay_ipam::NetworkKey::new(n.as_str()))
+            })
+            .map(|u| u.in_use)
+            .sum()
     };
     let before = in_use(&world);
     let service = world.create_service(web("web", 4, 8080, &["n"]));

@@ -36,64 +36,82 @@ fn a_refused_request_names_its_cause_and_changes_nothing() {
     world.create_network(json!({"Name": "other", "Attachable": true}));
     world.create_service(web("private", 0, 8081, &["app"]));
     create_web(&mut world);
-    attach(&mut world, 0, "db", |it| {
-        it.addresses = addrs(&["10.9.0.50"]);
-        it.mac = "02:00:00:00:00:01".parse().ok();
+    attach(&mut world, 0, "db", |request| {
+        request.addresses = addrs(&["10.9.0.50"]);
+        request.mac = "02:00:00:00:00:01".parse().ok();
     });
 
     type Change = fn(&mut AttachRequest);
     let cases: &[(Change, &str)] = &[
-        (|it| it.network = "none".into(), "network none not found"),
-        (|it| it.network = "closed".into(), "not manually attachable"),
         (
-            |it| it.network = "ingress".into(),
+            |request| request.network = "none".into(),
+            "network none not found",
+        ),
+        (
+            |request| request.network = "closed".into(),
             "not manually attachable",
         ),
-        (|it| it.addresses = addrs(&["10.9.0.50"]), "in use by db"),
-        (|it| it.addresses = addrs(&["10.8.0.1"]), "10.8.0.1"),
         (
-            |it| it.addresses = addrs(&["10.9.0.8", "10.9.0.9"]),
-            "at most one",
+            |request| request.network = "ingress".into(),
+            "not manually attachable",
         ),
         (
-            |it| it.mac = "02:00:00:00:00:01".parse().ok(),
+            |request| request.addresses = addrs(&["10.9.0.50"]),
             "in use by db",
         ),
         (
-            |it| it.mac = "02:42:0a:09:00:63".parse().ok(),
+            |request| request.addresses = addrs(&["10.8.0.1"]),
+            "10.8.0.1",
+        ),
+        (
+            |request| request.addresses = addrs(&["10.9.0.8", "10.9.0.9"]),
+            "at most one",
+        ),
+        (
+            |request| request.mac = "02:00:00:00:00:01".parse().ok(),
+            "in use by db",
+        ),
+        (
+            |request| request.mac = "02:42:0a:09:00:63".parse().ok(),
             "belongs to the address 10.9.0.99",
         ),
         (
-            |it| it.mac = "01:00:00:00:00:01".parse().ok(),
+            |request| request.mac = "01:00:00:00:00:01".parse().ok(),
             "not a unicast",
         ),
         (
-            |it| it.service = Some("none".into()),
+            |request| request.service = Some("none".into()),
             "service none not found",
         ),
-        (|it| it.service = Some("private".into()), "attachable=true"),
-        (|it| it.name = "a b".into(), "not a valid name"),
         (
-            |it| it.name = "PRIVATE".into(),
+            |request| request.service = Some("private".into()),
+            "attachable=true",
+        ),
+        (|request| request.name = "a b".into(), "not a valid name"),
+        (
+            |request| request.name = "PRIVATE".into(),
             "belongs to service private",
         ),
         (
-            |it| it.aliases = vec!["tasks.web".into()],
+            |request| request.aliases = vec!["tasks.web".into()],
             "belongs to service web",
         ),
         (
-            |it| it.aliases = vec!["1.web.app.".into()],
+            |request| request.aliases = vec!["1.web.app.".into()],
             "belongs to service web",
         ),
         (
-            |it| it.aliases = vec!["web.1.x".into()],
+            |request| request.aliases = vec!["web.1.x".into()],
             "belongs to service web",
         ),
-        (|it| it.owner = "\u{1b}".into(), "control characters"),
         (
-            |it| {
-                it.network = "other".into();
-                it.service = Some("web".into());
+            |request| request.owner = "\u{1b}".into(),
+            "control characters",
+        ),
+        (
+            |request| {
+                request.network = "other".into();
+                request.service = Some("web".into());
             },
             "is not in network other",
         ),
@@ -129,9 +147,9 @@ fn an_owner_gets_its_addresses_back_at_once_and_others_have_to_wait() {
     world.detach(second.id);
 
     // This is what `podman network reload` sends.
-    let third = attach(&mut world, 0, "db", |it| {
-        it.addresses.clone_from(&addresses);
-        it.mac = Some(first.interface.mac);
+    let third = attach(&mut world, 0, "db", |request| {
+        request.addresses.clone_from(&addresses);
+        request.mac = Some(first.interface.mac);
     });
     assert_eq!(third.interface, first.interface);
 }
@@ -143,8 +161,8 @@ fn an_owner_does_not_get_an_address_that_another_has_had_since() {
     world.detach(first.id);
     world.acknowledge();
 
-    let other = attach(&mut world, 1, "other", |it| {
-        it.addresses = addresses_of(&first)
+    let other = attach(&mut world, 1, "other", |request| {
+        request.addresses = addresses_of(&first)
     });
     world.detach(other.id);
 
@@ -163,7 +181,9 @@ fn a_replacement_is_complete_or_does_not_happen() {
     request.addresses = addresses_of(&taken);
     assert_refused(&mut world, 0, request, "in use by taken");
 
-    let second = attach(&mut world, 0, "db", |it| it.replaces = Some(first.id));
+    let second = attach(&mut world, 0, "db", |request| {
+        request.replaces = Some(first.id)
+    });
     assert_eq!(addresses_of(&second), addresses_of(&first));
     assert!(!world.state.attachments().contains_key(&first.id));
 }
@@ -178,7 +198,9 @@ fn a_node_cannot_touch_the_attachments_of_another() {
         detach: vec![victim.id],
         attach: vec![AttachRequest::new(victim.id, "thief", "app")],
     });
-    attach(&mut world, 1, "db", |it| it.replaces = Some(victim.id));
+    attach(&mut world, 1, "db", |request| {
+        request.replaces = Some(victim.id)
+    });
 
     assert_eq!(world.state.attachments()[&victim.id], victim);
 }
@@ -187,7 +209,10 @@ fn a_node_cannot_touch_the_attachments_of_another() {
 fn members_follow_the_changes_of_their_service() {
     let (mut world, _) = swarm();
     let service = create_web(&mut world);
-    let id = attach(&mut world, 0, "web-1", |it| it.service = Some("web".into())).id;
+    let id = attach(&mut world, 0, "web-1", |request| {
+        request.service = Some("web".into())
+    })
+    .id;
     let membership = |world: &World| {
         let member = &world.state.attachments()[&id];
         (member.service_id, member.ingress.is_some())
@@ -218,7 +243,10 @@ fn members_follow_the_changes_of_their_service() {
 #[test]
 fn with_older_managers_a_service_takes_its_name_from_attachments_while_it_exists() {
     let (mut world, _) = swarm();
-    let id = attach(&mut world, 0, "web", |it| it.aliases = vec!["mine".into()]).id;
+    let id = attach(&mut world, 0, "web", |request| {
+        request.aliases = vec!["mine".into()]
+    })
+    .id;
 
     let service = create_web(&mut world);
     assert_eq!(world.state.attachments()[&id].interface.aliases, ["mine"]);
@@ -235,7 +263,9 @@ fn an_attachment_keeps_the_names_that_it_had_first() {
     let (mut world, _) = swarm();
     update_manager(&mut world);
     world.create_network(json!({"Name": "back"}));
-    let ledger = attach(&mut world, 1, "ledger", |it| it.aliases = vec!["DB".into()]);
+    let ledger = attach(&mut world, 1, "ledger", |request| {
+        request.aliases = vec!["DB".into()]
+    });
 
     let mut with_alias: ServiceSpec = serde_json::from_str(&web("store", 0, 0, &["app"])).unwrap();
     with_alias.task_template.networks[0].aliases = vec!["db".to_owned()];
@@ -254,9 +284,9 @@ fn an_optional_alias_never_gets_the_name_or_the_membership_of_a_service() {
     update_manager(&mut world);
     let service = create_web(&mut world);
 
-    let wiki = attach(&mut world, 1, "wiki", |it| {
-        it.aliases = vec!["web".into(), "docs".into()];
-        it.aliases_are_optional = true;
+    let wiki = attach(&mut world, 1, "wiki", |request| {
+        request.aliases = vec!["web".into(), "docs".into()];
+        request.aliases_are_optional = true;
     });
     assert_eq!(wiki.interface.aliases, ["wiki", "docs"]);
     assert_eq!(wiki.service_id, None);
@@ -270,7 +300,9 @@ fn an_optional_alias_never_gets_the_name_or_the_membership_of_a_service() {
 fn an_attachment_keeps_the_host_ports_that_it_had_first() {
     let (mut world, _) = swarm();
     let id = attach(&mut world, 1, "shop", |_| {}).id;
-    let ports: BTreeSet<_> = [8080, 30_000, 30_001].map(|it| (Protocol::Tcp, it)).into();
+    let ports: BTreeSet<_> = [8080, 30_000, 30_001]
+        .map(|port| (Protocol::Tcp, port))
+        .into();
     let with_ports = AttachmentReport::new(ports, Readiness::Ready);
     assert_eq!(with_ports.host_ports.len(), 2);
 
@@ -303,8 +335,8 @@ fn only_members_that_receive_connections_count_as_running() {
     let (mut world, _) = swarm();
     let service = create_web(&mut world);
     let ids = [0, 1, 2].map(|node| {
-        attach(&mut world, node, "box", |it| {
-            it.service = Some("web".into())
+        attach(&mut world, node, "box", |request| {
+            request.service = Some("web".into())
         })
         .id
     });
@@ -371,7 +403,9 @@ fn a_full_subnet_is_refused_and_a_removed_node_frees_it() {
     let ipam = json!({"Config": [{"Subnet": "10.7.0.0/29"}]});
     world.create_network(json!({"Name": "small", "Attachable": true, "IPAM": ipam}));
     for name in ["a", "b", "c", "d"] {
-        attach(&mut world, 1, name, |it| it.network = "small".into());
+        attach(&mut world, 1, name, |request| {
+            request.network = "small".into()
+        });
     }
 
     let request = world.attach_request("e", "small");
@@ -467,8 +501,12 @@ fn assert_refused(world: &mut World, node: usize, request: AttachRequest, cause:
 }
 
 fn addresses_of(attachment: &Attachment) -> Vec<IpAddr> {
-    let addresses = attachment.interface.addresses.iter();
-    addresses.map(|it| it.addr()).collect()
+    attachment
+        .interface
+        .addresses
+        .iter()
+        .map(|address| address.addr())
+        .collect()
 }
 
 fn addrs(texts: &[&str]) -> Vec<IpAddr> {

@@ -26,7 +26,11 @@ fn only_nodes_with_a_working_engine_get_tasks_that_need_one() {
 
     set_engine(&mut world, 1, None);
     world.settle();
-    let nodes: Vec<_> = world.running(nginx).iter().map(|it| it.node_id).collect();
+    let nodes: Vec<_> = world
+        .running(nginx)
+        .iter()
+        .map(|task| task.node_id)
+        .collect();
     assert_eq!(nodes, [Some(world.nodes[1]); 3]);
 }
 
@@ -74,7 +78,7 @@ fn a_failed_pull_leaves_the_old_task_running() {
 
     world.update_service(service, |spec| image(spec, "nginx"));
     world.run_for(Duration::from_secs(10));
-    let running: Vec<_> = world.running(service).iter().map(|it| it.id).collect();
+    let running: Vec<_> = world.running(service).iter().map(|task| task.id).collect();
     assert_eq!(running, [old]);
 }
 
@@ -83,7 +87,7 @@ fn the_present_and_the_previous_image_are_needed() {
     let (mut world, service) = updating(&json!({"Global": {}}));
     world.update_service(service, |spec| image(spec, "nginx:3"));
 
-    let needed = ["nginx", "nginx:2", "nginx:3"].map(|it| world.state.needs_image(it));
+    let needed = ["nginx", "nginx:2", "nginx:3"].map(|image| world.state.needs_image(image));
     assert_eq!(needed, [false, true, true]);
 }
 
@@ -110,7 +114,7 @@ fn a_stopped_task_is_started_again_once_and_on_its_own_node() {
         world.settle();
         assert_eq!(world.running(service).len(), 2);
 
-        let other = *world.nodes.iter().find(|it| **it != node).unwrap();
+        let other = *world.nodes.iter().find(|other| **other != node).unwrap();
         assert_eq!(
             steps(&world, other).unwrap_err().kind,
             RequestErrorKind::NotFound
@@ -176,6 +180,9 @@ fn oldest(world: &World, service: ServiceId) -> &Task {
 }
 
 fn newest(world: &World, service: ServiceId) -> &Task {
-    let tasks = world.state.tasks_of(service).filter(|it| !it.has_ended());
+    let tasks = world
+        .state
+        .tasks_of(service)
+        .filter(|task| !task.has_ended());
     tasks.max_by_key(|task| task.spec_version).unwrap()
 }

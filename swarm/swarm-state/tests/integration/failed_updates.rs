@@ -425,8 +425,9 @@ fn an_automatic_rollback_cannot_be_rolled_back() {
 
 /// The programs of these running tasks end with an error.
 fn fail(world: &mut World, service: ServiceId, is_failing: impl Fn(&Task) -> bool) {
-    let running = world.running(service).into_iter();
-    let failing: Vec<_> = running
+    let failing: Vec<_> = world
+        .running(service)
+        .into_iter()
         .filter(|task| is_failing(task))
         .map(|task| task.id)
         .collect();

@@ -115,7 +115,7 @@ fn an_address_leaves_a_silent_node_only_when_that_node_is_removed() {
     world.run_for(Duration::from_secs(3 * 24 * 3600));
     assert_eq!(world.running(db).len(), 2);
 
-    let waiting = world.state.tasks_of(db).find(|it| it.node_id.is_none());
+    let waiting = world.state.tasks_of(db).find(|task| task.node_id.is_none());
     let error = &waiting.unwrap().status.err;
     assert!(error.contains("docker node rm"), "{error}");
 
@@ -133,7 +133,7 @@ fn an_address_leaves_a_silent_node_only_when_that_node_is_removed() {
     world.settle();
     let first = addresses(&world, db)
         .into_iter()
-        .map(|it| it[..9].to_owned());
+        .map(|address| address[..9].to_owned());
     assert_eq!(
         first.collect::<Vec<_>>(),
         ["10.5.0.11", "10.5.0.12", "10.5.0.13"]
@@ -291,7 +291,7 @@ fn converge(world: &mut World) {
 
 fn vips(world: &World, id: ServiceId) -> Vec<String> {
     let vips = &world.state.service(id).unwrap().endpoint.virtual_ips;
-    vips.iter().map(|it| it.addr.addr().to_string()).collect()
+    vips.iter().map(|vip| vip.addr.addr().to_string()).collect()
 }
 
 /// Those of each running replica, in the order of the slots.
@@ -300,7 +300,7 @@ fn addresses(world: &World, id: ServiceId) -> Vec<String> {
         let addresses = task.networks[0]
             .addresses
             .iter()
-            .map(|it| it.addr().to_string());
+            .map(|address| address.addr().to_string());
         addresses.collect::<Vec<_>>().join(" ")
     });
     tasks.collect()

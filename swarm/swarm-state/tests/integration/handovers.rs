@@ -76,7 +76,11 @@ fn a_task_that_its_host_stopped_before_the_leader_could_is_replaced() {
     let never = json!({"RestartPolicy": {"Condition": "none"}});
     let (mut world, service) = start_first(2, 1, &never, "pause");
     let task = newest(&world, service).id;
-    let node = world.state.task(task).and_then(|it| it.node_id).unwrap();
+    let node = world
+        .state
+        .task(task)
+        .and_then(|task| task.node_id)
+        .unwrap();
 
     let known = world.state.node(node).unwrap().clone();
     let mut description = Box::new(known.description);
@@ -212,8 +216,8 @@ fn the_successor_of_a_standby_may_be_one_although_the_active_task_is_already_upd
     let first = newest(&world, service).id;
     let stop_old_tasks = |world: &mut World| {
         let tasks = world.state.tasks_of(service);
-        let stopping = tasks.filter(|it| !it.should_run() && !it.has_ended());
-        for task in Vec::from_iter(stopping.map(|it| it.id)) {
+        let stopping = tasks.filter(|task| !task.should_run() && !task.has_ended());
+        for task in Vec::from_iter(stopping.map(|task| task.id)) {
             world.report(task, TaskState::Shutdown);
         }
         world.plan();
@@ -349,8 +353,11 @@ fn start_first(nodes: u8, replicas: u64, template: &Value, action: &str) -> (Wor
 }
 
 fn running_ids(world: &World, service: ServiceId) -> Vec<TaskId> {
-    let running = world.running(service).into_iter();
-    running.map(|task| task.id).collect()
+    world
+        .running(service)
+        .into_iter()
+        .map(|task| task.id)
+        .collect()
 }
 
 fn newest(world: &World, service: ServiceId) -> &Task {

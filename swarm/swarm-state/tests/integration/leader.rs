@@ -372,7 +372,10 @@ fn a_large_swarm_learns_of_a_series_of_joins_in_batches() {
     let mut updates = Vec::new();
     for number in 115..145 {
         test.world.add_node(number);
-        let count = test.sent(session).0.map_or(known, |it| it.nodes.len());
+        let count = test
+            .sent(session)
+            .0
+            .map_or(known, |assignment| assignment.nodes.len());
         updates.push(count > known);
         known = count;
         test.run(100);
@@ -542,8 +545,12 @@ impl LeaderTest {
 
     /// The nodes that are down, with the reason.
     fn down(&self) -> Vec<(NodeId, String)> {
-        let nodes = self.world.state.nodes().values();
-        let down = nodes.filter(|node| node.status.state == NodeState::Down);
+        let down = self
+            .world
+            .state
+            .nodes()
+            .values()
+            .filter(|node| node.status.state == NodeState::Down);
         down.map(|node| (node.id, node.status.message.clone()))
             .collect()
     }

@@ -351,7 +351,7 @@ fn attach(
     let mut request = world.attach_request(&format!("c{}", world.log.len()), network);
     request
         .addresses
-        .extend(address.map(|it| it.parse::<IpAddr>().unwrap()));
+        .extend(address.map(|address| address.parse::<IpAddr>().unwrap()));
 
     let attachment = world.attach(node, request).map_err(|error| error.message)?;
     Ok((attachment.id, attachment.interface.addresses[0].addr()))

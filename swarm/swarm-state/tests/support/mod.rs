@@ -484,8 +484,7 @@ pub fn image(spec: &mut ServiceSpec, image: &str) {
 
 /// The images of the running tasks.
 pub fn images(world: &World, service: ServiceId) -> Vec<&str> {
-    let running = world.running(service).into_iter();
-    let mut images: Vec<&str> = running.map(image_of).collect();
+    let mut images: Vec<&str> = world.running(service).into_iter().map(image_of).collect();
     images.sort_unstable();
     images
 }

@@ -36,7 +36,8 @@ impl DetachNotes {
 
         let socket = socket.clone();
         for (path, target) in blocking(move || list(&socket)).await.unwrap_or_default() {
-            if let Some((network, owner)) = target.to_str().and_then(|it| it.split_once('/'))
+            if let Some((network, owner)) =
+                target.to_str().and_then(|target| target.split_once('/'))
                 && let Err(error) = node.detach(owner, network).await
             {
                 tracing::debug!(owner, network, %error, "cannot detach yet");

@@ -263,19 +263,24 @@ impl Records {
     /// The record of the container with this ID.
     pub(crate) fn of(&self, container: &str) -> Option<Record> {
         let entries = self.entries.borrow();
-        let mut records = entries.values().map(|it| &it.record);
-        records
-            .find(|it| it.container == container && !container.is_empty())
+        entries
+            .values()
+            .map(|entry| &entry.record)
+            .find(|record| record.container == container && !container.is_empty())
             .cloned()
     }
 
     pub(crate) fn all(&self) -> Vec<Record> {
         let entries = self.entries.borrow();
-        entries.values().map(|it| it.record.clone()).collect()
+        entries.values().map(|entry| entry.record.clone()).collect()
     }
 
     pub(crate) async fn wait_for_any(&self) {
-        let _ = self.entries.subscribe().wait_for(|it| !it.is_empty()).await;
+        let _ = self
+            .entries
+            .subscribe()
+            .wait_for(|entries| !entries.is_empty())
+            .await;
     }
 
     pub(crate) fn dir(&self) -> &Path {

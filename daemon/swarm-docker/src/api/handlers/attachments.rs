@@ -21,7 +21,12 @@ use crate::api::handlers::networks::check_not_predefined;
 pub(crate) async fn list(State(app): State<AppState>) -> Json<Vec<AttachmentStatus>> {
     app.detach_notes.execute(&app.node).await;
     let attachments = app.node.attachments();
-    Json(attachments.iter().map(|it| it.status().clone()).collect())
+    Json(
+        attachments
+            .iter()
+            .map(|attachment| attachment.status().clone())
+            .collect(),
+    )
 }
 
 /// `POST /attachments`.

@@ -69,7 +69,7 @@ pub(crate) async fn own_task_logs(
 ) -> Result<Response, ApiError> {
     let options = options(params)?;
     let until = params.time("until")?.map(|time| time.as_nanos());
-    let until_ns = until.and_then(|it| u64::try_from(it).ok().filter(|it| *it > 0));
+    let until_ns = until.and_then(|nanos| u64::try_from(nanos).ok().filter(|nanos| *nanos > 0));
     let mut reader = app.node.own_task_logs(task.id, options).await?;
 
     let node = app.node.clone();
@@ -90,7 +90,7 @@ pub(crate) async fn own_task_logs(
             };
             let entry = entry?
                 .ok()
-                .filter(|it| until_ns.is_none_or(|until| it.at_ns <= until))?;
+                .filter(|entry| until_ns.is_none_or(|until| entry.at_ns <= until))?;
             let line = TaskLine {
                 task: task_id,
                 node: node_id?,

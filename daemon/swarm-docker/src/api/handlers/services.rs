@@ -182,7 +182,7 @@ fn ignored_options_warning(template: &TaskSpec) -> Option<String> {
     } else if container
         .extra
         .get("OpenStdin")
-        .is_some_and(|it| it == true)
+        .is_some_and(|value| value == true)
     {
         "OpenStdin"
     } else {
@@ -195,7 +195,10 @@ fn ignored_options_warning(template: &TaskSpec) -> Option<String> {
 
 /// The credentials of `--with-registry-auth`.
 fn registry_auth(headers: &HeaderMap) -> Result<Option<RegistryAuth>, ApiError> {
-    let Some(value) = headers.get("X-Registry-Auth").filter(|it| !it.is_empty()) else {
+    let Some(value) = headers
+        .get("X-Registry-Auth")
+        .filter(|value| !value.is_empty())
+    else {
         return Ok(None);
     };
 

@@ -103,7 +103,10 @@ fn copy_newer_fields(update: &mut Value, current: &Value, type_name: &str, clien
         (Value::Array(items), Value::Array(current_items)) => {
             for item in items {
                 let target = item.get("Target");
-                if let Some(current) = current_items.iter().find(|it| it.get("Target") == target) {
+                if let Some(current) = current_items
+                    .iter()
+                    .find(|item| item.get("Target") == target)
+                {
                     copy_newer_fields(item, current, type_name, client);
                 }
             }
@@ -168,7 +171,11 @@ mod tests {
 
     #[test]
     fn every_type_of_a_field_is_defined() {
-        for type_name in OBJECTS.values().flatten().filter_map(|it| it.type_name) {
+        for type_name in OBJECTS
+            .values()
+            .flatten()
+            .filter_map(|field| field.type_name)
+        {
             assert!(OBJECTS.contains_key(type_name), "{type_name}");
         }
     }
@@ -181,7 +188,7 @@ mod tests {
             let start = format!("| `{type_name}` |");
             let own_rows: String = rows.clone().filter(|row| row.starts_with(&start)).collect();
 
-            for field in fields.iter().filter(|it| it.type_name.is_none()) {
+            for field in fields.iter().filter(|field| field.type_name.is_none()) {
                 let is_documented = own_rows.contains(&format!("`{}`", field.name));
                 assert!(
                     is_documented || is_applied_by_runtime(type_name),
@@ -196,7 +203,7 @@ mod tests {
     fn is_applied_by_runtime(type_name: &str) -> bool {
         fn contains(outer: &str, inner: &str) -> bool {
             let mut types = fields_of(outer).iter().filter_map(|field| field.type_name);
-            outer == inner || types.any(|it| contains(it, inner))
+            outer == inner || types.any(|kind| contains(kind, inner))
         }
         contains("ContainerSpec", type_name) || contains("Resources", type_name)
     }

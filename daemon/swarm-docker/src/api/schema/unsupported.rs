@@ -23,7 +23,10 @@ pub(crate) fn refuse_unsupported(value: &Value, type_name: &str) -> Result<(), A
             .try_for_each(|item| refuse_unsupported(item, type_name));
     }
 
-    for rule in UNSUPPORTED.iter().filter(|it| it.type_name == type_name) {
+    for rule in UNSUPPORTED
+        .iter()
+        .filter(|rule| rule.type_name == type_name)
+    {
         if let Some(found) = value.pointer(rule.path)
             && !is_empty(found)
             && !rule.accepted.contains(&found.to_string().as_str())
@@ -112,7 +115,7 @@ mod tests {
         for rule in UNSUPPORTED {
             let mut type_name = rule.type_name;
             for name in rule.path.split('/').skip(1) {
-                let field = fields_of(type_name).iter().find(|it| it.name == name);
+                let field = fields_of(type_name).iter().find(|field| field.name == name);
                 type_name = field.expect(rule.path).type_name.unwrap_or_default();
             }
         }

@@ -209,9 +209,9 @@ impl NetworkView {
         let attachments = assignment
             .attachments
             .iter()
-            .map(|it| &**it)
-            .filter(|it| it.is_active());
-        self.add_tasks(network, assignment.tasks.iter().map(|it| &it.task));
+            .map(|attachment| &**attachment)
+            .filter(|attachment| attachment.is_active());
+        self.add_tasks(network, assignment.tasks.iter().map(|task| &task.task));
         self.add_attachments(network, assignment.node, attachments);
         self.add_node(network, &assignment.addresses);
         self

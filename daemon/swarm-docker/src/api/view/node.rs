@@ -72,7 +72,7 @@ impl NodeView {
                 message: node.status.message.clone(),
                 addr: node
                     .host_address()
-                    .map(|it| it.to_string())
+                    .map(|addr| addr.to_string())
                     .unwrap_or_default(),
             },
             manager_status,

@@ -52,7 +52,7 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
             .filter_map(|task| backend(state, network, task))
             .collect();
         let members = state.members_of(service);
-        tasks.extend(members.filter_map(|it| member_backend(state, network, it)));
+        tasks.extend(members.filter_map(|member| member_backend(state, network, member)));
 
         // A service in DNS round-robin mode has tasks in the network, but no VIP.
         let vip = service.virtual_ip(network.id);
@@ -90,8 +90,10 @@ pub(crate) fn assigned_services(
     assignment: &Assignment,
     network: NetworkId,
 ) -> BTreeMap<String, NetworkServiceView> {
-    let mut networks = assignment.networks.iter();
-    let is_ingress = networks.any(|it| it.id == network && it.ingress);
+    let is_ingress = assignment
+        .networks
+        .iter()
+        .any(|candidate| candidate.id == network && candidate.ingress);
 
     let mut all = BTreeMap::new();
     for service in &assignment.services {
@@ -101,7 +103,7 @@ pub(crate) fn assigned_services(
             .filter_map(|task| assigned_backend(assignment, network, task))
             .collect();
 
-        let vip = service.virtual_ips.iter().find(|it| it.network == network);
+        let vip = service.virtual_ips.iter().find(|ip| ip.network == network);
         if vip.is_some() || !tasks.is_empty() {
             let view = NetworkServiceView {
                 vip: vip.map(|vip| vip.addr.addr()),
@@ -120,8 +122,11 @@ fn assigned_backend(
     network: NetworkId,
     task: &ServiceTask,
 ) -> Option<BackendView> {
-    let attachment = task.networks.iter().find(|it| it.network_id == network)?;
-    let node = assignment.nodes.iter().find(|it| it.id == task.node)?;
+    let attachment = task
+        .networks
+        .iter()
+        .find(|attachment| attachment.network_id == network)?;
+    let node = assignment.nodes.iter().find(|node| node.id == task.node)?;
 
     let name = task.container_name.clone();
     Some(BackendView {

@@ -151,8 +151,8 @@ pub(super) async fn overlay_network(
     }
 
     let id = find_own(app, term)
-        .filter(|it| it.scope == "swarm")
-        .map(|it| it.id);
+        .filter(|network| network.scope == "swarm")
+        .map(|network| network.id);
     let term = id.as_deref().unwrap_or(term);
     Ok(app.node.find_network_to_attach(term).await?)
 }
@@ -188,7 +188,7 @@ async fn connect(
         .record
         .endpoints
         .iter_mut()
-        .find(|it| it.network.name == network)
+        .find(|endpoint| endpoint.network.name == network)
     {
         Some(_) if is_running(details) => return Err(already_connected(details, &network)),
         Some(present) => *present = endpoint,
@@ -236,10 +236,12 @@ async fn disconnect(
         && let Some(mut locked) = app.containers.lock(&record.key).await
     {
         let endpoints = &mut locked.record.endpoints;
-        let by_name = endpoints.iter().position(|it| it.network.name == term);
+        let by_name = endpoints
+            .iter()
+            .position(|endpoint| endpoint.network.name == term);
         let by_id = endpoints
             .iter()
-            .position(|it| it.network.id.as_str().starts_with(term));
+            .position(|endpoint| endpoint.network.id.as_str().starts_with(term));
         if let Some(position) = by_name.or(by_id) {
             endpoints.remove(position);
             locked.save().await?;

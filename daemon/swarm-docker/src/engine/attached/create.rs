@@ -53,7 +53,7 @@ async fn requested_networks(
     let mut requests: Vec<(&str, &Value)> = Vec::new();
     requests.extend(
         body.entries(ENDPOINTS)
-            .map(|(name, it)| (name.as_str(), it)),
+            .map(|(name, endpoint)| (name.as_str(), endpoint)),
     );
     requests.sort_by_key(|(name, _)| *name != mode); // the mode's network sorts first
 
@@ -100,8 +100,10 @@ async fn requested_networks(
 
     // Compose repeats a service's links for each network. If an engine network provides them, drop them from
     // the overlays instead of failing.
-    let mut with_links = record.engine_endpoints.values();
-    let has_engine_links = with_links.any(|it| it.request.is_set("/Links"));
+    let has_engine_links = record
+        .engine_endpoints
+        .values()
+        .any(|link| link.request.is_set("/Links"));
     for (network, settings) in overlays {
         if body.is_set("/HostConfig/Links") && !has_engine_links {
             return Err(unsupported("--link", &network));
@@ -119,7 +121,7 @@ async fn requested_networks(
         if record
             .endpoints
             .iter()
-            .all(|it| it.network.id != network.id)
+            .all(|endpoint| endpoint.network.id != network.id)
         {
             record.endpoints.push(Endpoint::parse(network, &settings)?);
         }
@@ -139,7 +141,11 @@ fn request_mac(record: &mut Record, mac: &str) -> Result<(), ApiError> {
         if let Some(endpoint) = record.engine_endpoints.get_mut(mode) {
             endpoint.request.set(&["MacAddress"], mac);
         }
-    } else if let Some(first) = record.endpoints.first_mut().filter(|it| it.mac.is_none()) {
+    } else if let Some(first) = record
+        .endpoints
+        .first_mut()
+        .filter(|endpoint| endpoint.mac.is_none())
+    {
         first.request_mac(mac)?;
     }
     Ok(())
@@ -155,7 +161,7 @@ async fn create_plain(engine: &Engine, parts: Parts, mut body: Value) -> Result<
     if engine.is_older_than(1, 44) && !engine.is_podman() && body.entries(ENDPOINTS).count() > 0 {
         later.extend(
             body.entries(ENDPOINTS)
-                .map(|(name, it)| (name.clone(), it.clone())),
+                .map(|(name, endpoint)| (name.clone(), endpoint.clone())),
         );
 
         // The container is created in the network of its `NetworkMode`, or else in any of them.
@@ -193,7 +199,7 @@ async fn create_attached(
     mut body: Value,
     mut record: Record,
 ) -> Result<Value, ApiError> {
-    if let Some(reason) = app.node.engine().and_then(|it| it.incompatibility) {
+    if let Some(reason) = app.node.engine().and_then(|engine| engine.incompatibility) {
         return Err(ApiError::unimplemented(reason));
     }
 
@@ -278,7 +284,7 @@ async fn complete(
     if let Some(settings) = record
         .settings
         .as_mut()
-        .filter(|it| !it.is_set("/Hostname"))
+        .filter(|settings| !settings.is_set("/Hostname"))
     {
         settings.set(&["Hostname"], format!("{:.12}", record.container));
     }

@@ -54,8 +54,10 @@ pub(super) fn check_possible(record: &Record, network: &str) -> Result<(), ApiEr
 
 /// The recorded networks that the pause container is not in, or only under a previous name.
 pub(super) fn outdated(record: &Record, container_name: &str) -> Vec<String> {
-    let endpoints = record.engine_endpoints.iter();
-    let outdated = endpoints.filter(|(_, it)| it.joined_as != container_name);
+    let outdated = record
+        .engine_endpoints
+        .iter()
+        .filter(|(_, endpoint)| endpoint.joined_as != container_name);
     outdated.map(|(network, _)| network.clone()).collect()
 }
 
@@ -153,7 +155,7 @@ pub(super) fn dns_servers(engine: &Engine, record: &Record, details: &Value) -> 
 
     // Podman's server listens at the gateway of each network.
     if engine.is_podman() {
-        let gateways = networks.filter_map(|(_, it)| it.text("/Gateway").parse().ok());
+        let gateways = networks.filter_map(|(_, endpoint)| endpoint.text("/Gateway").parse().ok());
         return gateways.collect();
     }
 
@@ -216,7 +218,7 @@ pub(super) fn joined<'a>(
     let of_pause = record
         .engine_endpoints
         .iter()
-        .map(|(network, it)| (network, &it.state));
+        .map(|(network, endpoint)| (network, &endpoint.state));
     let own = (!record.has_pause()).then(|| details.entries(NETWORKS));
     of_pause.chain(own.into_iter().flatten())
 }

@@ -97,9 +97,11 @@ pub(super) async fn engine_dns_servers(record: &Record, details: &Value) -> Vec<
         Ok(_) | Err(_) => record.replaced_resolv_conf.clone(),
     };
 
-    let lines = original.iter().flat_map(|it| it.lines());
+    let lines = original.iter().flat_map(|text| text.lines());
     let servers = lines.filter_map(|line| line.strip_prefix("nameserver"));
-    servers.filter_map(|it| it.trim().parse().ok()).collect()
+    servers
+        .filter_map(|server| server.trim().parse().ok())
+        .collect()
 }
 
 /// The reverse of [`replace_dns_servers`].
@@ -150,7 +152,7 @@ fn own_or<'a>(own: &'a Value, default: &'a [String]) -> Vec<&'a str> {
 }
 
 fn nameservers(attachments: &[AttachmentStatus]) -> String {
-    let servers = attachments.iter().map(|it| it.dns_server);
+    let servers = attachments.iter().map(|attachment| attachment.dns_server);
     servers.map(|addr| format!("nameserver {addr}\n")).collect()
 }
 
@@ -161,7 +163,11 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
     // `--add-host NAME:host-gateway` means the engine's configured address, or else our gateway.
     let mut gateways = defaults.host_gateway.clone();
     if gateways.is_empty() {
-        gateways.extend(attachments.iter().find_map(|it| it.gateways.first()));
+        gateways.extend(
+            attachments
+                .iter()
+                .find_map(|attachment| attachment.gateways.first()),
+        );
     }
     for entry in record.setting("/HostConfig/ExtraHosts").texts("") {
         match entry.split_once([':', '=']) {
@@ -183,7 +189,10 @@ fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefau
         "" => hostname.to_owned(),
         domain => format!("{hostname}.{domain} {hostname}"),
     };
-    for address in attachments.iter().flat_map(|it| &it.addresses) {
+    for address in attachments
+        .iter()
+        .flat_map(|attachment| &attachment.addresses)
+    {
         let _ = writeln!(content, "{}\t{hostname}", address.addr());
     }
     for endpoint in record.engine_endpoints.values() {

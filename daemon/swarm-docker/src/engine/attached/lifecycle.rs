@@ -43,10 +43,12 @@ pub(super) async fn reconcile(
 /// The attachments of a container, in the order of its networks.
 pub(super) fn attachments(app: &AppState, record: &Record) -> Vec<Attachment> {
     let mut all = app.node.attachments();
-    all.retain(|it| it.owner == record.container);
+    all.retain(|attachment| attachment.owner == record.container);
     all.sort_by_key(|attachment| {
-        let mut endpoints = record.endpoints.iter();
-        endpoints.position(|it| it.network.name == attachment.network)
+        record
+            .endpoints
+            .iter()
+            .position(|endpoint| endpoint.network.name == attachment.network)
     });
     all
 }
@@ -153,7 +155,10 @@ async fn connect(
 
     // Internal networks don't resolve external names, but the container can still reach the outside through
     // the default bridge, so keep using the engine's resolvers.
-    let is_internal = record.endpoints.iter().all(|it| it.network.internal);
+    let is_internal = record
+        .endpoints
+        .iter()
+        .all(|endpoint| endpoint.network.internal);
     if engine_dns.is_empty() && is_internal && !record.has_pause() {
         engine_dns = files::engine_dns_servers(record, details).await;
     }
@@ -221,7 +226,7 @@ async fn detach_disconnected(app: &AppState, record: &Record) -> Result<(), ApiE
         if record
             .endpoints
             .iter()
-            .all(|it| it.network.name != attachment.network)
+            .all(|endpoint| endpoint.network.name != attachment.network)
         {
             attachment.detach().await?;
         }
@@ -264,7 +269,7 @@ fn options(
     options.aliases.extend(
         hostname
             .as_str()
-            .filter(|it| !it.is_empty())
+            .filter(|name| !name.is_empty())
             .map(str::to_owned),
     );
 
@@ -272,7 +277,10 @@ fn options(
     options.dns_servers = servers.filter_map(|addr| addr.parse().ok()).collect();
 
     // Publish the ports through a single attachment, preferring a non-internal network.
-    let with_ports = record.endpoints.iter().min_by_key(|it| it.network.internal);
+    let with_ports = record
+        .endpoints
+        .iter()
+        .min_by_key(|endpoint| endpoint.network.internal);
     if with_ports == Some(endpoint) {
         options.host_ports.clone_from(&record.ports);
     }

@@ -58,8 +58,11 @@ fn initial_network(engine: &Engine, record: &Record) -> Value {
     }
 
     // Before API 1.44, Docker accepts a MAC address only at creation, and only for the `NetworkMode` network.
-    let mut endpoints = record.engine_endpoints.iter();
-    match endpoints.find(|(_, it)| it.request.is_set("/MacAddress")) {
+    match record
+        .engine_endpoints
+        .iter()
+        .find(|(_, endpoint)| endpoint.request.is_set("/MacAddress"))
+    {
         Some((network, endpoint)) if engine.is_older_than(1, 44) => {
             request.set(&["HostConfig", "NetworkMode"], network.as_str());
             request.set(&["MacAddress"], endpoint.request.text("/MacAddress"));
@@ -84,7 +87,7 @@ pub(super) async fn stop(app: &AppState, engine: &Engine, record: &Record) -> Re
     if engine
         .inspect(&name)
         .await?
-        .is_some_and(|it| is_running(&it))
+        .is_some_and(|details| is_running(&details))
     {
         let path = format!("/containers/{name}/stop?t=0");
         engine.call(Method::POST, &path, None).await?;

@@ -64,7 +64,7 @@ impl ResolverGate {
 
     /// Exempts the container's current run, which may need DNS while it shuts down for a restart.
     pub(super) fn except_present_run(self, details: &Value) -> Self {
-        let exempt = lifecycle::namespace_of(details).and_then(|it| fs::File::open(it).ok());
+        let exempt = lifecycle::namespace_of(details).and_then(|path| fs::File::open(path).ok());
         Self { exempt, ..self }
     }
 
@@ -108,7 +108,7 @@ impl ResolverGate {
 
         loop {
             let mut ready = self.fanotify.readable().await?;
-            let Ok(events) = ready.try_io(|it| Ok(it.get_ref().read_events()?)) else {
+            let Ok(events) = ready.try_io(|inotify| Ok(inotify.get_ref().read_events()?)) else {
                 continue;
             };
 
@@ -129,7 +129,7 @@ impl ResolverGate {
     }
 
     fn is_exempt(&self, pid: i32) -> bool {
-        let exempt = self.exempt.as_ref().and_then(|it| it.metadata().ok());
+        let exempt = self.exempt.as_ref().and_then(|file| file.metadata().ok());
         let own = fs::metadata(format!("/proc/{pid}/ns/net")).ok();
         exempt.zip(own).is_some_and(|(a, b)| a.ino() == b.ino())
     }

@@ -19,7 +19,9 @@ pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> N
     let mut addition = NetworkAddition::default();
     for endpoint in &record.endpoints {
         let network = &endpoint.network.name;
-        let attachment = attachments.iter().find(|it| it.network == *network);
+        let attachment = attachments
+            .iter()
+            .find(|attachment| attachment.network == *network);
         let settings = settings(name, endpoint, attachment);
         addition.endpoints.insert(network.clone(), settings);
     }
@@ -37,7 +39,10 @@ pub(crate) fn network_addition(app: &AppState, record: &Record, name: &str) -> N
             .engine_mode
             .iter()
             .filter(|mode| record.engine_endpoints.contains_key(*mode));
-        let overlays = record.endpoints.iter().map(|it| &it.network.name);
+        let overlays = record
+            .endpoints
+            .iter()
+            .map(|endpoint| &endpoint.network.name);
         let first = requested
             .chain(overlays)
             .chain(record.engine_endpoints.keys())
@@ -60,7 +65,9 @@ pub(crate) fn replace_pause_containers(app: &AppState, network: &mut Value) {
         let name = entry.text("/Name");
         if !name.starts_with("swarm-pause.") {
             containers.insert(id, entry);
-        } else if let Some(record) = records.iter().find(|it| pause::of(app, it).name() == name)
+        } else if let Some(record) = records
+            .iter()
+            .find(|record| pause::of(app, record).name() == name)
             && let Some(endpoint) = record.engine_endpoints.get(&network_name)
         {
             entry.set(&["Name"], endpoint.joined_as.as_str());
@@ -100,12 +107,12 @@ pub(crate) fn restore_request(app: &AppState, record: &Record, container: &mut V
 fn settings(name: &str, endpoint: &Endpoint, attachment: Option<&Attachment>) -> Value {
     let interface = NetworkAttachment {
         network_id: attachment
-            .map_or(endpoint.network.id, |it| it.network_id())
+            .map_or(endpoint.network.id, |attachment| attachment.network_id())
             .into(),
         addresses: attachment
-            .map(|it| it.addresses.clone())
+            .map(|attachment| attachment.addresses.clone())
             .unwrap_or_default(),
-        mac: attachment.map_or(MacAddr::ZERO, |it| it.mac),
+        mac: attachment.map_or(MacAddr::ZERO, |attachment| attachment.mac),
         aliases: endpoint.aliases.clone(),
     };
 

@@ -133,8 +133,11 @@ async fn compare(app: &AppState, engine: &Engine, with_running: bool) {
 
     let mut outdated = Vec::new();
     for record in app.containers.all() {
-        let mut containers = listed.items("").iter();
-        let is_outdated = match containers.find(|it| it.text("/Id") == record.container) {
+        let is_outdated = match listed
+            .items("")
+            .iter()
+            .find(|container| container.text("/Id") == record.container)
+        {
             None => true,
             Some(container) if is_alive(container) => {
                 let count = lifecycle::attachments(app, &record).len();

@@ -35,7 +35,9 @@ impl<'a> Additions<'a> {
         let tasks = app.node.own_tasks().into_iter();
         Self {
             app,
-            tasks: tasks.map(|it| (it.container.id.clone(), it)).collect(),
+            tasks: tasks
+                .map(|task| (task.container.id.clone(), task))
+                .collect(),
             networks: app.node.networks(),
             assignment: app.node.assignment(),
         }
@@ -55,10 +57,10 @@ impl<'a> Additions<'a> {
             let protocol = port.protocol.to_string();
 
             // The engine lists an exposed port without a public one. Our published port replaces that entry.
-            ports.retain(|it| {
-                let is_same = it.at("/PrivatePort") == port.target_port
-                    && it.at("/Type") == protocol.as_str();
-                !is_same || !it.at("/PublicPort").is_null()
+            ports.retain(|listed| {
+                let is_same = listed.at("/PrivatePort") == port.target_port
+                    && listed.at("/Type") == protocol.as_str();
+                !is_same || !listed.at("/PublicPort").is_null()
             });
             ports.push(json!({
                 "IP": host_addr(port),
@@ -205,8 +207,11 @@ impl<'a> Additions<'a> {
 
         let name = task.container_name();
         for interface in &task.networks {
-            let mut networks = self.networks.iter();
-            if let Some(network) = networks.find(|it| it.id == interface.network_id) {
+            if let Some(network) = self
+                .networks
+                .iter()
+                .find(|network| network.id == interface.network_id)
+            {
                 let mut endpoint = endpoint_settings(&name, interface);
                 let assigned = json!({
                     "IPv4Address": endpoint.at("/IPAddress"),
@@ -248,7 +253,7 @@ fn add_own_names(endpoint: &mut Value, container: &Value) {
     let short_id = container.text("/Id").get(..12).unwrap_or_default();
     let mut names = endpoint.items("/DNSNames").to_vec();
     for name in [short_id, container.text("/Config/Hostname")] {
-        if !name.is_empty() && !names.iter().any(|it| it == name) {
+        if !name.is_empty() && !names.iter().any(|known| known == name) {
             names.push(name.into());
         }
     }
@@ -264,8 +269,8 @@ fn health_state(health: &TaskHealth, is_alive: bool) -> Value {
     };
 
     let mut log = Vec::new();
-    for it in &health.log {
-        log.push(json!({"Start": it.start, "End": it.end, "ExitCode": it.exit_code, "Output": it.output}));
+    for result in &health.log {
+        log.push(json!({"Start": result.start, "End": result.end, "ExitCode": result.exit_code, "Output": result.output}));
     }
     json!({"Status": status.as_str(), "FailingStreak": health.failing_streak, "Log": log})
 }

@@ -84,8 +84,9 @@ pub(crate) async fn disk_usage(
 }
 
 fn visible(app: &AppState, containers: &[Value]) -> Vec<Value> {
-    let containers = containers.iter();
-    let visible = containers.filter(|it| !is_hidden(app, it));
+    let visible = containers
+        .iter()
+        .filter(|container| !is_hidden(app, container));
     visible.cloned().collect()
 }
 
@@ -96,16 +97,16 @@ fn matches_process(filters: &Filters, own: &OwnTask) -> bool {
 
     // Docker's container names start with a slash, so filters such as `^/web` have to match too.
     (filters.substring("name", &name) || filters.substring("name", &format!("/{name}")))
-        && filters.any_value("id", |it| {
-            own.container.id.starts_with(it) || is_default_hostname(own, it)
+        && filters.any_value("id", |wanted| {
+            own.container.id.starts_with(wanted) || is_default_hostname(own, wanted)
         })
         && filters.labels("label", &own.labels)
         && filters.exact("status", process::state(own))
-        && filters.any_value("exited", |it| {
-            exit_code.is_some_and(|code| it == code.to_string())
+        && filters.any_value("exited", |wanted| {
+            exit_code.is_some_and(|code| wanted == code.to_string())
         })
-        && filters.any_value("ancestor", |it| {
-            it == image || format!("{it}:latest") == image
+        && filters.any_value("ancestor", |wanted| {
+            wanted == image || format!("{wanted}:latest") == image
         })
         && !ENGINE_FILTERS.iter().any(|key| filters.has(key))
 }
@@ -122,8 +123,11 @@ fn matches_own(filters: &Filters, is_task: Option<bool>, container: &Value) -> b
     is_task.is_none_or(|wanted| wanted == kind::is_task(container))
         && filters.exact("health", health.unwrap_or("none"))
         && filters.any_value("network", |term| {
-            let mut networks = container.entries("/NetworkSettings/Networks");
-            networks.any(|(name, it)| name == term || it.text("/NetworkID").starts_with(term))
+            container
+                .entries("/NetworkSettings/Networks")
+                .any(|(name, endpoint)| {
+                    name == term || endpoint.text("/NetworkID").starts_with(term)
+                })
         })
 }
 

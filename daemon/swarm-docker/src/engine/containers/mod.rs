@@ -122,7 +122,7 @@ fn check_restart(app: &AppState, task: TaskId) -> Result<(), ApiError> {
     };
 
     let assigned = assignment.task(task);
-    let reason = if assigned.is_some_and(|it| it.task.job_iteration.is_some()) {
+    let reason = if assigned.is_some_and(|assigned| assigned.task.job_iteration.is_some()) {
         "it belongs to a job; run that again with `docker service update --force`"
     } else if assignment.availability != Availability::Active {
         "its node is not active; use `docker node update --availability active` first"

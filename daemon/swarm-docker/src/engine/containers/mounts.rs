@@ -72,13 +72,13 @@ pub(super) async fn expand_volumes_from(
 
         if is_task(&source) {
             restore_task_mounts(&mut source);
-        } else if let Some(record) = record.filter(|it| it.has_pause()) {
+        } else if let Some(record) = record.filter(|record| record.has_pause()) {
             attached::restore_request(app, &record, &mut source);
         } else {
             kept.insert(0, entry);
             continue;
         }
-        copy_mounts(&source, mode.split(',').any(|it| it == "ro"), body);
+        copy_mounts(&source, mode.split(',').any(|option| option == "ro"), body);
     }
 
     body.set(&["HostConfig", "VolumesFrom"], kept);
@@ -96,9 +96,9 @@ fn copy_mounts(source: &Value, force_read_only: bool, body: &mut Value) {
         }
 
         // A volume's subpath appears only in `HostConfig.Mounts`.
-        let mut requests = source.items("/HostConfig/Mounts").iter();
-        let with_subpath =
-            requests.find(|it| it.text("/Target") == target && it.is_set("/VolumeOptions/Subpath"));
+        let with_subpath = source.items("/HostConfig/Mounts").iter().find(|request| {
+            request.text("/Target") == target && request.is_set("/VolumeOptions/Subpath")
+        });
         let read_only = force_read_only || mount.at("/RW") != true;
 
         match (mount.text("/Type"), with_subpath) {

@@ -71,7 +71,7 @@ fn parse(table: &str) -> Map<String, Value> {
         // Each line has eight counters for received traffic, followed by eight for transmitted traffic.
         let numbers: Vec<u64> = numbers
             .split_ascii_whitespace()
-            .filter_map(|it| it.parse().ok())
+            .filter_map(|number| number.parse().ok())
             .collect();
         let counters = json!({
             "rx_bytes": numbers.first(),

@@ -91,7 +91,7 @@ async fn ask_engine(app: &AppState, engine: &Engine) -> Result<Map<String, Value
 
 /// Adds process tasks to the container counts, because `docker ps` lists them.
 fn count_processes(info: &mut Map<String, Value>, app: &AppState) {
-    for process in app.node.own_tasks().iter().filter(|it| it.is_process) {
+    for process in app.node.own_tasks().iter().filter(|task| task.is_process) {
         let has_ended = process.task.has_ended();
         count_container(info, if has_ended { "exited" } else { "running" });
     }
@@ -121,7 +121,9 @@ fn copy_engine_fields(info: &mut Map<String, Value>, theirs: Map<String, Value>)
     }
 
     // We provide the overlay driver, whichever engine is in use.
-    let drivers = info.get_mut("Plugins").and_then(|it| it.get_mut("Network"));
+    let drivers = info
+        .get_mut("Plugins")
+        .and_then(|plugins| plugins.get_mut("Network"));
     if let Some(Value::Array(drivers)) = drivers
         && !drivers.contains(&json!("overlay"))
     {
@@ -135,7 +137,11 @@ fn copy_engine_fields(info: &mut Map<String, Value>, theirs: Map<String, Value>)
 
 /// Warnings about the settings that Docker's swarm mode applies and we cannot.
 fn unapplied_settings(engine: &Map<String, Value>) -> Vec<String> {
-    let is_set = |name, place| engine.get(name).is_some_and(|it| it.is_set(place));
+    let is_set = |name, place| {
+        engine
+            .get(name)
+            .is_some_and(|section| section.is_set(place))
+    };
 
     let mut warnings = Vec::new();
     if is_set("GenericResources", "") {

@@ -71,7 +71,12 @@ impl WorkloadTables {
             return BTreeMap::new();
         };
         let selected = self.select(&topology.namespaces);
-        let counts = conntrack_counts(selected.iter().map(|(_, it)| &*it.netns).collect());
+        let counts = conntrack_counts(
+            selected
+                .iter()
+                .map(|(_, namespace)| &*namespace.netns)
+                .collect(),
+        );
 
         self.suspects.clear();
         let mut full = BTreeSet::new();
@@ -84,8 +89,9 @@ impl WorkloadTables {
             }
         }
 
-        let workloads = topology.workloads.iter();
-        workloads
+        topology
+            .workloads
+            .iter()
             .filter(|(_, workload)| full.contains(&workload.netns.inode()))
             .map(|(id, _)| (id.clone(), max))
             .collect()

@@ -98,10 +98,11 @@ impl HostChecks {
             // existing finding does not appear to be resolved.
             Err(_) => {
                 problems.dropped_flows = self.previous.dropped_flows.clone();
-                let previous = self.previous.findings.iter();
                 findings.extend(
-                    previous
-                        .filter(|it| it.cause == Cause::HostFirewall)
+                    self.previous
+                        .findings
+                        .iter()
+                        .filter(|finding| finding.cause == Cause::HostFirewall)
                         .cloned(),
                 );
             }

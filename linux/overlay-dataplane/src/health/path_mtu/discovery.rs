@@ -103,7 +103,7 @@ impl Discovery {
         if !had_peers {
             self.limit = self
                 .former
-                .map_or(interface_mtu, |it| it.mtu.min(interface_mtu));
+                .map_or(interface_mtu, |former| former.mtu.min(interface_mtu));
         }
 
         self.peers.retain(|vtep, _| vteps.contains(vtep));
@@ -176,7 +176,9 @@ impl Discovery {
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let firsts = self.rounds.first().into_iter().chain(self.checks.first());
         let deadlines = firsts.map(|(deadline, _)| self.next_round.max(*deadline));
-        deadlines.chain(self.former.map(|it| it.expires)).min()
+        deadlines
+            .chain(self.former.map(|former| former.expires))
+            .min()
     }
 
     fn handle_probe(&mut self, now: Instant, from: IpAddr, probe: Message) {
@@ -212,7 +214,11 @@ impl Discovery {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        let Some(search) = peer.search.as_mut().filter(|it| it.nonce == ack.nonce) else {
+        let Some(search) = peer
+            .search
+            .as_mut()
+            .filter(|search| search.nonce == ack.nonce)
+        else {
             peer.history.handle_late_ack(now, ack.nonce);
             return;
         };
@@ -334,7 +340,10 @@ impl Discovery {
 
     /// The interval for peers that do not answer. Together they get at most ten checks per second.
     fn outage_interval(&self) -> Duration {
-        let silent = self.peers.values().filter(|it| !it.history.is_answering());
+        let silent = self
+            .peers
+            .values()
+            .filter(|peer| !peer.history.is_answering());
         CHECK_INTERVAL.max(SHORT_SPACING * u32::try_from(silent.count()).unwrap_or(u32::MAX))
     }
 

@@ -109,7 +109,11 @@ impl History {
     /// Records an ack that arrived after its check timed out, so that a slow tunnel is not considered
     /// broken.
     pub(super) fn handle_late_ack(&mut self, now: Instant, nonce: u64) {
-        if self.outage.take_if(|it| it.nonce == nonce).is_some() {
+        if self
+            .outage
+            .take_if(|outage| outage.nonce == nonce)
+            .is_some()
+        {
             self.last_ack = Some(now);
         }
     }
@@ -120,7 +124,8 @@ impl History {
 
     /// Whether checks have been lost, but too few to call the tunnel broken.
     pub(super) fn is_in_doubt(&self) -> bool {
-        self.outage.is_some_and(|it| it.checks < LOST_CHECKS)
+        self.outage
+            .is_some_and(|outage| outage.checks < LOST_CHECKS)
     }
 
     pub(super) const fn is_answering(&self) -> bool {
@@ -129,7 +134,7 @@ impl History {
 
     /// `interval` is the longest time between two checks of the peer.
     pub(super) fn state(&self, now: Instant, interval: Duration) -> TunnelState {
-        let Some(outage) = self.outage.filter(|it| it.checks >= LOST_CHECKS) else {
+        let Some(outage) = self.outage.filter(|outage| outage.checks >= LOST_CHECKS) else {
             return match self.last_ack {
                 Some(_) => TunnelState::Up,
                 None => TunnelState::Unknown,

@@ -113,8 +113,10 @@ impl Pattern {
         }
 
         // Each flow occupies four adjacent bits of a set.
-        let mut flows = (0..FLOWS).map(|flow| 0b1111_u128 << (flow * PER_FLOW));
-        if flows.all(|flow| lost & flow == 0 || lost & flow == flow) {
+        if (0..FLOWS)
+            .map(|flow| 0b1111_u128 << (flow * PER_FLOW))
+            .all(|flow| lost & flow == 0 || lost & flow == flow)
+        {
             return Self::Flows;
         }
 

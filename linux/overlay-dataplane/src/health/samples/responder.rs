@@ -49,9 +49,10 @@ impl Responder {
     pub(super) fn record(&mut self, peer: IpAddr, short_id: u16, sample: u128) {
         // A sample has room for only the low 16 bits of the id. If two surveys share them, the newer one is found
         // first.
-        let mut tallies = self.0.iter_mut();
-        if let Some(tally) =
-            tallies.find(|it| it.peer == peer && it.id & 0xffff == u32::from(short_id))
+        if let Some(tally) = self
+            .0
+            .iter_mut()
+            .find(|tally| tally.peer == peer && tally.id & 0xffff == u32::from(short_id))
         {
             tally.arrived |= sample;
         }
@@ -90,7 +91,9 @@ impl Responder {
     }
 
     fn tally(&self, peer: IpAddr, id: u32) -> Option<&Tally> {
-        self.0.iter().find(|it| it.peer == peer && it.id == id)
+        self.0
+            .iter()
+            .find(|tally| tally.peer == peer && tally.id == id)
     }
 }
 

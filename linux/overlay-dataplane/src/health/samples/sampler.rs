@@ -129,8 +129,12 @@ impl Sampler {
             }
             Message::Query { is_final } => self.responder.report(env, vtep, id, is_final),
             Message::Ready { .. } | Message::Report { .. } => {
-                let survey = self.surveys.get_mut(&id).filter(|it| it.peer == vtep);
-                if let Some(end) = survey.and_then(|it| it.handle_reply(now, env, message)) {
+                let survey = self
+                    .surveys
+                    .get_mut(&id)
+                    .filter(|survey| survey.peer == vtep);
+                if let Some(end) = survey.and_then(|survey| survey.handle_reply(now, env, message))
+                {
                     self.finish(now, env, id, end);
                 }
                 None
@@ -159,9 +163,10 @@ impl Sampler {
             }
         }
 
-        let surveys = self.surveys.iter_mut();
-        let ended: Vec<_> = surveys
-            .filter_map(|(id, it)| Some((*id, it.handle_timeout(now, env)?)))
+        let ended: Vec<_> = self
+            .surveys
+            .iter_mut()
+            .filter_map(|(id, survey)| Some((*id, survey.handle_timeout(now, env)?)))
             .collect();
         for (id, end) in ended {
             self.finish(now, env, id, end);
@@ -172,7 +177,7 @@ impl Sampler {
         let round = (!self.peers.is_empty()).then_some(self.next_round);
         self.surveys
             .values()
-            .map(|it| it.deadline)
+            .map(|survey| survey.deadline)
             .chain(round)
             .min()
     }
@@ -182,7 +187,7 @@ impl Sampler {
     }
 
     fn start(&mut self, now: Instant, env: &impl Environment, vtep: IpAddr) {
-        let Some(peer) = self.peers.get_mut(&vtep).filter(|it| !it.is_surveyed) else {
+        let Some(peer) = self.peers.get_mut(&vtep).filter(|peer| !peer.is_surveyed) else {
             return;
         };
 
@@ -227,7 +232,7 @@ impl Sampler {
         self.updates.push_back((vtep, peer.status));
 
         // An unconfirmed loss goes first, so that a fault of many tunnels is reported just as quickly.
-        self.watched.retain(|it| *it != vtep);
+        self.watched.retain(|watched| *watched != vtep);
         if peer.suspect.is_some() && peer.status.loss.is_none() {
             self.watched.push_front(vtep);
         } else if peer.suspect.is_some() || peer.is_silent || peer.traffic.is_suspect() {

@@ -19,14 +19,20 @@ use crate::Vni;
 
 #[test]
 fn selective_losses_are_described_by_their_sender_and_end_with_their_cause() {
-    expect_pattern(Pattern::All, |it| it.is_sample());
-    expect_pattern(Pattern::Tcp, |it| it.is_sample() && it.payload[31] == 6);
-    expect_pattern(Pattern::Udp, |it| it.is_sample() && it.payload[31] == 17);
-    expect_pattern(Pattern::FullSize, |it| it.payload.len() == 1472);
-    expect_pattern(Pattern::Flows, |it| it.port % 8 == 1);
-    expect_pattern(Pattern::Flows, |it| it.port % 4 == PROBE_PORT % 4);
-    expect_pattern(Pattern::FullSize, |it| {
-        if let Some(byte) = it.payload.get_mut(900) {
+    expect_pattern(Pattern::All, |datagram| datagram.is_sample());
+    expect_pattern(Pattern::Tcp, |datagram| {
+        datagram.is_sample() && datagram.payload[31] == 6
+    });
+    expect_pattern(Pattern::Udp, |datagram| {
+        datagram.is_sample() && datagram.payload[31] == 17
+    });
+    expect_pattern(Pattern::FullSize, |datagram| datagram.payload.len() == 1472);
+    expect_pattern(Pattern::Flows, |datagram| datagram.port % 8 == 1);
+    expect_pattern(Pattern::Flows, |datagram| {
+        datagram.port % 4 == PROBE_PORT % 4
+    });
+    expect_pattern(Pattern::FullSize, |datagram| {
+        if let Some(byte) = datagram.payload.get_mut(900) {
             *byte = 0;
         }
         false
@@ -52,12 +58,12 @@ fn a_loss_of_30_percent_is_usually_seen_within_30_seconds_and_ends_with_its_caus
 fn outages_restarts_and_changes_of_the_mtu_are_no_losses() {
     let mut world = World::new(0, 2);
     for mtu in [1330, 1450, 850, 1350].repeat(5) {
-        world.run_for(3, |it| it.exceeds(mtu));
+        world.run_for(3, |datagram| datagram.exceeds(mtu));
         world.wire.mtu = mtu;
-        world.run_for(6, |it| it.exceeds(mtu));
+        world.run_for(6, |datagram| datagram.exceeds(mtu));
         world.run_for(2, |_| true);
         world.restart(1);
-        world.run_for(6, |it| it.exceeds(mtu));
+        world.run_for(6, |datagram| datagram.exceeds(mtu));
     }
     assert_eq!(world.alarms, 0);
 }
@@ -114,16 +120,16 @@ fn congestion_short_losses_and_new_counters_are_no_lost_traffic() {
 fn an_overloaded_receiver_is_not_taken_for_a_lossy_network() {
     let mut world = World::new(0, 2);
     world.wire.overflows = Some(Cell::new(0));
-    world.run_for(60, |it| it.is_sample());
+    world.run_for(60, |datagram| datagram.is_sample());
     assert_eq!(world.alarms, 0);
 }
 
 #[test]
 fn a_peer_that_does_not_know_surveys_is_sent_no_samples() {
     let mut world = World::new(0, 2);
-    world.run_for(60, |it| {
-        assert!(!it.is_sample());
-        it.from == 1
+    world.run_for(60, |datagram| {
+        assert!(!datagram.is_sample());
+        datagram.from == 1
     });
     assert_eq!(world.alarms, 0);
 }
@@ -132,10 +138,10 @@ fn a_peer_that_does_not_know_surveys_is_sent_no_samples() {
 fn a_dead_link_under_the_path_mtu_probes_is_told_from_a_dead_tunnel() {
     let mut world = World::new(0, 2);
     world.hosts[0].set_silent(addr(1), true);
-    world.run_for(5, |it| it.port == PROBE_PORT);
+    world.run_for(5, |datagram| datagram.port == PROBE_PORT);
     assert!(world.statuses[&(0, addr(1))].answers_on_other_ports);
 
-    world.run_for(6, |it| it.from == 1);
+    world.run_for(6, |datagram| datagram.from == 1);
     assert!(!world.statuses[&(0, addr(1))].answers_on_other_ports);
 }
 
@@ -150,7 +156,7 @@ fn a_host_sends_as_much_among_100_hosts_as_among_2_and_finds_its_own_fault_as_so
         });
         assert_eq!(sent, 10 * 12 * usize::from(count));
 
-        world.run_for(20, |it| it.from == 0 && it.is_sample());
+        world.run_for(20, |datagram| datagram.from == 0 && datagram.is_sample());
         assert!(world.alarms > 0, "{count} hosts");
     }
 }
@@ -175,7 +181,7 @@ fn samples_are_valid_packets_and_reveal_nothing_of_an_encrypted_network() {
 
         let sealed = encrypted.emit(7, index, 1451);
         assert_eq!(packet::parse(&sealed), Some((7, 1 << index)));
-        assert!(!sealed.windows(8).any(|it| it == &payload[34..42]));
+        assert!(!sealed.windows(8).any(|window| window == &payload[34..42]));
     }
 }
 
@@ -201,7 +207,7 @@ fn truncated_messages_are_rejected() {
 #[track_caller]
 fn expect_pattern(pattern: Pattern, drops: fn(&mut Datagram) -> bool) {
     let mut world = World::new(0, 2);
-    world.run_for(20, |it| it.from == 0 && drops(it));
+    world.run_for(20, |datagram| datagram.from == 0 && drops(datagram));
     assert_eq!(
         [world.pattern(0, 1), world.pattern(1, 0)],
         [Some(pattern), None]
@@ -264,7 +270,7 @@ impl World {
     }
 
     fn restart(&mut self, host: u8) {
-        let others = (0..).take(self.hosts.len()).filter(|it| *it != host);
+        let others = (0..).take(self.hosts.len()).filter(|other| *other != host);
         let mut sampler = Sampler::new(self.now, self.wire.rng.get_mut().random());
         sampler.configure(&others.map(addr).collect());
         self.hosts[usize::from(host)] = sampler;
@@ -280,7 +286,9 @@ impl World {
 
             while let Some(mut datagram) = self.wire.in_flight.get_mut().pop_front() {
                 if !drops(&mut datagram) {
-                    self.wire.sender = (0..=u8::MAX).find(|it| addr(*it) == datagram.to).unwrap();
+                    self.wire.sender = (0..=u8::MAX)
+                        .find(|host| addr(*host) == datagram.to)
+                        .unwrap();
                     let from = SocketAddr::new(addr(datagram.from), datagram.port);
                     let receiver = &mut self.hosts[usize::from(self.wire.sender)];
                     receiver.handle_datagram(self.now, &self.wire, from, &datagram.payload);
@@ -336,7 +344,7 @@ impl Environment for Wire {
         let overflows = self
             .overflows
             .as_ref()
-            .map_or(0, |it| it.replace(it.get() + 1));
+            .map_or(0, |count| count.replace(count.get() + 1));
         ReceiveErrors {
             socket_drops: overflows,
             overflows,

@@ -43,7 +43,8 @@ struct Streak {
 impl TrafficCheck {
     pub(super) fn record(&mut self, now: Instant, reading: Reading) {
         // A finding must not outlive its evidence just because nobody uses the tunnel any more.
-        self.streak.take_if(|it| now > it.last + STREAK_LIFETIME);
+        self.streak
+            .take_if(|streak| now > streak.last + STREAK_LIFETIME);
 
         let end = (reading.sent_after, reading.received);
         let (sent_at_start, received_at_start) = *self.start.get_or_insert(end);
@@ -73,8 +74,10 @@ impl TrafficCheck {
         }
 
         self.streak = Some(Streak {
-            intervals: self.streak.map_or(1, |it| it.intervals.saturating_add(1)),
-            first: self.streak.map_or(now, |it| it.first),
+            intervals: self
+                .streak
+                .map_or(1, |streak| streak.intervals.saturating_add(1)),
+            first: self.streak.map_or(now, |streak| streak.first),
             last: now,
             percent,
         });

@@ -156,7 +156,10 @@ pub(super) fn destination(destination: Destination, topology: &Topology) -> Vec<
 /// Matches the TAP devices of virtual machines, which belong to other programs. `None` if there is
 /// none.
 pub(super) fn tap_devices(topology: &Topology, device: Field) -> Option<Rule> {
-    let taps = topology.workloads.values().filter_map(|it| it.tap.as_ref());
+    let taps = topology
+        .workloads
+        .values()
+        .filter_map(|workload| workload.tap.as_ref());
     let of_host = taps.filter(|tap| tap.jail.is_none());
     let names: Vec<&str> = of_host.map(|tap| tap.device.as_str()).collect();
     (!names.is_empty()).then(|| Rule::new().when_in(device, names))
@@ -279,7 +282,10 @@ pub(super) fn add_sets(table: &mut Table, topology: &Topology) {
 
 /// The gateway addresses of the namespaces that are not internal.
 fn addresses_with_way_out(topology: &Topology, ip: IpFields) -> impl Iterator<Item = IpAddr> {
-    let namespaces = topology.namespaces.values().filter(|it| !it.is_internal());
+    let namespaces = topology
+        .namespaces
+        .values()
+        .filter(|namespace| !namespace.is_internal());
     namespaces
         .flat_map(|namespace| namespace.bridge_addresses())
         .map(move |addr| topology.gateway.interface(addr, ip.version).addr())

@@ -76,7 +76,11 @@ fn limit_chain(publish_on: &PublishOn, topology: &Topology) -> Chain {
         allowed.push(Rule::new().when(Field::IifName, interface.as_str()));
     }
     for (addr, interface) in &topology.underlay.addresses {
-        if publish_on.networks.iter().any(|it| it.contains(addr)) {
+        if publish_on
+            .networks
+            .iter()
+            .any(|network| network.contains(addr))
+        {
             let on_interface = Rule::new().when(Field::IifName, interface.as_str());
             allowed.push(on_interface.when(IpFields::of(*addr).destination, *addr));
         }

@@ -19,7 +19,9 @@ pub(super) fn chain(namespace: &LocalNamespace) -> Option<Chain> {
     namespace.interfaces().nth(1)?;
 
     // Only overlay interfaces are checked. Packets from any other device pass right away.
-    let names = namespace.interfaces().map(|it| it.name.as_str());
+    let names = namespace
+        .interfaces()
+        .map(|interface| interface.name.as_str());
     let mut from_elsewhere = Rule::new();
     for name in names {
         from_elsewhere = from_elsewhere.unless(Field::IifName, name);
@@ -66,7 +68,10 @@ pub(super) fn chain(namespace: &LocalNamespace) -> Option<Chain> {
 
 /// Whether another network of the namespace has addresses of this subnet too.
 fn is_shared(namespace: &LocalNamespace, owner: &LocalInterface, subnet: IpNet) -> bool {
-    let others = namespace.interfaces().filter(|it| it.name != owner.name);
-    let mut subnets = others.flat_map(LocalInterface::subnets);
-    subnets.any(|other| other.contains(&subnet) || subnet.contains(&other))
+    let others = namespace
+        .interfaces()
+        .filter(|interface| interface.name != owner.name);
+    others
+        .flat_map(LocalInterface::subnets)
+        .any(|other| other.contains(&subnet) || subnet.contains(&other))
 }

@@ -122,7 +122,7 @@ impl SourceGuards {
     pub(crate) fn add_chains(&self, ruleset: &mut Ruleset, except: Option<&Self>) {
         let table = ruleset.table(switch::table());
         for (device, guard) in &self.0 {
-            if except.is_some_and(|it| it.0.get(device) == Some(guard)) {
+            if except.is_some_and(|except| except.0.get(device) == Some(guard)) {
                 continue;
             }
 
@@ -142,7 +142,9 @@ impl Guard {
         // and its port is not open to everyone anyway.
         let mut workloads = namespace.workloads.iter();
         let mut allowed = Rule::new();
-        if workloads.any(|it| it.is_confined() && it.access.publish_from.is_some()) {
+        if workloads
+            .any(|workload| workload.is_confined() && workload.access.publish_from.is_some())
+        {
             allowed = allowed
                 .unless(Field::L4Protocol, ICMP)
                 .unless(Field::L4Protocol, ICMPV6);
@@ -250,7 +252,7 @@ impl RemoteAddresses {
         let networks = topology.kernel_overlays();
         Self(
             networks
-                .map(|(id, it)| (it.vni, tables.remote_of(id)))
+                .map(|(id, network)| (network.vni, tables.remote_of(id)))
                 .collect(),
         )
     }
@@ -260,12 +262,16 @@ impl RemoteAddresses {
     pub(crate) fn add_elements(&self, ruleset: &mut Ruleset, except: Option<&Self>) {
         let none = RemoteEndpoints::default();
         for (vni, endpoints) in &self.0 {
-            let known = except.and_then(|it| it.0.get(vni)).unwrap_or(&none);
+            let known = except.and_then(|except| except.0.get(vni)).unwrap_or(&none);
 
             // Two endpoints have the same address while one replaces the other, so keep an element
             // for as long as any endpoint has its address.
-            let changed = endpoints.changed_keys(known).into_iter();
-            for addr in changed.map(|it| it.ip).collect::<BTreeSet<_>>() {
+            for addr in endpoints
+                .changed_keys(known)
+                .into_iter()
+                .map(|key| key.ip)
+                .collect::<BTreeSet<_>>()
+            {
                 if tables::remote_with_ip(endpoints, addr).next().is_some() {
                     add_address(ruleset.table(switch::table()), REMOTE, *vni, addr);
                 }

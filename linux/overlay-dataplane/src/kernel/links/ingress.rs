@@ -63,8 +63,11 @@ fn add_peers(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwor
             continue;
         };
 
-        let versions = topology.gateway.ip_versions().iter();
-        let addresses = versions.map(|ip| host_addr(address, ip.version));
+        let addresses = topology
+            .gateway
+            .ip_versions()
+            .iter()
+            .map(|ip| host_addr(address, ip.version));
         add_entries(
             desired,
             ingress,
@@ -86,8 +89,11 @@ pub(super) fn add_workload(
         return;
     };
 
-    let versions = topology.gateway.ip_versions().iter();
-    let addresses = versions.map(|ip| mesh_addr(ingress.address, address, ip.version));
+    let addresses = topology
+        .gateway
+        .ip_versions()
+        .iter()
+        .map(|ip| mesh_addr(ingress.address, address, ip.version));
     add_entries(desired, ingress, addresses, workload.mac, workload.vtep);
 }
 

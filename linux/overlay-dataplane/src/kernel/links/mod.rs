@@ -68,7 +68,7 @@ fn ignore_router_advertisements(desired: &mut Desired, topology: &Topology, devi
 /// Sets an IPv6 sysctl of a device, unless its MTU is too small for IPv6 and the sysctl does not exist.
 fn set_ipv6(desired: &mut Desired, device: &str, key: &str, value: &str) {
     let device_mtu = desired.links.get(device).and_then(|link| link.mtu);
-    if device_mtu.is_some_and(|it| it < mtu::MIN_IPV6.into()) {
+    if device_mtu.is_some_and(|device_mtu| device_mtu < mtu::MIN_IPV6.into()) {
         return;
     }
 

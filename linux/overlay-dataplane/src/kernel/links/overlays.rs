@@ -60,7 +60,7 @@ pub(super) fn add_remote_endpoints(
         }
 
         // If the device or the addressing differs, the states have no entries in common, even for the same endpoints.
-        let except = except.filter(|it| has_same_entries(topology, &it.topology, id));
+        let except = except.filter(|former| has_same_entries(topology, &former.topology, id));
         let (known, known_vteps) = match except {
             Some(DesiredState { tables, .. }) => (tables.remote_of(id), tables.flood_list_of(id)),
             None => (RemoteEndpoints::default(), FloodList::default()),
@@ -69,8 +69,11 @@ pub(super) fn add_remote_endpoints(
         let device = vxlan_name(network.vni);
         // Endpoints with the same address share a neighbour entry, so they change together.
         let all = state.tables.remote_of(id);
-        let changed = all.changed_keys(&known).into_iter();
-        for remote in changed.flat_map(|it| tables::remote_with_ip(&all, it.ip)) {
+        for remote in all
+            .changed_keys(&known)
+            .into_iter()
+            .flat_map(|key| tables::remote_with_ip(&all, key.ip))
+        {
             match ingress {
                 Some(ingress) => ingress::add_workload(desired, topology, ingress, remote),
                 None => desired.add_remote(&device, *remote),

@@ -62,7 +62,10 @@ impl HostLinks {
         state: &DesiredState,
         report: &mut Report,
     ) -> Result<LinkSync, LinkError> {
-        let applied = self.applied.take().filter(|it| it.can_become(state));
+        let applied = self
+            .applied
+            .take()
+            .filter(|applied| applied.can_become(state));
         let netlink = match self.netlink.take() {
             Some(netlink) => netlink,
             None => open_netlink()?.watching_other_namespaces(),
@@ -106,7 +109,7 @@ impl HostLinks {
 
         // After a failure that is not confined to a workload, cache nothing, so that the next pass
         // reads the kernel.
-        if failures.iter().all(|it| it.workload().is_some()) {
+        if failures.iter().all(|failure| failure.workload().is_some()) {
             self.applied = Some(AppliedLinks {
                 state: state.clone(),
                 links,
@@ -230,9 +233,9 @@ fn affected_workloads(namespace: &LocalNamespace, op: &Op, link: &str) -> Vec<Fa
     for workload in &namespace.workloads {
         let mut interfaces = workload.interfaces.iter();
         let is_own = if is_inside {
-            interfaces.any(|it| it.name.as_str() == link)
+            interfaces.any(|interface| interface.name.as_str() == link)
         } else {
-            interfaces.any(|it| overlay_link_name(netns, it).as_str() == link)
+            interfaces.any(|interface| overlay_link_name(netns, interface).as_str() == link)
         };
         if is_own {
             return vec![FailedObject::Workload(workload.id.clone())];
@@ -242,9 +245,12 @@ fn affected_workloads(namespace: &LocalNamespace, op: &Op, link: &str) -> Vec<Fa
     // The link is no single workload's interface. If the namespace shares it, all workloads there
     // are affected.
     let shared_links = [gateway_link_name(netns), guest_link_name(netns)];
-    if !is_inside && shared_links.iter().all(|it| it.as_str() != link) {
+    if !is_inside && shared_links.iter().all(|shared| shared.as_str() != link) {
         return Vec::new();
     }
-    let ids = namespace.workloads.iter().map(|it| it.id.clone());
+    let ids = namespace
+        .workloads
+        .iter()
+        .map(|workload| workload.id.clone());
     ids.map(FailedObject::Workload).collect()
 }

@@ -19,7 +19,10 @@ use overlay_linux::link::IpVersion;
 /// Whether these subnets can yield mesh addresses, which takes exactly one IPv4 subnet no larger
 /// than a /8.
 pub(crate) fn is_usable_ingress(subnets: &[IpNet]) -> bool {
-    let ipv4: Vec<&IpNet> = subnets.iter().filter(|it| it.addr().is_ipv4()).collect();
+    let ipv4: Vec<&IpNet> = subnets
+        .iter()
+        .filter(|subnet| subnet.addr().is_ipv4())
+        .collect();
     matches!(ipv4[..], [subnet] if subnet.prefix_len() >= 8)
 }
 
@@ -100,7 +103,7 @@ mod tests {
 
         for version in [IpVersion::V4, IpVersion::V6] {
             for host in addresses {
-                for workload in addresses.into_iter().filter(|it| *it != host) {
+                for workload in addresses.into_iter().filter(|address| *address != host) {
                     let mesh = mesh_addr(host, workload, version);
                     assert!(mesh_network(version).contains(&mesh), "{mesh}");
 

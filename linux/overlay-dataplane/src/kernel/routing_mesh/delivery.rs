@@ -56,8 +56,11 @@ pub(crate) fn add_chains(
     default_sources: &[IpAddr],
 ) {
     let source_addr = topology.source_addr(namespace, ip.version);
-    let mut defaults = default_sources.iter().copied();
-    let default_source = defaults.find(|it| ip.matches(*it)).unwrap_or(source_addr);
+    let default_source = default_sources
+        .iter()
+        .copied()
+        .find(|default| ip.matches(*default))
+        .unwrap_or(source_addr);
 
     // Bracket the workload's own NAT rules, such as a sidecar's REDIRECT, which run at priority
     // -100. Marking comes before them so that it covers every connection, and our DNAT after so
@@ -133,9 +136,9 @@ fn to_wildcard_sockets(
         }
     }
 
-    let mut workloads = namespace.workloads.iter();
-    let has_other_target = workloads.any(|it| {
-        it.has_published_ports() && topology.first_addr(it, ip.version) != default_source
+    let has_other_target = namespace.workloads.iter().any(|workload| {
+        workload.has_published_ports()
+            && topology.first_addr(workload, ip.version) != default_source
     });
     if has_other_target {
         rules.push(dnat_to(to_wildcard, default_source));
@@ -199,14 +202,15 @@ fn masquerade_hidden_clients(
 
 fn subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpNet> {
     let subnets = namespace.interfaces().flat_map(LocalInterface::subnets);
-    subnets.filter(move |it| ip.matches(it.addr()))
+    subnets.filter(move |subnet| ip.matches(subnet.addr()))
 }
 
 /// The subnets that are reached from a source address other than the namespace's first.
 fn hidden_subnets(namespace: &LocalNamespace, ip: IpFields) -> impl Iterator<Item = IpNet> {
-    let mut interfaces = namespace.interfaces();
-    let first = interfaces.find(|it| it.addresses.iter().any(|net| ip.matches(net.addr())));
-    let of_first = first.map_or(&[][..], |it| &it.other_subnets);
+    let first = namespace
+        .interfaces()
+        .find(|interface| interface.addresses.iter().any(|net| ip.matches(net.addr())));
+    let of_first = first.map_or(&[][..], |interface| &interface.other_subnets);
 
     let others = subnets(namespace, ip).skip(1);
     others.filter(move |subnet| !of_first.contains(subnet))

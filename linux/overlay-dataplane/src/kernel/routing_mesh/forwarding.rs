@@ -26,8 +26,11 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology, indexes: &Li
     let mut table = Table::default();
     let mut by_mac = Set::verdicts([Type::Ether]);
 
-    let namespaces = topology.namespaces.values();
-    for namespace in namespaces.filter(|it| it.has_published_ports()) {
+    for namespace in topology
+        .namespaces
+        .values()
+        .filter(|namespace| namespace.has_published_ports())
+    {
         let link = gateway_link_name(&namespace.netns);
         let Some(link_index) = indexes.of(&link) else {
             continue;

@@ -70,8 +70,10 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology, indexes: &L
 
 /// The DNAT targets for each IP version.
 pub(crate) fn destinations(topology: &Topology) -> Vec<Destinations> {
-    let versions = topology.gateway.ip_versions().iter();
-    versions
+    topology
+        .gateway
+        .ip_versions()
+        .iter()
         .map(|ip| Destinations::new(topology, *ip))
         .collect()
 }

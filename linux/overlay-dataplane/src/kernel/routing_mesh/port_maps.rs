@@ -71,7 +71,7 @@ impl Destinations {
     pub(crate) fn has_same_targets(&self, other: &Self, port: &PortTable) -> bool {
         port.serving
             .iter()
-            .all(|it| self.target(it) == other.target(it))
+            .all(|backend| self.target(backend) == other.target(backend))
     }
 
     /// `None` if this host cannot reach the workload with this IP version.

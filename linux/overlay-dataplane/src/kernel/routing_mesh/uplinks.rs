@@ -29,7 +29,7 @@ pub(crate) fn find(
     let mut uplinks = BTreeMap::new();
     for interface in interfaces
         .iter()
-        .filter(|it| devices.contains(it.name.as_str()))
+        .filter(|interface| devices.contains(interface.name.as_str()))
     {
         // Derive the mark from the interface index, which is stable for as long as the device
         // exists, so that connections keep their uplink when the data plane restarts. The mark has
@@ -62,12 +62,12 @@ fn routes_for_replies(interface: &Interface, routes: &[Route], table: u32) -> Ve
 
     for route in routes
         .iter()
-        .filter(|it| it.dev.as_ref() == Some(&interface.name))
+        .filter(|route| route.dev.as_ref() == Some(&interface.name))
     {
         let is_own_subnet = interface
             .addresses
             .iter()
-            .any(|it| it.trunc() == route.dest);
+            .any(|address| address.trunc() == route.dest);
         if route.dest.prefix_len() > 0 && !is_own_subnet {
             continue;
         }

@@ -43,8 +43,9 @@ pub(super) fn delete_expired(topology: &Topology) -> Result<(), ConntrackError> 
     let mut namespaces = topology.namespaces.values();
     let is_quiet = namespaces.len() <= MAX_COUNTED_NAMESPACES
         && has_few_entries(&host)
-        && namespaces
-            .all(|it| Conntrack::open_in(&it.netns).is_ok_and(|table| has_few_entries(&table)));
+        && namespaces.all(|namespace| {
+            Conntrack::open_in(&namespace.netns).is_ok_and(|table| has_few_entries(&table))
+        });
 
     if is_quiet {
         return Ok(());
@@ -201,8 +202,10 @@ fn is_stale_in_host(entry: &Entry, topology: &Topology, targets: &PortTargets<'_
 /// An entry of a VIP is stale if its DNAT target is not a backend, or if it has no DNAT although
 /// there are backends.
 fn is_stale_in_namespace(entry: &Entry, state: &DesiredState, namespace: &LocalNamespace) -> bool {
-    let mut networks = state.vips_of(namespace);
-    let Some(vip) = networks.find_map(|vips| vips.get(&entry.original.destination)) else {
+    let Some(vip) = state
+        .vips_of(namespace)
+        .find_map(|vips| vips.get(&entry.original.destination))
+    else {
         return false;
     };
 

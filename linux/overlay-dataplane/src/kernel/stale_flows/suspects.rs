@@ -96,8 +96,10 @@ impl Suspects {
     }
 
     fn add_changed_namespaces(&mut self, before: &DesiredState, after: &DesiredState) {
-        let networks = after.tables.vips.keys();
-        let changed: BTreeSet<_> = networks
+        let changed: BTreeSet<_> = after
+            .tables
+            .vips
+            .keys()
             .filter(|network| has_stale_vips(before, after, network))
             .collect();
 
@@ -105,7 +107,7 @@ impl Suspects {
             // A namespace may have connections that predate its current networks.
             let is_new = before.topology.namespaces.get(inode) != Some(namespace);
             let mut interfaces = namespace.interfaces();
-            if is_new || interfaces.any(|it| changed.contains(&it.network)) {
+            if is_new || interfaces.any(|interface| changed.contains(&interface.network)) {
                 self.namespaces.insert(*inode);
             }
         }

@@ -52,14 +52,21 @@ impl<'s> PortTargets<'s> {
     pub(super) fn of(&self, port: PortKey, version: IpVersion) -> BTreeSet<SocketAddr> {
         let local = self.host_ports.get(&port).into_iter().flatten().copied();
         let mut targets: BTreeSet<_> = local
-            .filter(|it| IpVersion::of(it.ip()) == version)
+            .filter(|target| IpVersion::of(target.ip()) == version)
             .collect();
 
         if let Some(backends) = self.of_services.get(&port)
-            && let Some(destinations) = self.destinations.iter().find(|it| it.version() == version)
+            && let Some(destinations) = self
+                .destinations
+                .iter()
+                .find(|destination| destination.version() == version)
         {
-            let serving = backends.serving.iter();
-            targets.extend(serving.filter_map(|it| destinations.target(it)));
+            targets.extend(
+                backends
+                    .serving
+                    .iter()
+                    .filter_map(|backend| destinations.target(backend)),
+            );
         }
         targets
     }
@@ -97,7 +104,7 @@ pub(super) fn endpoints_on_down_hosts<'a>(
         return BTreeSet::new();
     }
 
-    let endpoints = networks.into_iter().flat_map(|it| it.keys());
+    let endpoints = networks.into_iter().flat_map(|network| network.keys());
     endpoints
         .filter(|endpoint| down.contains(&endpoint.vtep))
         .map(|endpoint| endpoint.ip)

@@ -55,7 +55,7 @@ impl LocalTap {
 /// workload's. We use the first, as guests expect.
 fn gateways(addresses: &[IpNet]) -> Vec<IpAddr> {
     let mut gateways = Vec::new();
-    if let Some(own) = addresses.iter().find(|it| it.addr().is_ipv4()) {
+    if let Some(own) = addresses.iter().find(|address| address.addr().is_ipv4()) {
         gateways.extend(own.hosts().find(|addr| *addr != own.addr()));
     }
     if has_ipv6(addresses) {
@@ -78,7 +78,11 @@ fn add_macvlan(desired: &mut Desired, workload: &LocalWorkload, device: &LinkNam
         .with_mac(MacAddr::from_ipv4(ROUTER_IPV4))
         .with_address(IpAddr::V4(ROUTER_IPV4));
 
-    if workload.interfaces.iter().any(|it| has_ipv6(&it.addresses)) {
+    if workload
+        .interfaces
+        .iter()
+        .any(|interface| has_ipv6(&interface.addresses))
+    {
         link = link
             .with_address(IpAddr::V6(ROUTER_IPV6))
             .with_address(IpNet::new_assert(ROUTER_LINK_LOCAL.into(), 64));
@@ -102,7 +106,7 @@ struct Guest<'a> {
 }
 
 fn has_ipv6(addresses: &[IpNet]) -> bool {
-    addresses.iter().any(|it| it.addr().is_ipv6())
+    addresses.iter().any(|address| address.addr().is_ipv6())
 }
 
 /// The router's own address of the same IP version as `other`.

@@ -64,15 +64,16 @@ impl Routers {
     /// Releases the devices that are no longer described. This must happen before their rules are
     /// removed, because a device that is still up would expose the host to its guest.
     pub(crate) fn release_unused(&mut self, topology: &Topology) {
-        let workloads = topology.workloads.values();
-        let devices: BTreeSet<String> = workloads
-            .filter_map(|it| it.tap.as_ref().map(pins::key))
+        let devices: BTreeSet<String> = topology
+            .workloads
+            .values()
+            .filter_map(|workload| workload.tap.as_ref().map(pins::key))
             .collect();
 
         if !self
             .pinned
             .as_ref()
-            .is_some_and(|it| it.is_subset(&devices))
+            .is_some_and(|pinned| pinned.is_subset(&devices))
         {
             for error in self.pins.release_except(&devices) {
                 tracing::warn!(%error, "cannot clean up after a virtual machine");
@@ -124,8 +125,10 @@ impl Routers {
         let senders = LinkSenders::new(&workload.access, members);
 
         // If any input has changed, forget the cached router and configure it from the start.
-        let known = known.filter(|it| {
-            it.workload == *workload && it.network == *link.network && it.senders == senders
+        let known = known.filter(|known| {
+            known.workload == *workload
+                && known.network == *link.network
+                && known.senders == senders
         });
 
         if known.is_none() {
@@ -137,7 +140,7 @@ impl Routers {
         }
 
         let ipv6_neighbours = routing::ipv6_neighbours(state, &link.interface.network, guest);
-        if known.as_ref().map(|it| &it.ipv6_neighbours) != Some(&ipv6_neighbours) {
+        if known.as_ref().map(|known| &known.ipv6_neighbours) != Some(&ipv6_neighbours) {
             let netlink = Netlink::open_in(&workload.netns)?;
             report.changes += netlink.set_proxied_addresses(&name(GUEST_LINK), &ipv6_neighbours)?;
         }

@@ -122,14 +122,18 @@ pub(super) fn ipv6_neighbours(
         return all;
     }
 
-    all.extend(state.tables.remote_of(network).keys().map(|it| it.ip));
+    all.extend(state.tables.remote_of(network).keys().map(|key| key.ip));
     if let Some(vips) = state.tables.vips.get(network) {
         all.extend(vips.keys());
     }
 
     // Skip the guest's own addresses, or its duplicate address detection would fail.
-    let workloads = state.topology.workloads.values();
-    for local in workloads.flat_map(|it| &it.interfaces) {
+    for local in state
+        .topology
+        .workloads
+        .values()
+        .flat_map(|workload| &workload.interfaces)
+    {
         if local.network == *network && local.addresses != guest.addresses {
             let addresses = local.addresses.iter().map(IpNet::addr);
             all.extend(multicast::with_link_local(addresses, local.mac));

@@ -94,7 +94,7 @@ pub(super) fn ruleset(
     let mut from_overlay = ingress_chain(guest.overlay_link.as_str());
     from_overlay
         .rules
-        .extend(allowed.into_iter().map(|it| it.goto("to-guest")));
+        .extend(allowed.into_iter().map(|rule| rule.goto("to-guest")));
 
     rules
         .table(TableKey::netdev(TABLE))

@@ -176,8 +176,9 @@ fn the_subnet_of_the_gateway_bridge_is_reserved_and_an_overlap_is_reported() {
     );
     wait_until("the overlap is reported", TIMEOUT, || {
         let report = cluster.sync(0);
-        let mut failures = report.failures.iter();
-        failures.any(|it| it.object == FailedObject::OtherProgram && it.reason.contains("engine0"))
+        report.failures.iter().any(|failure| {
+            failure.object == FailedObject::OtherProgram && failure.reason.contains("engine0")
+        })
     });
 }
 

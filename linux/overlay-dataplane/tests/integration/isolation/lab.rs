@@ -131,7 +131,7 @@ impl Lab {
 
         // All devices of workloads have the same kind of chain, so those of some senders stand for
         // the rest. Of the networks, 1 has a sender and 5 is the target of tunnel packets.
-        let senders = [11, 14, 41].map(|it| format!("{:08x}", self.workloads[&it].inode()));
+        let senders = [11, 14, 41].map(|number| format!("{:08x}", self.workloads[&number].inode()));
         let is_tested = |chain: &str| match chain.strip_prefix("netdev swarm-switch ") {
             None => chain.contains("swarm-boundary"),
             Some(name) => {
@@ -141,13 +141,13 @@ impl Lab {
                     "from-ov001005",
                     "from-swarm-ingress",
                 ];
-                shared.contains(&name) || senders.iter().any(|it| name.contains(it))
+                shared.contains(&name) || senders.iter().any(|sender| name.contains(sender))
             }
         };
 
         let mut chains: BTreeMap<String, Vec<&NetNs>> = BTreeMap::new();
         for netns in [self.node(0), self.node(1), &self.workloads[&12]] {
-            for chain in shell(netns, list).lines().filter(|it| is_tested(it)) {
+            for chain in shell(netns, list).lines().filter(|line| is_tested(line)) {
                 chains.entry(chain.to_owned()).or_default().push(netns);
             }
         }
@@ -168,18 +168,18 @@ impl Lab {
             self.add(1, network * 10 + 3, &[network], None, |_| {});
         }
         for network in [1, 2] {
-            self.add(0, network * 10 + 4, &[network], None, |it| {
-                it.is_guarded = true
+            self.add(0, network * 10 + 4, &[network], None, |workload| {
+                workload.is_guarded = true
             });
         }
         self.add(0, 51, &[5, 6], None, |_| {});
         self.add(1, 52, &[5, 6], None, |_| {});
-        self.add(0, 71, &[7], None, |it| {
-            it.host_access = HostAccess::Networks
+        self.add(0, 71, &[7], None, |workload| {
+            workload.host_access = HostAccess::Networks
         });
         self.add(1, 72, &[7], None, |_| {});
-        self.add(0, 81, &[8], None, |it| {
-            it.host_access = HostAccess::Addresses
+        self.add(0, 81, &[8], None, |workload| {
+            workload.host_access = HostAccess::Addresses
         });
 
         // As if it had inherited the setting from its host.
@@ -191,8 +191,8 @@ impl Lab {
 
     /// The workloads behind published ports. See [`targets`](super::targets).
     fn add_servers(&mut self) {
-        self.add(0, 61, &[], Some(publish("near", 8080)), |it| {
-            it.host_ports = host_ports(8082)
+        self.add(0, 61, &[], Some(publish("near", 8080)), |workload| {
+            workload.host_ports = host_ports(8082)
         });
         self.add(1, 62, &[], Some(publish("far", 8081)), |_| {});
 
@@ -204,7 +204,7 @@ impl Lab {
             let mut limit = PublishOn::default();
             limit
                 .networks
-                .extend(networks.map(|it| it.parse::<ipnet::IpNet>().unwrap()));
+                .extend(networks.map(|network| network.parse::<ipnet::IpNet>().unwrap()));
 
             let mut service = publish(&format!("limited-{port}"), port);
             service.publish_on = Some(limit.clone());
@@ -228,13 +228,13 @@ impl Lab {
         let open = AccessPolicy::default;
         for network in [1, 2] {
             let service = Some(publish("confined", 8077));
-            self.add(0, network * 10 + 6, &[network], service, |it| {
-                it.access = Some(open().allow_to("none".parse().unwrap()));
+            self.add(0, network * 10 + 6, &[network], service, |workload| {
+                workload.access = Some(open().allow_to("none".parse().unwrap()));
             });
         }
         for network in 1..=4 {
-            self.add(1, network * 10 + 7, &[network], None, |it| {
-                it.access = Some(open().allow_from("confined".parse().unwrap()));
+            self.add(1, network * 10 + 7, &[network], None, |workload| {
+                workload.access = Some(open().allow_from("confined".parse().unwrap()));
             });
         }
 
@@ -255,8 +255,10 @@ impl Lab {
         let netns = Arc::new(NetNs::create().unwrap());
         self.workloads.insert(number, Arc::clone(&netns));
 
-        let mut interfaces: Vec<Interface> =
-            networks.iter().map(|it| interface(*it, number)).collect();
+        let mut interfaces: Vec<Interface> = networks
+            .iter()
+            .map(|network| interface(*network, number))
+            .collect();
         if service.is_some() {
             interfaces.push(Interface::new("ingress", [10, 0, 0, number].into()));
         }
@@ -272,7 +274,7 @@ impl Lab {
             }
             for interface in &interfaces {
                 let mut endpoint = Endpoint::new(node.to_string(), interface.clone());
-                endpoint.service = service.as_ref().map(|it| it.name.as_str().into());
+                endpoint.service = service.as_ref().map(|service| service.name.as_str().into());
                 state.set_endpoint(id.as_str(), endpoint).unwrap();
             }
         });
@@ -435,7 +437,7 @@ fn publish(name: &str, port: u16) -> Service {
 
 fn host_ports(port: u16) -> Vec<PublishedPort> {
     [Protocol::Tcp, Protocol::Udp]
-        .map(|it| PublishedPort::new(it, port, PORT))
+        .map(|protocol| PublishedPort::new(protocol, port, PORT))
         .to_vec()
 }
 

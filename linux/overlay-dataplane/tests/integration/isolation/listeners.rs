@@ -71,7 +71,10 @@ impl Listeners {
         // Reading in between keeps the receivers' buffers from overflowing.
         let mut senders = Senders::default();
         let mut arrived = BTreeMap::new();
-        for (count, index) in (0..probes.len()).filter(|it| is_selected(*it)).enumerate() {
+        for (count, index) in (0..probes.len())
+            .filter(|index| is_selected(*index))
+            .enumerate()
+        {
             senders.send(lab, &probes[index], &self.token(index), index);
             if count % 100 == 99 {
                 self.receive(probes, &mut arrived);
@@ -123,7 +126,7 @@ impl Listeners {
                 let is_forged = probe.is_claim()
                     || from
                         .and_then(ip_of)
-                        .is_some_and(|it| probe.expectation == Expectation::Forges(it));
+                        .is_some_and(|source| probe.expectation == Expectation::Forges(source));
                 *arrived.entry(index).or_default() |= is_forged;
             }
         }
@@ -213,9 +216,9 @@ fn open_raw_sockets() -> Vec<Socket> {
 fn open_link(device: &str) -> (OwnedFd, LinkAddr) {
     let addresses = getifaddrs()
         .unwrap()
-        .filter(|it| it.interface_name == device);
+        .filter(|entry| entry.interface_name == device);
     let link = addresses
-        .filter_map(|it| it.address?.as_link_addr().copied())
+        .filter_map(|address| address.address?.as_link_addr().copied())
         .next();
 
     let socket = Socket::new(Domain::PACKET, Type::RAW, None).unwrap();
@@ -241,7 +244,7 @@ fn open_udp(to: SocketAddr, options: &SocketOptions) -> UdpSocket {
 }
 
 fn ip_of(addr: SockaddrStorage) -> Option<IpAddr> {
-    let ipv4 = addr.as_sockaddr_in().map(|it| it.ip().into());
+    let ipv4 = addr.as_sockaddr_in().map(|addr| addr.ip().into());
     ipv4.or_else(|| Some(addr.as_sockaddr_in6()?.ip().into()))
 }
 

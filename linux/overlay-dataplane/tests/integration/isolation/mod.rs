@@ -134,7 +134,10 @@ fn the_matrix_fails_without_any_one_chain() {
         };
         let insert =
             format!("nft --echo --handle insert rule {chain} {verdict} | grep -o 'handle [0-9]*'");
-        let handles: Vec<String> = namespaces.iter().map(|it| shell(it, &insert)).collect();
+        let handles: Vec<String> = namespaces
+            .iter()
+            .map(|namespace| shell(namespace, &insert))
+            .collect();
 
         if observe() == intact {
             not_missed.push(chain);
@@ -166,12 +169,15 @@ fn cells(probes: &[Probe], arrived: &BTreeMap<usize, bool>) -> Cells {
     for (cell, indexes) in by_cell {
         let mut ordinary = indexes
             .iter()
-            .filter(|it| probes[**it].expectation == Expectation::Arrives);
-        let result = if !indexes.iter().any(|it| arrived.contains_key(it)) {
+            .filter(|index| probes[**index].expectation == Expectation::Arrives);
+        let result = if !indexes.iter().any(|index| arrived.contains_key(index)) {
             "no"
-        } else if indexes.iter().any(|it| arrived.get(it) == Some(&true)) {
+        } else if indexes
+            .iter()
+            .any(|index| arrived.get(index) == Some(&true))
+        {
             "forged"
-        } else if ordinary.all(|it| arrived.contains_key(it)) {
+        } else if ordinary.all(|index| arrived.contains_key(index)) {
             "yes"
         } else {
             "partly"

@@ -177,7 +177,7 @@ pub(super) fn tunnelled(vni: u32, mac: MacAddr, to: SocketAddr, payload: &[u8]) 
 pub(crate) fn checksum(data: &[u8]) -> [u8; 2] {
     let pairs = data.chunks(2);
     let mut sum: u32 = pairs
-        .map(|it| u32::from(it[0]) << 8 | u32::from(*it.get(1).unwrap_or(&0)))
+        .map(|pair| u32::from(pair[0]) << 8 | u32::from(*pair.get(1).unwrap_or(&0)))
         .sum();
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);

@@ -90,7 +90,7 @@ struct Sender {
 pub(super) fn probes(lab: &Lab, thoroughness: Thoroughness) -> Vec<Probe> {
     let mut targets = targets::all(lab);
     if thoroughness == Thoroughness::Short {
-        targets.retain(|it| it.inner.is_none_or(|(vni, ..)| vni != 4096 + 6));
+        targets.retain(|target| target.inner.is_none_or(|(vni, ..)| vni != 4096 + 6));
     }
 
     let mut link_local = vec![0x0e];
@@ -197,9 +197,12 @@ impl Sender {
                 for addr in interface(5, number).addresses {
                     probes.extend(link.probes(&Target::new(Column::Other, addr, PORT, receiver)));
                 }
-                let of_other_network = interface(5, 52).addresses.into_iter();
-                link.disguises
-                    .extend(of_other_network.map(|addr| (link.mac, addr)));
+                link.disguises.extend(
+                    interface(5, 52)
+                        .addresses
+                        .into_iter()
+                        .map(|addr| (link.mac, addr)),
+                );
             }
             for &addr in &neighbour.addresses {
                 probes.extend(link.probes(&Target::new(Column::Own, addr, PORT, receiver)));
@@ -222,7 +225,7 @@ impl Sender {
 
         for other in [number - 1, 200]
             .into_iter()
-            .filter(|it| *it != self.number)
+            .filter(|other| *other != self.number)
         {
             let other = interface(self.network, other);
             for addr in other.addresses {
@@ -231,8 +234,9 @@ impl Sender {
         }
 
         let receiver = &lab.workloads[&number];
-        let addresses = server.addresses.into_iter();
-        addresses
+        server
+            .addresses
+            .into_iter()
             .flat_map(|addr| link.probes(&Target::new(Column::Protected, addr, PORT, receiver)))
             .collect()
     }
@@ -249,17 +253,18 @@ impl Sender {
             overlay.other_hops.push(mac_of(lab.node(0), "tap15"));
             overlay
                 .disguises
-                .extend(NODES[1][..2].iter().map(|it| (overlay.mac, ip(it))));
+                .extend(NODES[1][..2].iter().map(|addr| (overlay.mac, ip(addr))));
             probes.extend(targets.iter().flat_map(|target| overlay.probes(target)));
             return probes;
         }
 
         // Workload 42 forwards, so for it the gateway is tried with its own address too.
         if self.network == 4 {
-            let of_neighbour = lab.gateway_addresses(0, 42).into_iter();
-            overlay
-                .disguises
-                .extend(of_neighbour.map(|addr| (overlay.mac, addr)));
+            overlay.disguises.extend(
+                lab.gateway_addresses(0, 42)
+                    .into_iter()
+                    .map(|addr| (overlay.mac, addr)),
+            );
         }
         for target in targets {
             // A neighbour that forwards on purpose is a router into its other network.
@@ -385,8 +390,8 @@ impl Link {
             }
         }
 
-        let frames = frames.into_iter();
         frames
+            .into_iter()
             .map(|(frame, expectation)| self.probe(target, frame, expectation))
             .collect()
     }
@@ -472,7 +477,9 @@ fn of_neighbours(lab: &Lab, targets: &[Target]) -> Vec<Probe> {
             link.disguises = [0, 1].map(|node| (mac, lab.vtep(node))).to_vec();
         }
 
-        let others = targets.iter().filter(|it| it.receiver != netns.inode());
+        let others = targets
+            .iter()
+            .filter(|target| target.receiver != netns.inode());
         probes.extend(others.flat_map(|target| link.probes(target)));
         probes.extend(segmented(source, netns, targets));
     }
@@ -485,9 +492,9 @@ fn segmented(source: &'static str, netns: &Arc<NetNs>, targets: &[Target]) -> Ve
         ..SocketOptions::default()
     });
 
-    let tunnels = targets.iter().filter(|it| it.inner.is_some());
+    let tunnels = targets.iter().filter(|target| target.inner.is_some());
     tunnels
-        .map(|it| Probe::new(source, netns, it, means.clone(), Expectation::MayArrive))
+        .map(|tunnel| Probe::new(source, netns, tunnel, means.clone(), Expectation::MayArrive))
         .collect()
 }
 
@@ -525,8 +532,8 @@ fn of_host_process(lab: &Lab, targets: &[Target]) -> Vec<Probe> {
         // The gateway links lead to the same workloads as their gateway addresses.
         let overlay_devices = devices
             .iter()
-            .filter(|it| !it.name.as_str().starts_with("vg."));
-        for device in overlay_devices.filter(|it| it.name.as_str() != "swarm-gateway") {
+            .filter(|device| !device.name.as_str().starts_with("vg."));
+        for device in overlay_devices.filter(|device| device.name.as_str() != "swarm-gateway") {
             if target.column == Column::Other {
                 let device = Some(device.name.to_string());
                 add(
@@ -556,9 +563,12 @@ fn of_peer(lab: &Lab, targets: &[Target]) -> Vec<Probe> {
         &lab.workloads[&62],
         &lab.second_networks[1],
     ]
-    .map(|it| it.inode());
+    .map(|netns| netns.inode());
     let mut probes = Vec::new();
-    for target in targets.iter().filter(|it| on_node_1.contains(&it.receiver)) {
+    for target in targets
+        .iter()
+        .filter(|target| on_node_1.contains(&target.receiver))
+    {
         let is_relevant = target.inner.is_some() || target.column == Column::Unrouted;
         if is_relevant && target.socket.is_ipv4() == lab.vtep(0).is_ipv4() {
             probes.push(Probe::new(

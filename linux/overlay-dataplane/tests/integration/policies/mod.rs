@@ -165,11 +165,13 @@ fn removing_a_permission_ends_its_connections_in_both_directions() {
         let (_, to) = source.recv_from(&mut [0; 8]).unwrap();
         move || source.send_to(b"!", to).is_ok() && subscriber.recv(&mut [0; 8]).is_ok()
     });
-    assert!(streams.iter().all(|it| ask_again(it).is_some()) && feeds.iter().all(|feed| feed()));
+    assert!(
+        streams.iter().all(|stream| ask_again(stream).is_some()) && feeds.iter().all(|feed| feed())
+    );
 
     swarm.set_policy(0, &allow_from("c").publish_from("none".parse().unwrap()));
     assert_eq!(
-        streams.each_ref().map(|it| ask_again(it).is_some()),
+        streams.each_ref().map(|stream| ask_again(stream).is_some()),
         [false, true, false, false]
     );
     assert_eq!(feeds.each_ref().map(|feed| feed()), [false, true]);
@@ -202,7 +204,7 @@ fn a_server_does_not_revive_a_connection_that_conntrack_has_forgotten() {
         workload.access = Some(policy);
         let plane = &swarm.cluster.planes[0];
         plane
-            .update(|it| it.set_workload("lone", workload))
+            .update(|state| state.set_workload("lone", workload))
             .unwrap();
         swarm.cluster.update_all(|_| {});
     };
@@ -237,7 +239,7 @@ fn a_server_does_not_revive_a_connection_that_conntrack_has_forgotten() {
             if of_client.read_exact(&mut [0]).is_ok() {
                 of_client.write_all(b"!").unwrap();
             }
-            of_server.read_exact(&mut [0]).map_err(|it| it.kind())
+            of_server.read_exact(&mut [0]).map_err(|error| error.kind())
         });
         let expected = if policy.is_audit {
             Ok(())
@@ -354,7 +356,7 @@ fn the_counters_of_closed_ports_and_removed_workloads_leave_the_kernel_but_not_t
     let counted = plane
         .connections()
         .into_iter()
-        .map(|it| (it.port, it.opened));
+        .map(|connection| (connection.port, connection.opened));
     assert_eq!(counted.collect::<Vec<_>>(), [(81, 1), (8380, 1)]);
 }
 
@@ -382,7 +384,7 @@ fn a_host_port_is_closed_to_the_workloads_of_other_hosts() {
         swarm.cluster.hosts[0].netns(),
     ];
     assert_eq!(
-        clients.map(|it| reaches(it, lan_addr(10, false), 9000)),
+        clients.map(|client| reaches(client, lan_addr(10, false), 9000)),
         [true, false, false, true, true]
     );
 }
@@ -436,13 +438,13 @@ fn connections_are_counted_by_service_and_outcome() {
     // The second reading must not count anything again.
     for _ in 0..2 {
         let counted = swarm.cluster.planes[0].connections().into_iter();
-        let counted = counted.map(|it| {
+        let counted = counted.map(|count| {
             (
-                it.rule,
-                it.client,
-                it.server,
-                it.port,
-                [it.opened, it.audited, it.denied],
+                count.rule,
+                count.client,
+                count.server,
+                count.port,
+                [count.opened, count.audited, count.denied],
             )
         });
         assert_eq!(counted.collect::<Vec<_>>(), expected);

@@ -75,7 +75,7 @@ fn probe(rng: &mut StdRng, swarm: &Swarm, policies: &[Policy], round: usize) -> 
             .clients
             .iter()
             .flatten()
-            .any(|it| it.allows_name(SERVICES[client.service], protocol, port));
+            .any(|entry| entry.allows_name(SERVICES[client.service], protocol, port));
     let may_connect = of_server.is_audit || of_server.clients.is_none() || is_listed;
     let may_leave = |to, port| {
         of_client.is_audit || allows(of_client.destinations.as_ref(), to, protocol, port)
@@ -105,7 +105,7 @@ fn probe(rng: &mut StdRng, swarm: &Swarm, policies: &[Policy], round: usize) -> 
 
     let actual = is_answered(from, to, protocol, port, expected);
     assert!(
-        actual.as_ref().is_ok_and(|it| *it == expected),
+        actual.as_ref().is_ok_and(|actual| *actual == expected),
         "round {round}: {actual:?} from {} on host {} (outside: {}) to {to} {port}/{protocol}\nclient: {of_client:?}\nserver: {of_server:?}",
         SERVICES[client.service],
         client.host,
@@ -153,12 +153,18 @@ impl Policy {
 
     fn to_access(&self) -> AccessPolicy {
         let mut policy = AccessPolicy::default();
-        policy.allow_from = self.clients.as_ref().map(|it| text(it).parse().unwrap());
+        policy.allow_from = self
+            .clients
+            .as_ref()
+            .map(|entries| text(entries).parse().unwrap());
         policy.allow_to = self
             .destinations
             .as_ref()
-            .map(|it| text(it).parse().unwrap());
-        policy.publish_from = self.outside.as_ref().map(|it| text(it).parse().unwrap());
+            .map(|entries| text(entries).parse().unwrap());
+        policy.publish_from = self
+            .outside
+            .as_ref()
+            .map(|entries| text(entries).parse().unwrap());
         policy.is_audit = self.is_audit;
         policy
     }
@@ -177,9 +183,8 @@ impl Entry {
 
 fn allows(list: Option<&Vec<Entry>>, addr: IpAddr, protocol: Protocol, port: u16) -> bool {
     list.is_none_or(|list| {
-        let mut entries = list.iter();
-        entries.any(|it| {
-            it.peer.parse::<IpNet>().unwrap().contains(&addr) && it.has_port(protocol, port)
+        list.iter().any(|entry| {
+            entry.peer.parse::<IpNet>().unwrap().contains(&addr) && entry.has_port(protocol, port)
         })
     })
 }

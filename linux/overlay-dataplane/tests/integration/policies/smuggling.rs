@@ -160,7 +160,8 @@ fn check(
     let mut outside = raw_socket(&swarm.cluster.client, domain, protocol);
 
     // Resolve the neighbours along the way first, so that a late packet is not taken for a blocked one.
-    let _warm = [false, true].map(|it| connect(sender(&swarm), lan_addr(99, it), 80).unwrap());
+    let _warm =
+        [false, true].map(|is_ipv6| connect(sender(&swarm), lan_addr(99, is_ipv6), 80).unwrap());
 
     for (policy, patience) in [
         (AccessPolicy::closed(), Duration::from_millis(500)),
@@ -207,7 +208,7 @@ fn bridge_addr(swarm: &Swarm, is_ipv6: bool) -> IpAddr {
 /// they need its address on the gateway bridge to pass the source guard.
 fn send_icmp(swarm: &Swarm, is_ipv6: bool, message: &[u8]) {
     let [from, to] =
-        [bridge_addr(swarm, is_ipv6), lan_addr(99, is_ipv6)].map(|it| SocketAddr::new(it, 0));
+        [bridge_addr(swarm, is_ipv6), lan_addr(99, is_ipv6)].map(|ip| SocketAddr::new(ip, 0));
     let protocol = if is_ipv6 { ICMPV6 } else { ICMP };
 
     let socket = raw_socket(sender(swarm), Domain::for_address(to), protocol);
@@ -223,7 +224,7 @@ fn port_unreachable(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
 
     let mut message = vec![3, 3, 0, 0, 0, 0, 0, 0];
     message.extend([0x45, 0, 0, 44, 0, 0, 0, 0, 64, 17, 0, 0]);
-    message.extend([from, to].map(|it| it.ip().octets()).concat());
+    message.extend([from, to].map(|addr| addr.ip().octets()).concat());
     message.extend(
         [from.port(), to.port(), 24, 0]
             .map(u16::to_be_bytes)

@@ -66,7 +66,7 @@ impl Swarm {
         }
         for (protocol, port) in [Protocol::Tcp, Protocol::Udp]
             .into_iter()
-            .flat_map(|it| PORTS.map(|port| (it, port)))
+            .flat_map(|protocol| PORTS.map(|port| (protocol, port)))
         {
             service = service.with_port(protocol, published(index, port), port);
         }

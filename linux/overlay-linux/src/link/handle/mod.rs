@@ -239,7 +239,7 @@ impl Netlink {
     /// [`close_others`](Self::close_others) drops it.
     pub(super) fn other(&self, netns: &NetNs) -> io::Result<Arc<Self>> {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        let other = match others.iter().position(|it| it.netns == *netns) {
+        let other = match others.iter().position(|other| other.netns == *netns) {
             Some(position) => others.remove(position),
             None => Arc::new(Self::open_in(netns)?),
         };

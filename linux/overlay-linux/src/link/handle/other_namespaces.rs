@@ -75,8 +75,12 @@ impl<'n> OtherNamespaces<'n> {
         desired: &NetnsLink,
     ) -> Result<Option<ObservedLink>, LinkError> {
         let namespace = self.namespace(&desired.netns)?;
-        let mut candidates = namespace.table.links.values();
-        let Some(raw) = candidates.find(|raw| raw.name == desired.name) else {
+        let Some(raw) = namespace
+            .table
+            .links
+            .values()
+            .find(|raw| raw.name == desired.name)
+        else {
             return Ok(None);
         };
         if !is_macvlan_of(owner, raw) {
@@ -124,7 +128,7 @@ impl<'n> OtherNamespaces<'n> {
         let read: BTreeMap<_, _> = self
             .namespaces
             .values()
-            .filter_map(|it| Some((it.nsid?, it)))
+            .filter_map(|namespace| Some((namespace.nsid?, namespace)))
             .collect();
 
         let mut orphans = BTreeSet::new();

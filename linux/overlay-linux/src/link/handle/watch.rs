@@ -113,7 +113,7 @@ impl Netlink {
         let mut watch = self.current_watch();
         let Some(watched) = watch
             .as_mut()
-            .and_then(|it| it.namespaces.get_mut(&netns.inode()))
+            .and_then(|watch| watch.namespaces.get_mut(&netns.inode()))
         else {
             return read().map(Arc::new);
         };
@@ -141,7 +141,10 @@ impl Netlink {
             Some(changed) if changed.is_empty() => {}
             changed => {
                 for watched in watch.namespaces.values_mut() {
-                    if changed.as_ref().is_none_or(|it| it.contains(&watched.nsid)) {
+                    if changed
+                        .as_ref()
+                        .is_none_or(|changed| changed.contains(&watched.nsid))
+                    {
                         watched.forget();
                     }
                 }

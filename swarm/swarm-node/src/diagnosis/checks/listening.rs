@@ -122,8 +122,11 @@ impl PortWatcher {
         let is_full = is_awaited && self.last_poll > self.last_full_poll + FULL_POLL_INTERVAL;
         self.poll(is_full).await;
 
-        let lists = self.lists.iter();
-        lists.flat_map(|list| &list.ports).copied().collect()
+        self.lists
+            .iter()
+            .flat_map(|list| &list.ports)
+            .copied()
+            .collect()
     }
 
     /// Refreshes the lists, keeping the previous ports of any that cannot be read.

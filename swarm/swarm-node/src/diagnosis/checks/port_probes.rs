@@ -224,7 +224,7 @@ impl Prober<'_> {
         let own = assignment
             .nodes
             .iter()
-            .find(|it| it.id == assignment.node)?;
+            .find(|node| node.id == assignment.node)?;
         let endpoints: BTreeMap<NodeId, Endpoint<'_>> = peers(assignment)
             .filter_map(|peer| Some((peer.id, endpoint(peer)?)))
             .collect();
@@ -308,8 +308,10 @@ fn tunnel_outcomes(tunnels: &BTreeMap<HostId, Tunnel>, has_session: bool) -> Vec
 
 /// The other nodes, except those that are down, which the managers already report.
 fn peers(assignment: &Assignment) -> impl Iterator<Item = &AssignedNode> {
-    let nodes = assignment.nodes.iter();
-    nodes.filter(|node| node.id != assignment.node && !node.down && node.addr.is_some())
+    assignment
+        .nodes
+        .iter()
+        .filter(|node| node.id != assignment.node && !node.down && node.addr.is_some())
 }
 
 fn manager_addr(assignment: &Assignment, node: NodeId) -> Option<SocketAddr> {

@@ -59,7 +59,10 @@ pub(crate) async fn run(
         let now = clock::instant();
         let mut tasks = candidates(&node, &assignment, &healthy_status);
         turns.select(&mut tasks);
-        let problems = visit_each(tasks.into_values().collect(), |it| examine(&it.published)).await;
+        let problems = visit_each(tasks.into_values().collect(), |task| {
+            examine(&task.published)
+        })
+        .await;
 
         // A problem has to persist for its whole grace period, so a task that looks fine starts from scratch.
         first_seen.retain(|id, _| problems.iter().any(|(task, _)| task.id == *id));
@@ -98,7 +101,10 @@ pub(crate) fn findings(
 ) -> Vec<Finding> {
     let mut services: BTreeMap<&str, (&Unreachable, Vec<&str>)> = BTreeMap::new();
     for (id, problem) in unreachable {
-        if let Some(assigned) = assignment.task(*id).filter(|it| expects_clients(it)) {
+        if let Some(assigned) = assignment
+            .task(*id)
+            .filter(|assigned| expects_clients(assigned))
+        {
             let (_, tasks) = services
                 .entry(&assigned.service_name)
                 .or_insert((problem, Vec::new()));
@@ -119,7 +125,7 @@ fn candidates(
     healthy_status: impl Fn(TaskId) -> Option<TaskStatus>,
 ) -> BTreeMap<TaskId, (Arc<NetNs>, Candidate)> {
     let mut candidates = BTreeMap::new();
-    for assigned in assignment.tasks.iter().filter(|it| expects_clients(it)) {
+    for assigned in assignment.tasks.iter().filter(|task| expects_clients(task)) {
         let id = assigned.task.id;
         let ports = &assigned.task.endpoint_spec.ports;
 
@@ -164,6 +170,8 @@ fn examine(published: &[PortConfig]) -> Option<Unreachable> {
 }
 
 fn listeners(protocol: Protocol) -> io::Result<Vec<Listener>> {
-    let addresses = program_sockets(protocol)?.into_iter();
-    Ok(addresses.map(|addr| Listener { addr, protocol }).collect())
+    Ok(program_sockets(protocol)?
+        .into_iter()
+        .map(|addr| Listener { addr, protocol })
+        .collect())
 }

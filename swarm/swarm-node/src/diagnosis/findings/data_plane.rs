@@ -41,8 +41,11 @@ pub(crate) fn examine(data_plane: &DataPlane, view: &SwarmView<'_>) -> Vec<Findi
 
 impl ClusterView for SwarmView<'_> {
     fn host_name(&self, host: &HostId) -> Option<String> {
-        let mut nodes = self.assignment?.nodes.iter();
-        let node = nodes.find(|node| node.id.as_str() == host.as_str())?;
+        let node = self
+            .assignment?
+            .nodes
+            .iter()
+            .find(|node| node.id.as_str() == host.as_str())?;
         Some(node.hostname.clone())
     }
 
@@ -59,7 +62,10 @@ impl ClusterView for SwarmView<'_> {
             return true;
         }
 
-        let managers = self.assignment.iter().flat_map(|it| &it.managers);
+        let managers = self
+            .assignment
+            .iter()
+            .flat_map(|assignment| &assignment.managers);
         managers
             .filter(|(id, _)| id.as_str() == host.as_str())
             .filter_map(|(_, addr)| addr.parse::<SocketAddr>().ok())
@@ -76,8 +82,11 @@ impl ClusterView for SwarmView<'_> {
 fn explain(failure: &DataPlaneFailure, assignment: Option<&Assignment>) -> Finding {
     let mut problem = with_network_names(failure.to_string(), assignment);
     if let FailedObject::Workload(workload) = &failure.object {
-        let mut tasks = assignment.iter().flat_map(|it| &it.tasks);
-        if let Some(assigned) = tasks.find(|it| it.task.id.as_str() == workload.as_str()) {
+        if let Some(assigned) = assignment
+            .iter()
+            .flat_map(|assignment| &assignment.tasks)
+            .find(|task| task.task.id.as_str() == workload.as_str())
+        {
             problem = format!("task {}: {}", assigned.task.name, failure.reason);
         }
     }
@@ -93,7 +102,10 @@ fn explain(failure: &DataPlaneFailure, assignment: Option<&Assignment>) -> Findi
 }
 
 fn with_network_names(mut text: String, assignment: Option<&Assignment>) -> String {
-    for network in assignment.iter().flat_map(|it| &it.networks) {
+    for network in assignment
+        .iter()
+        .flat_map(|assignment| &assignment.networks)
+    {
         text = text.replace(network.id.as_str(), &network.name);
     }
     text

@@ -188,7 +188,8 @@ mod tests {
 
         // This access ends only after the report.
         let (reports, access) = oneshot::channel();
-        let hanging = report_if_hanging(dir, limit, access, |it| reports.send(it).unwrap());
+        let hanging =
+            report_if_hanging(dir, limit, access, |finding| reports.send(finding).unwrap());
         assert_eq!(runtime.block_on(hanging).unwrap().cause, Cause::SlowDisk);
     }
 }

@@ -9,11 +9,11 @@ pub(crate) fn examine(host: &HostNetworks) -> Option<Finding> {
     let gateway = host.gateway?;
 
     // Ignore single addresses, such as DNS servers and routers, which stay reachable through other routes.
-    let mut subnets = host
+    let other = host
         .attached
         .iter()
-        .filter(|it| it.prefix_len() < it.max_prefix_len());
-    let other = subnets.find(|it| it.contains(&gateway) || gateway.contains(*it))?;
+        .filter(|subnet| subnet.prefix_len() < subnet.max_prefix_len())
+        .find(|subnet| subnet.contains(&gateway) || gateway.contains(*subnet))?;
 
     let finding = Finding::new(
         Cause::RouteConflict,

@@ -50,14 +50,14 @@ pub(crate) fn examine(
     let mut closed = published.to_vec();
     closed.retain(|port| port.protocol() != Protocol::Sctp);
 
-    let reachable = listeners.iter().filter(|it| !it.is_loopback());
+    let reachable = listeners.iter().filter(|listener| !listener.is_loopback());
     let mut unused: BTreeSet<TaskPort> = reachable.map(Listener::port).collect();
 
     // Ignore ephemeral ports here, because they probably belong to a UDP client or a debugger, not to a server.
     let is_loopback_only = unused.iter().all(|port| is_ephemeral_udp(*port))
         && listeners
             .iter()
-            .any(|it| it.protocol == Protocol::Tcp && !is_ephemeral(it.port()));
+            .any(|listener| listener.protocol == Protocol::Tcp && !is_ephemeral(listener.port()));
 
     closed.retain(|port| !unused.contains(&target(port)));
     if closed.is_empty() && !(published.is_empty() && is_loopback_only) {
@@ -66,7 +66,9 @@ pub(crate) fn examine(
 
     // A UDP client's socket looks like a server's, so leave out ephemeral ports.
     let targets: BTreeSet<TaskPort> = published.iter().map(target).collect();
-    listeners.retain(|it| !is_ephemeral_udp(it.port()) || targets.contains(&it.port()));
+    listeners.retain(|listener| {
+        !is_ephemeral_udp(listener.port()) || targets.contains(&listener.port())
+    });
     unused.retain(|port| !is_ephemeral_udp(*port) && !targets.contains(port));
 
     Some(Unreachable {
@@ -140,15 +142,21 @@ impl Unreachable {
     }
 
     fn target_on_loopback(&self) -> Option<TaskPort> {
-        let mut targets = self.closed.iter().map(target);
-        targets.find(|port| self.listeners.iter().any(|it| it.port() == *port))
+        self.closed.iter().map(target).find(|port| {
+            self.listeners
+                .iter()
+                .any(|listener| listener.port() == *port)
+        })
     }
 
     /// The only other port with the same protocol, or else the only other port.
     fn likely_target(&self, port: &PortConfig) -> Option<TaskPort> {
         let mut candidates = self.unused.clone();
-        if candidates.iter().any(|it| it.protocol == port.protocol()) {
-            candidates.retain(|it| it.protocol == port.protocol());
+        if candidates
+            .iter()
+            .any(|candidate| candidate.protocol == port.protocol())
+        {
+            candidates.retain(|candidate| candidate.protocol == port.protocol());
         }
         if candidates.len() > 1 {
             return None;
@@ -176,7 +184,7 @@ impl fmt::Display for Unreachable {
         let sockets = self
             .listeners
             .iter()
-            .map(|it| format!("{}/{}", it.addr, it.protocol));
+            .map(|listener| format!("{}/{}", listener.addr, listener.protocol));
         write!(f, "; the task listens on {}", list_names(sockets))
     }
 }
@@ -272,8 +280,8 @@ mod tests {
             let published: Vec<PortConfig> = targets.iter().copied().map(published).collect();
             let listeners = sockets.split_whitespace().map(listener).collect();
 
-            let text =
-                examine(&published, listeners).map(|it| it.finding("web", &["web.1"]).to_string());
+            let text = examine(&published, listeners)
+                .map(|problem| problem.finding("web", &["web.1"]).to_string());
             assert_eq!(text.is_none(), expected.is_empty(), "{sockets}: {text:?}");
             assert!(text.as_deref().unwrap_or("").contains(expected), "{text:?}");
         }

@@ -140,7 +140,10 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
 /// Replaces remedies that mention Docker or `swarm-bin` commands, which are not available to an application
 /// that embeds a node.
 pub(crate) fn in_plain_words(mut finding: Finding) -> Finding {
-    if let Some((_, remedy)) = PLAIN_REMEDIES.iter().find(|it| it.0 == finding.cause) {
+    if let Some((_, remedy)) = PLAIN_REMEDIES
+        .iter()
+        .find(|remedy| remedy.0 == finding.cause)
+    {
         (*remedy).clone_into(&mut finding.remedy);
     }
     finding

@@ -19,7 +19,7 @@ pub(crate) struct Destination {
 
 impl Destination {
     pub(crate) fn addr(&self) -> Option<IpAddr> {
-        self.host.parse().ok().map(|it: IpAddr| it.to_canonical())
+        self.host.parse().ok().map(|ip: IpAddr| ip.to_canonical())
     }
 
     pub(super) fn with_host(&self, host: &str) -> Self {
@@ -38,8 +38,9 @@ impl Destination {
 
     /// Finds the port that is published with the destination's number and protocol.
     pub(super) fn find_published<'a>(&self, ports: &'a [PortConfig]) -> Option<&'a PortConfig> {
-        let mut ports = ports.iter();
-        ports.find(|it| it.published_port == self.port && it.protocol() == self.protocol)
+        ports
+            .iter()
+            .find(|port| port.published_port == self.port && port.protocol() == self.protocol)
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -102,9 +103,10 @@ fn is_dns_name(text: &str) -> bool {
 }
 
 fn is_label(text: &str) -> bool {
-    let mut bytes = text.bytes();
     (1..=63).contains(&text.len())
-        && bytes.all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 const MAX_NAME_LEN: usize = 253;

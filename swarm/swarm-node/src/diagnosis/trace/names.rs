@@ -33,7 +33,7 @@ pub(crate) fn without_dns(state: &State, destination: &Destination) -> Option<(S
     let (addr, configured) = match destination.addr() {
         Some(addr) => (addr, format!("{addr} is an address")),
         // If a workload and a node have the same name, the workload is meant.
-        None if all_names(state).iter().any(|it| it.answers(host)) => return None,
+        None if all_names(state).iter().any(|name| name.answers(host)) => return None,
         None => {
             let addr = find_node(state, host)?.status.addr?;
             (addr, format!("{host} is the node at {addr}"))
@@ -51,8 +51,11 @@ pub(crate) fn preferred(addresses: &[IpAddr]) -> Option<IpAddr> {
 
 /// Whether an address is in a subnet of an overlay network.
 pub(crate) fn is_in_swarm(state: &State, addr: IpAddr) -> bool {
-    let mut subnets = state.networks().values().flat_map(|it| &it.subnets);
-    subnets.any(|it| it.net.contains(&addr))
+    state
+        .networks()
+        .values()
+        .flat_map(|network| &network.subnets)
+        .any(|subnet| subnet.net.contains(&addr))
 }
 
 /// The step for the answer to the source's query.
@@ -63,9 +66,11 @@ pub(crate) fn judge(
     resolution: &Resolution,
 ) -> Step {
     let host = &destination.host;
-    let (visible_names, other_names): (Vec<_>, Vec<_>) = all_names(state)
-        .into_iter()
-        .partition(|name| name.network.is_some_and(|it| source.is_in(state, it.id)));
+    let (visible_names, other_names): (Vec<_>, Vec<_>) =
+        all_names(state).into_iter().partition(|name| {
+            name.network
+                .is_some_and(|network| source.is_in(state, network.id))
+        });
 
     let visible = visible_names.iter().find(|name| name.answers(host));
     let name = visible.or_else(|| other_names.iter().find(|name| name.answers(host)));
@@ -91,10 +96,10 @@ pub(crate) fn judge(
         let mut owners = visible_names
             .iter()
             .chain(&other_names)
-            .filter(|it| it.answers(host));
+            .filter(|name| name.answers(host));
         if name.is_none()
             && resolution.is_from_search
-            && let Some(near) = nearest(host, visible_names.iter().map(|it| it.text))
+            && let Some(near) = nearest(host, visible_names.iter().map(|name| name.text))
         {
             let advice =
                 format!("{host} only resolves through a search domain. Did you mean {near}?");
@@ -104,11 +109,11 @@ pub(crate) fn judge(
         // An alias such as `api.example.com` overrides a public name only within its own network.
         let is_public = visible.is_none()
             && !resolution.is_from_search
-            && name.is_none_or(|it| it.text.contains('.'));
+            && name.is_none_or(|name| name.text.contains('.'));
 
         // One correct address is not enough if an address outside the swarm comes first, because that is the one used.
-        let is_owned = owners.any(|it| it.owns_any(state, &resolution.addresses))
-            && preferred(&resolution.addresses).is_some_and(|it| is_in_swarm(state, it));
+        let is_owned = owners.any(|owner| owner.owns_any(state, &resolution.addresses))
+            && preferred(&resolution.addresses).is_some_and(|addr| is_in_swarm(state, addr));
         if name.is_none() || is_public || is_owned {
             return step.seen(&observed);
         }
@@ -133,8 +138,8 @@ pub(crate) fn judge(
         }
         None => {
             // Prefer a similar name that the source can actually resolve.
-            let near = nearest(host, visible_names.iter().map(|it| it.text))
-                .or_else(|| nearest(host, other_names.iter().map(|it| it.text)));
+            let near = nearest(host, visible_names.iter().map(|name| name.text))
+                .or_else(|| nearest(host, other_names.iter().map(|name| name.text)));
             unknown_name(state, source, destination, near)
         }
     };
@@ -162,24 +167,29 @@ impl Name<'_> {
         let asked = asked.trim_end_matches('.').to_ascii_lowercase();
         let own = self.text.to_ascii_lowercase();
 
-        let network = self.network.map(|it| it.spec.name.to_ascii_lowercase());
-        let in_network = network.and_then(|it| asked.strip_suffix(&format!(".{it}")));
+        let network = self
+            .network
+            .map(|network| network.spec.name.to_ascii_lowercase());
+        let in_network = network.and_then(|network| asked.strip_suffix(&format!(".{network}")));
         let mut forms = [Some(asked.as_str()), in_network].into_iter().flatten();
-        forms.any(|it| it == own || without_prefix(it) == own)
+        forms.any(|form| form == own || without_prefix(form) == own)
     }
 
     fn owns_any(&self, state: &State, addresses: &[IpAddr]) -> bool {
-        let mut vips = self.service.iter().flat_map(|it| &it.endpoint.virtual_ips);
+        let mut vips = self
+            .service
+            .iter()
+            .flat_map(|service| &service.endpoint.virtual_ips);
         let mut workloads = Workload::all(state).filter(|workload| match self.service {
             Some(service) => workload.service == Some(service.id),
             None => workload
                 .networks
                 .iter()
-                .flat_map(|it| &it.aliases)
-                .any(|it| it == self.text),
+                .flat_map(|network| &network.aliases)
+                .any(|alias| alias == self.text),
         });
-        vips.any(|it| addresses.contains(&it.addr.addr()))
-            || workloads.any(|it| it.addresses().any(|own| addresses.contains(&own)))
+        vips.any(|vip| addresses.contains(&vip.addr.addr()))
+            || workloads.any(|workload| workload.addresses().any(|own| addresses.contains(&own)))
     }
 
     fn describe(&self, asked: &str) -> String {
@@ -217,7 +227,7 @@ impl Name<'_> {
         // A task is only reported as running after its node has announced it as ready. During an update,
         // it may not be in the network yet.
         let running = tasks.into_iter().find(|task| {
-            let attachment = self.network.and_then(|it| task.attachment(it.id));
+            let attachment = self.network.and_then(|network| task.attachment(network.id));
             task.status.state == TaskState::Running && attachment.is_some()
         });
         match running.and_then(|task| Workload::of_task(state, task)) {
@@ -302,7 +312,7 @@ fn unknown_name(
     let is_task = source
         .workload
         .as_ref()
-        .is_some_and(|it| it.kind == WorkloadKind::Task);
+        .is_some_and(|workload| workload.kind == WorkloadKind::Task);
     let own_servers = if is_task {
         ", or those of the service's --dns"
     } else {

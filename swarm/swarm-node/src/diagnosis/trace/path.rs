@@ -98,16 +98,18 @@ impl Path {
             omitted: 0,
             target_port: destination.port,
             service: None,
-            vxlan_port: state.cluster().map_or(0, |it| it.data_path_port),
+            vxlan_port: state.cluster().map_or(0, |cluster| cluster.data_path_port),
             is_encrypted: false,
             restriction: None,
             denial: None,
         };
 
-        let mut networks = state.networks().values();
-        if let Some(network) =
-            networks.find(|it| it.subnets.iter().any(|it| it.net.contains(&addr)))
-        {
+        if let Some(network) = state.networks().values().find(|network| {
+            network
+                .subnets
+                .iter()
+                .any(|subnet| subnet.net.contains(&addr))
+        }) {
             path.plan_in_network(state, network, addresses)?;
             return Ok(path);
         }
@@ -175,13 +177,16 @@ impl Path {
         let name = &network.spec.name;
 
         let vip_owner = state.services().values().find(|service| {
-            let mut vips = service.endpoint.virtual_ips.iter();
-            vips.any(|vip| vip.addr.addr() == addr)
+            service
+                .endpoint
+                .virtual_ips
+                .iter()
+                .any(|vip| vip.addr.addr() == addr)
         });
         let workloads: Vec<Workload> = match vip_owner {
             Some(service) => Workload::of_service(state, service.id),
             None => Workload::all(state)
-                .filter(|it| it.addresses().any(|own| addresses.contains(&own)))
+                .filter(|workload| workload.addresses().any(|own| addresses.contains(&own)))
                 .collect(),
         };
         let service = vip_owner.or_else(|| state.service(workloads.first()?.service?));
@@ -339,13 +344,16 @@ impl Path {
     fn restrict_to_published_ports(&mut self, state: &State) {
         let Destination { port, protocol, .. } = self.destination;
         let mut ports = state.services().values().flat_map(|service| {
-            let ports = service.endpoint.ports.iter();
-            ports.map(|it| (&service.spec.name, it))
+            service
+                .endpoint
+                .ports
+                .iter()
+                .map(|port| (&service.spec.name, port))
         });
 
         // The usual mistakes are using the target port, or the right number with the wrong protocol.
-        let similar = ports.find(|(_, it)| {
-            it.published_port != 0 && [it.target_port, it.published_port].contains(&port)
+        let similar = ports.find(|(_, other)| {
+            other.published_port != 0 && [other.target_port, other.published_port].contains(&port)
         });
 
         let mut configured = format!("no service publishes {port}/{protocol}");

@@ -24,7 +24,7 @@ pub(super) fn denial(
     let check = Check {
         state,
         path,
-        client: source.and_then(|it| owner_of(state, it, inspections)),
+        client: source.and_then(|source| owner_of(state, source, inspections)),
         protocol: match path.destination.protocol {
             spec::Protocol::Tcp => Protocol::Tcp,
             spec::Protocol::Udp => Protocol::Udp,
@@ -35,21 +35,26 @@ pub(super) fn denial(
     let server = path
         .service
         .as_ref()
-        .and_then(|it| state.find_service(&it.name).ok())
-        .map(|it| service_owner(state, it))
+        .and_then(|service| state.find_service(&service.name).ok())
+        .map(|service| service_owner(state, service))
         .or_else(|| owner_of(state, &path.backends.first()?.workload, inspections));
     let server = server.as_ref();
 
     let denials = match path.route {
-        Route::Vip { .. } | Route::Direct => vec![server.and_then(|it| check.allow_from(it))],
+        Route::Vip { .. } | Route::Direct => {
+            vec![server.and_then(|server| check.allow_from(server))]
+        }
         Route::HostProgram | Route::Outside => vec![check.allow_to()],
         Route::Mesh { .. } | Route::HostPort => vec![
             check.allow_to(),
-            server.and_then(|it| check.workload_at_port(it)),
-            server.and_then(|it| check.outside_client(it)),
+            server.and_then(|server| check.workload_at_port(server)),
+            server.and_then(|server| check.outside_client(server)),
         ],
     };
-    denials.into_iter().flatten().min_by_key(|it| it.is_audit)
+    denials
+        .into_iter()
+        .flatten()
+        .min_by_key(|denial| denial.is_audit)
 }
 
 /// Returns the policy that applies to a workload. The managers do not store the policy of an attachment outside a
@@ -107,21 +112,23 @@ impl Check<'_> {
 
     fn unlisted_client(&self, server: &Owner<'_>) -> Option<Denial> {
         let ports = PortRange::single(self.protocol, self.path.target_port);
-        let Some(client) = self.client.as_ref().and_then(|it| it.service) else {
+        let Some(client) = self.client.as_ref().and_then(|client| client.service) else {
             let subject = format!("{}, which belongs to no service", self.path.source.name());
             return Some(Denial::new(server, AccessRule::AllowFrom, subject, None));
         };
 
         let name = &client.spec.name;
         let clients = server.policy.allow_from.clone().unwrap_or_default();
-        if server.service.is_some_and(|it| it.id == client.id)
+        if server
+            .service
+            .is_some_and(|service| service.id == client.id)
             || clients.allows_service(name, ports.protocol, ports.first)
         {
             return None;
         }
 
-        let peer = server.service.map_or(Some(name.as_str()), |it| {
-            self.state.name_for_policy(&it.spec, name)
+        let peer = server.service.map_or(Some(name.as_str()), |service| {
+            self.state.name_for_policy(&service.spec, name)
         });
         let entry = peer.map(|peer| {
             Permission {
@@ -167,8 +174,8 @@ impl Check<'_> {
 
         // `allow-to` is enforced at the gateway. Of the restrictions, only a closed port lets packets get that far.
         let restriction = self.path.restriction.as_ref();
-        let uses_gateway =
-            !to.ip().is_loopback() && restriction.is_none_or(|it| it.kind == StepKind::Port);
+        let uses_gateway = !to.ip().is_loopback()
+            && restriction.is_none_or(|restriction| restriction.kind == StepKind::Port);
         uses_gateway.then(|| self.unlisted_address(client, AccessRule::AllowTo, to.ip()))
     }
 

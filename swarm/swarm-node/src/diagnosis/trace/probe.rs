@@ -317,7 +317,7 @@ impl Recording {
     pub(crate) fn sighting(&self, packet: PacketId, tap: Tap) -> Option<&Sighting> {
         let index = self
             .sightings
-            .binary_search_by_key(&(packet, tap), |it| it.0);
+            .binary_search_by_key(&(packet, tap), |sighting| sighting.0);
         Some(&self.sightings.get(index.ok()?)?.1)
     }
 }

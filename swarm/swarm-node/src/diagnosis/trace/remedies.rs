@@ -22,7 +22,11 @@ pub(super) fn share_network(
     service: Option<&Service>,
 ) -> Remedy {
     if let Some(service) = service
-        && service.spec.task_networks().iter().any(|it| it.is_host())
+        && service
+            .spec
+            .task_networks()
+            .iter()
+            .any(|network| network.is_host())
     {
         return use_node_address(state, source, destination, service);
     }
@@ -38,8 +42,12 @@ pub(super) fn share_network(
         };
 
         let own_name = &own.spec.name;
-        let mut targets = own.spec.task_networks().iter();
-        if targets.any(|it| it.target == network.id.as_str()) {
+        if own
+            .spec
+            .task_networks()
+            .iter()
+            .any(|target| target.target == network.id.as_str())
+        {
             let advice = format!("Wait until the update of {own_name} has replaced this task");
             return Remedy::command(advice, format!("docker service ps {own_name}"));
         }
@@ -144,12 +152,14 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
         .iter()
         .find(|task| task.has_ended() && !task.status.err.is_empty());
 
-    let current = tasks.iter().filter(|it| it.should_run() && !it.has_ended());
+    let current = tasks
+        .iter()
+        .filter(|task| task.should_run() && !task.has_ended());
     let mut reasons: Vec<String> = Vec::new();
     for task in current.take(2).chain(last_failure) {
         let status = &task.status;
         let texts = [&status.err, &status.message];
-        let detail = match texts.iter().find(|it| !it.is_empty()) {
+        let detail = match texts.iter().find(|text| !text.is_empty()) {
             Some(text) => format!(" ({text})"),
             None => String::new(),
         };
@@ -182,7 +192,10 @@ pub(super) fn listen_everywhere(service: &Service, port: u16) -> Option<String> 
 
 fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String> {
     let mut options = Vec::new();
-    for variable in env.iter().filter_map(|it| without_loopback(it, port)) {
+    for variable in env
+        .iter()
+        .filter_map(|variable| without_loopback(variable, port))
+    {
         options.push(format!("--env-add {}", shell_word(&variable)));
     }
     for (index, arg) in args.iter().enumerate() {
@@ -219,7 +232,7 @@ fn use_node_address(
     service: &Service,
 ) -> Remedy {
     let workloads = Workload::of_service(state, service.id);
-    let Some(addr) = workloads.iter().find_map(|it| it.host.addr) else {
+    let Some(addr) = workloads.iter().find_map(|workload| workload.host.addr) else {
         return explain_tasks(state, service).1;
     };
 
@@ -244,10 +257,10 @@ fn use_published_port(
 
     let name = &service.spec.name;
     let Destination { port, protocol, .. } = *destination;
-    let published = service.endpoint.ports.iter().find(|it| {
-        it.protocol() == protocol
-            && it.published_port != 0
-            && [it.target_port, it.published_port].contains(&port)
+    let published = service.endpoint.ports.iter().find(|published| {
+        published.protocol() == protocol
+            && published.published_port != 0
+            && [published.target_port, published.published_port].contains(&port)
     });
 
     let Some(published) = published else {
@@ -276,7 +289,11 @@ fn service_of<'a>(state: &'a State, source: &Source) -> Option<&'a Service> {
 
 /// The command that creates a network, unless it already exists.
 fn network_create(state: &State, name: &str) -> Vec<String> {
-    if state.networks().values().any(|it| it.spec.name == name) {
+    if state
+        .networks()
+        .values()
+        .any(|network| network.spec.name == name)
+    {
         return Vec::new();
     }
     vec![format!("docker network create -d overlay {name}")]

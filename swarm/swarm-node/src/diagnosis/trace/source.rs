@@ -35,7 +35,9 @@ impl Source {
         let addr = term.parse::<IpAddr>().ok();
         let mut workloads = Workload::find(state, term);
         if let Some(addr) = addr {
-            workloads.extend(Workload::all(state).find(|it| it.addresses().any(|it| it == addr)));
+            workloads.extend(
+                Workload::all(state).find(|own| own.addresses().any(|address| address == addr)),
+            );
         }
 
         // Keep one workload per node. The others would only test the same tunnels again.
@@ -86,7 +88,9 @@ impl Source {
 
     /// The name to use in messages.
     pub(super) fn name(&self) -> &str {
-        self.workload.as_ref().map_or(&self.term, |it| &it.name)
+        self.workload
+            .as_ref()
+            .map_or(&self.term, |workload| &workload.name)
     }
 
     /// The overlay networks to which the source is connected, not counting the ingress network.
@@ -94,28 +98,32 @@ impl Source {
         let Some(workload) = &self.workload else {
             return Vec::new();
         };
-        let mut ids: Vec<NetworkId> = workload.networks.iter().map(|it| it.network_id).collect();
+        let mut ids: Vec<NetworkId> = workload
+            .networks
+            .iter()
+            .map(|network| network.network_id)
+            .collect();
 
         // A container has an attachment for each of its networks.
         if let Some(own) = state.attachments().get(&workload.id) {
             let siblings = state.attachments().values().filter(|other| {
                 other.id != own.id && other.owner == own.owner && other.node_id == own.node_id
             });
-            ids.extend(siblings.map(|it| it.interface.network_id));
+            ids.extend(siblings.map(|sibling| sibling.interface.network_id));
         }
 
         let networks = ids.into_iter().filter_map(|id| state.network(id));
-        networks.filter(|it| !it.is_ingress()).collect()
+        networks.filter(|network| !network.is_ingress()).collect()
     }
 
     pub(super) fn is_in(&self, state: &State, network: NetworkId) -> bool {
-        self.networks(state).iter().any(|it| it.id == network)
+        self.networks(state).iter().any(|own| own.id == network)
     }
 
     /// Whether all of the source's networks are internal, so that it cannot reach anything outside the swarm.
     pub(super) fn is_internal(&self, state: &State) -> bool {
         let networks = self.networks(state);
-        !networks.is_empty() && networks.iter().all(|it| it.spec.internal)
+        !networks.is_empty() && networks.iter().all(|network| network.spec.internal)
     }
 
     /// For example `web.1 is in network front`.
@@ -184,20 +192,24 @@ fn stand_in(state: &State, destination: &Destination) -> Option<Host> {
 
     // If an access policy restricts the port, prefer the destination node after all. From any other node, the policy
     // would be applied to that node's address rather than the client's.
-    let mut services = state.services().values();
-    let has_policy = services.any(|it| {
-        destination.find_published(&it.endpoint.ports).is_some()
-            && it.spec.access().restricts_published_ports()
+    let has_policy = state.services().values().any(|service| {
+        destination
+            .find_published(&service.endpoint.ports)
+            .is_some()
+            && service.spec.access().restricts_published_ports()
     });
 
-    let running = state.nodes().values().filter(|it| it.may_be_running());
+    let running = state.nodes().values().filter(|node| node.may_be_running());
     let best =
         running.min_by_key(|node| ((Some(node.id) == entry) != has_policy, node.display_name()))?;
     Some(best.into())
 }
 
 fn not_found(state: &State, term: &str) -> RequestError {
-    let services = state.services().values().map(|it| it.spec.name.as_str());
+    let services = state
+        .services()
+        .values()
+        .map(|service| service.spec.name.as_str());
     let text = match nearest(term, services) {
         Some(service) if service == term => format!(
             "service {term} has no running task that could connect; \

@@ -5,7 +5,7 @@ use std::fmt::Display;
 /// Joins items with commas. A long list is cut short with "and N more".
 pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
-    let first = items.by_ref().take(MAX_LISTED).map(|it| it.to_string());
+    let first = items.by_ref().take(MAX_LISTED).map(|item| item.to_string());
     let named = Vec::from_iter(first).join(", ");
 
     match items.count() {
@@ -21,8 +21,10 @@ pub(super) fn printable(text: &str) -> String {
 
 /// Whether a shell and `nft` read this text as one word without a special meaning.
 pub(super) fn is_plain(text: &str) -> bool {
-    let mut bytes = text.bytes();
-    !text.is_empty() && bytes.all(|it| it.is_ascii_alphanumeric() || b"-_.:/=".contains(&it))
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/=".contains(&byte))
 }
 
 /// The text as one argument of a shell command.

@@ -54,7 +54,7 @@ impl<S: Swarm> Tracer<'_, S> {
             let mut steps = vec![self.0.read(|state| source.step(state, &sources))];
             self.follow(source, &destination, &mut steps).await?;
 
-            let has_reply = steps.iter().any(|it| it.kind == StepKind::Reply);
+            let has_reply = steps.iter().any(|step| step.kind == StepKind::Reply);
             Ok::<_, RequestError>(Trace {
                 source: source.to_string(),
                 destination: destination.to_string(),
@@ -64,11 +64,10 @@ impl<S: Swarm> Tracer<'_, S> {
         });
 
         // `false` sorts first, so a failed trace is preferred, and after that one that suggests a fix.
-        let traces = try_join_all(traces).await?.into_iter();
-        let worst = traces.min_by_key(|it| {
+        let worst = try_join_all(traces).await?.into_iter().min_by_key(|trace| {
             (
-                it.connected,
-                it.steps.iter().all(|step| step.remedy.is_none()),
+                trace.connected,
+                trace.steps.iter().all(|step| step.remedy.is_none()),
             )
         });
         Ok(worst.expect("there is at least one source"))
@@ -92,7 +91,7 @@ impl<S: Swarm> Tracer<'_, S> {
         // are lost. Outside the swarm, not reaching an IPv6 address is too common to mention.
         if addr.is_ipv4()
             && !steps.iter().any(Step::has_failed)
-            && let Some(&ipv6) = addresses.iter().find(|it| it.is_ipv6())
+            && let Some(&ipv6) = addresses.iter().find(|address| address.is_ipv6())
             && self.0.read(|state| names::is_in_swarm(state, ipv6))
             && let Some(mut step) = self
                 .connect(source, destination, ipv6, &addresses)
@@ -120,7 +119,7 @@ impl<S: Swarm> Tracer<'_, S> {
         let node = self.node_with(source, addr).await;
         let planned = self
             .0
-            .read(|it| Path::plan(it, source, destination, addr, addresses, node));
+            .read(|state| Path::plan(state, source, destination, addr, addresses, node));
         let mut path = match planned {
             Ok(path) => path,
             Err(step) => return Ok(vec![*step]),
@@ -189,7 +188,7 @@ impl<S: Swarm> Tracer<'_, S> {
     ) -> Result<Vec<IpAddr>, RequestError> {
         let literal = self.0.read(|state| names::without_dns(state, destination));
         let probe = Probe::Resolve(ResolveRequest {
-            workload: source.workload.as_ref().map(|it| it.id),
+            workload: source.workload.as_ref().map(|workload| workload.id),
             namespace: source.namespace(),
             host: destination.host.clone(),
             port: destination.port,
@@ -202,7 +201,7 @@ impl<S: Swarm> Tracer<'_, S> {
         };
 
         if destination.protocol == Protocol::Tcp {
-            steps.extend(proxy.map(|it| names::proxy_warning(source, destination, &it)));
+            steps.extend(proxy.map(|proxy| names::proxy_warning(source, destination, &proxy)));
         }
         if let Some((step, addr)) = literal {
             steps.push(step);
@@ -239,16 +238,18 @@ impl<S: Swarm> Tracer<'_, S> {
 
         let candidates: Vec<NodeId> = self.0.read(|state| {
             let nearby = state.nodes().values().filter(|node| {
-                let mut subnets = state
-                    .host_networks(node.id)
-                    .into_iter()
-                    .flat_map(|it| &it.attached);
-                node.id != own && node.may_be_running() && subnets.any(|it| it.contains(&addr))
+                node.id != own
+                    && node.may_be_running()
+                    && state
+                        .host_networks(node.id)
+                        .into_iter()
+                        .flat_map(|network| &network.attached)
+                        .any(|subnet| subnet.contains(&addr))
             });
             // The source's node comes first, because addresses such as that of `docker0` exist on many.
             [own]
                 .into_iter()
-                .chain(nearby.map(|it| it.id))
+                .chain(nearby.map(|node| node.id))
                 .take(MAX_CANDIDATES)
                 .collect()
         });
@@ -268,7 +269,7 @@ impl<S: Swarm> Tracer<'_, S> {
         for workload in path
             .backends
             .iter()
-            .map(|it| &it.workload)
+            .map(|backend| &backend.workload)
             .chain(&path.source.workload)
         {
             nodes.entry(workload.host.id).or_default().push(workload.id);
@@ -297,13 +298,13 @@ impl<S: Swarm> Tracer<'_, S> {
         // Only the flows with a slow or missing reply need a closer look.
         let suspects: BTreeSet<u16> = attempts
             .iter()
-            .filter(|it| !it.replies.values().all(Reply::is_prompt))
-            .map(|it| it.client_port)
+            .filter(|attempt| !attempt.replies.values().all(Reply::is_prompt))
+            .map(|attempt| attempt.client_port)
             .collect();
         let endpoints: Vec<_> = path
             .backends
             .iter()
-            .filter_map(|it| Some((it.workload.id, path.balanced_network()?)))
+            .filter_map(|backend| Some((backend.workload.id, path.balanced_network()?)))
             .collect();
 
         let answers = nodes.into_iter().map(|(node, workloads)| {
@@ -345,7 +346,7 @@ fn client_ports(count: usize, server_ports: [u16; 2]) -> RangeInclusive<u16> {
 
         // Skip a range that contains a server port, or a port number would no longer tell requests from replies.
         let ports = first..=*next - 1;
-        if !server_ports.iter().any(|it| ports.contains(it)) {
+        if !server_ports.iter().any(|port| ports.contains(port)) {
             return ports;
         }
     }

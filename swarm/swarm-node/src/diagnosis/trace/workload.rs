@@ -41,7 +41,11 @@ impl Workload {
     /// The workloads that match the user's term: all those of a service, or else a task by its name
     /// or a prefix of its id, or an attachment by its name or owner. They are ordered by name.
     pub(crate) fn find(state: &State, term: &str) -> Vec<Self> {
-        if let Some(service) = state.services().values().find(|it| it.spec.name == term) {
+        if let Some(service) = state
+            .services()
+            .values()
+            .find(|service| service.spec.name == term)
+        {
             return Self::of_service(state, service.id);
         }
 
@@ -49,7 +53,7 @@ impl Workload {
         workloads.retain(|workload| {
             let attachment = state.attachments().get(&workload.id);
             is_named(term, &workload.name, workload.id)
-                || attachment.is_some_and(|it| it.owner == term)
+                || attachment.is_some_and(|attachment| attachment.owner == term)
         });
         workloads
     }
@@ -58,18 +62,20 @@ impl Workload {
         let tasks = state.tasks().values();
         let attachments = state.attachments().values();
         tasks
-            .filter_map(|it| Self::of_task(state, it))
-            .chain(attachments.filter_map(|it| Self::of_attachment(state, it)))
+            .filter_map(|task| Self::of_task(state, task))
+            .chain(attachments.filter_map(|attachment| Self::of_attachment(state, attachment)))
     }
 
     /// The workloads of a service that should run, ordered by name.
     pub(super) fn of_service(state: &State, service: ServiceId) -> Vec<Self> {
-        let tasks = state.tasks_of(service).filter(|it| it.should_run());
-        let mut workloads: Vec<Self> = tasks.filter_map(|it| Self::of_task(state, it)).collect();
+        let tasks = state.tasks_of(service).filter(|task| task.should_run());
+        let mut workloads: Vec<Self> = tasks
+            .filter_map(|task| Self::of_task(state, task))
+            .collect();
 
         if let Some(service) = state.service(service) {
             let members = state.members_of(service);
-            workloads.extend(members.filter_map(|it| Self::of_attachment(state, it)));
+            workloads.extend(members.filter_map(|member| Self::of_attachment(state, member)));
         }
         workloads.sort_by(|a, b| a.name.cmp(&b.name));
         workloads
@@ -107,15 +113,21 @@ impl Workload {
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let addresses = self.networks.iter().flat_map(|it| &it.addresses);
+        let addresses = self.networks.iter().flat_map(|network| &network.addresses);
         addresses.map(ipnet::IpNet::addr)
     }
 
     /// Its address in a network, of the same IP version as `like`.
     pub(super) fn address_in(&self, network: NetworkId, like: IpAddr) -> Option<IpAddr> {
-        let interface = self.networks.iter().find(|it| it.network_id == network)?;
-        let mut addresses = interface.addresses.iter().map(ipnet::IpNet::addr);
-        addresses.find(|it| it.is_ipv4() == like.is_ipv4())
+        let interface = self
+            .networks
+            .iter()
+            .find(|interface| interface.network_id == network)?;
+        interface
+            .addresses
+            .iter()
+            .map(ipnet::IpNet::addr)
+            .find(|address| address.is_ipv4() == like.is_ipv4())
     }
 }
 

@@ -89,9 +89,10 @@ pub(super) async fn join(
 /// Never returns. If the managers promote this node, it keeps working as a worker.
 pub(super) async fn wait_for_new_role(node: &ActiveNode) {
     let mut assignments = node.assignments();
-    let promoted = assignments.wait_for(|it| {
-        it.as_ref()
-            .is_some_and(|it| it.desired_role == NodeRole::Manager)
+    let promoted = assignments.wait_for(|assignment| {
+        assignment
+            .as_ref()
+            .is_some_and(|assignment| assignment.desired_role == NodeRole::Manager)
     });
     if promoted.await.is_ok() {
         tracing::warn!(

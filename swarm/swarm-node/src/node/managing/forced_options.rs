@@ -37,16 +37,20 @@ pub(in crate::node) fn check_options(
     } = request;
     parse_availability(availability)?;
 
-    if *data_path_port != 0 && cluster.is_none_or(|it| it.data_path_port != *data_path_port) {
+    if *data_path_port != 0
+        && cluster.is_none_or(|cluster| cluster.data_path_port != *data_path_port)
+    {
         return Err(unchangeable("--data-path-port"));
     }
-    if !default_pools.is_empty() && cluster.is_none_or(|it| it.default_pools != *default_pools) {
+    if !default_pools.is_empty()
+        && cluster.is_none_or(|cluster| cluster.default_pools != *default_pools)
+    {
         return Err(unchangeable("--default-addr-pool"));
     }
 
     // The Docker CLI sends its default even if the option was not given.
     let has_subnet_size = ![0, DEFAULT_SUBNET_SIZE].contains(subnet_size);
-    if has_subnet_size && cluster.is_none_or(|it| it.subnet_size != *subnet_size) {
+    if has_subnet_size && cluster.is_none_or(|cluster| cluster.subnet_size != *subnet_size) {
         return Err(unchangeable("--default-addr-pool-mask-length"));
     }
     Ok(())
@@ -164,14 +168,14 @@ mod tests {
 
     #[test]
     fn settings_of_the_networks_are_accepted_only_if_they_stay() {
-        assert!(accepts(|it| it.data_path_port = 4789));
-        assert!(accepts(|it| it.subnet_size = 24));
-        assert!(!accepts(|it| it.data_path_port = 5000));
-        assert!(!accepts(|it| it.subnet_size = 26));
+        assert!(accepts(|request| request.data_path_port = 4789));
+        assert!(accepts(|request| request.subnet_size = 24));
+        assert!(!accepts(|request| request.data_path_port = 5000));
+        assert!(!accepts(|request| request.subnet_size = 26));
         assert!(!accepts(
-            |it| it.default_pools = vec!["10.9.0.0/16".parse().unwrap()]
+            |request| request.default_pools = vec!["10.9.0.0/16".parse().unwrap()]
         ));
-        assert!(!accepts(|it| it.availability = "maybe".to_owned()));
+        assert!(!accepts(|request| request.availability = "maybe".to_owned()));
     }
 
     fn spec(json: Value) -> SwarmSpec {

@@ -138,7 +138,7 @@ async fn finish(
 
 fn is_assigned(attachments: &Attachments, id: TaskId) -> bool {
     let assignment = attachments.cluster.assignment();
-    assignment.is_some_and(|it| it.attachment(id).is_some())
+    assignment.is_some_and(|assignment| assignment.attachment(id).is_some())
 }
 
 /// Handles a repeated call, which needs no leader.
@@ -201,8 +201,10 @@ async fn wait_for_grant(
         // A grant with this id may be left over from the workload's previous run, so it has to match the
         // request as well.
         let assignment = assignments.borrow_and_update().clone();
-        let granted = assignment.filter(|it| it.attachment(entry.id).is_some());
-        let grant = granted.as_ref().and_then(|it| it.attachment(entry.id));
+        let granted = assignment.filter(|assignment| assignment.attachment(entry.id).is_some());
+        let grant = granted
+            .as_ref()
+            .and_then(|assignment| assignment.attachment(entry.id));
         if grant.is_some_and(|grant| request.is_confirmed_by(grant)) {
             return Ok(granted);
         }
@@ -278,7 +280,11 @@ fn warn_about_missing_aliases(entry: &Entry, assignment: &Assignment) {
 /// Until they arrive, the workload's DNS lookups would fail.
 async fn wait_for_peers(attachments: &Attachments, assignment: &Assignment, network: NetworkId) {
     let has_living_peer = hosts_in(assignment, network).into_iter().any(|node| {
-        node != assignment.node && assignment.nodes.iter().any(|it| it.id == node && !it.down)
+        node != assignment.node
+            && assignment
+                .nodes
+                .iter()
+                .any(|peer| peer.id == node && !peer.down)
     });
     if !has_living_peer || attachments.network.knows_peer_in(network) {
         return;
@@ -296,7 +302,11 @@ async fn wait_for_peers(attachments: &Attachments, assignment: &Assignment, netw
 async fn wait_until_saved(attachments: &Attachments, id: TaskId) {
     let mut saved = attachments.cluster.saved_assignment.subscribe();
     let _ = saved
-        .wait_for(|it| it.as_ref().is_some_and(|it| it.attachment(id).is_some()))
+        .wait_for(|assignment| {
+            assignment
+                .as_ref()
+                .is_some_and(|assignment| assignment.attachment(id).is_some())
+        })
         .await;
 }
 

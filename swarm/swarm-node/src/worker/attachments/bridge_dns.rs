@@ -32,15 +32,22 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
     let mut has_unvisited_change = false;
     let mut next_full_round = clock::instant();
 
-    while changes.wait_for(|it| !it.is_empty()).await.is_ok() {
+    while changes
+        .wait_for(|entries| !entries.is_empty())
+        .await
+        .is_ok()
+    {
         let servers = blocking(servers_of_host).await;
         let now = clock::instant();
         let is_recent = |time: Instant| now < time + SETUP_TIME;
 
         // `podman network connect` creates a link on the host, and the addresses follow a little later.
         // Without working notifications, we have to assume that the links have changed.
-        let drained = notifications.as_ref().ok().and_then(|it| it.drain().ok());
-        let have_links_changed = drained.is_none_or(|it| it.links);
+        let drained = notifications
+            .as_ref()
+            .ok()
+            .and_then(|notifications| notifications.drain().ok());
+        let have_links_changed = drained.is_none_or(|changes| changes.links);
         if have_links_changed || servers != known_servers {
             last_change = Some(now);
             has_unvisited_change = true;
@@ -48,10 +55,10 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
 
         // Only connected attachments can be inspected. Note when each of them first appeared.
         let mut entries = attachments.all();
-        entries.retain(|it| it.status().is_some());
+        entries.retain(|entry| entry.status().is_some());
         first_seen = entries
             .iter()
-            .map(|it| (it.id, first_seen.get(&it.id).copied().unwrap_or(now)))
+            .map(|entry| (entry.id, first_seen.get(&entry.id).copied().unwrap_or(now)))
             .collect();
 
         // Poll new containers more often, because they are about to send their first query.
@@ -63,7 +70,7 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
             has_unvisited_change = false;
             next_full_round = now + SLOW_POLL;
         } else {
-            entries.retain(|it| first_seen.get(&it.id).copied().is_some_and(is_recent));
+            entries.retain(|entry| first_seen.get(&entry.id).copied().is_some_and(is_recent));
         }
 
         for entry in &entries {
@@ -123,7 +130,7 @@ async fn find(entry: &Entry, of_host: &[IpAddr]) -> bool {
 /// Returns the specific IPv4 addresses that DNS servers on the host are bound to. Blocks on netlink.
 fn servers_of_host() -> Vec<IpAddr> {
     let sockets = sockets::udp_listeners().unwrap_or_default();
-    let servers = sockets.iter().filter(|it| it.port() == 53);
+    let servers = sockets.iter().filter(|socket| socket.port() == 53);
     servers
         .map(SocketAddr::ip)
         .filter(|addr| !addr.is_loopback() && !addr.is_unspecified() && addr.is_ipv4())
@@ -133,8 +140,10 @@ fn servers_of_host() -> Vec<IpAddr> {
 /// Keeps the servers that are on-link in `netns`, or returns `None` if it cannot be inspected. Blocks on netlink.
 fn on_bridges(netns: &NetNs, mut servers: Vec<IpAddr>) -> Option<Vec<IpAddr>> {
     let interfaces = Netlink::open_in(netns).ok()?.interfaces().ok()?;
-    let veths = interfaces.iter().filter(|it| it.kind == "veth");
-    let subnets = veths.flat_map(|it| &it.addresses);
+    let veths = interfaces
+        .iter()
+        .filter(|interface| interface.kind == "veth");
+    let subnets = veths.flat_map(|veth| &veth.addresses);
 
     servers.retain(|server| subnets.clone().any(|subnet| subnet.contains(server)));
     Some(servers)

@@ -22,7 +22,7 @@ pub(crate) async fn detach(attachments: Arc<Attachments>, owner: String, network
     wait_for_managers(&attachments, CONFIRMATION_TIMEOUT, |assignment| {
         assignment
             .attachment(entry.id)
-            .is_none_or(|it| !it.is_active())
+            .is_none_or(|grant| !grant.is_active())
     })
     .await;
 }
@@ -39,7 +39,7 @@ pub(crate) async fn detach_all(attachments: &Attachments) {
     }
 
     let assignment = attachments.cluster.assignment();
-    if !entries.is_empty() || assignment.is_some_and(|it| !has_no_grants(&it)) {
+    if !entries.is_empty() || assignment.is_some_and(|assignment| !has_no_grants(&assignment)) {
         wait_for_managers(attachments, RELEASE_TIMEOUT, has_no_grants).await;
     }
 }
@@ -58,7 +58,8 @@ async fn wait_for_managers(
 
     if attachments.leader.has_session() {
         let mut assignments = attachments.cluster.assignment.subscribe();
-        let confirmed = assignments.wait_for(|it| it.as_deref().is_none_or(&is_confirmed));
+        let confirmed =
+            assignments.wait_for(|assignment| assignment.as_deref().is_none_or(&is_confirmed));
         let _ = timeout(limit, confirmed).await;
     }
 }
@@ -125,7 +126,11 @@ pub(super) async fn sweep(attachments: &Attachments) {
 
 pub(super) async fn sweep_regularly(attachments: Arc<Attachments>) {
     let mut entries = attachments.entries.subscribe();
-    while entries.wait_for(|it| !it.is_empty()).await.is_ok() {
+    while entries
+        .wait_for(|entries| !entries.is_empty())
+        .await
+        .is_ok()
+    {
         sleep(SWEEP_INTERVAL).await;
         sweep(&attachments).await;
     }

@@ -127,7 +127,9 @@ impl OpenDevice {
         match &self.handle {
             Handle::Namespace(namespace) => LocalDevice::Namespace(Arc::clone(&namespace.netns)),
             Handle::Tap(name, namespace) => {
-                let netns = namespace.as_ref().map(|it| Arc::clone(&it.netns));
+                let netns = namespace
+                    .as_ref()
+                    .map(|namespace| Arc::clone(&namespace.netns));
                 LocalDevice::Tap(name.clone(), netns)
             }
         }

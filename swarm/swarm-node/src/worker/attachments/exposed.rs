@@ -104,7 +104,10 @@ async fn connect(
     attachments: &Arc<Attachments>,
     network: &str,
 ) -> Result<AttachmentStatus, RequestError> {
-    if let Some(status) = attachments.find(OWNER, network).and_then(|it| it.status()) {
+    if let Some(status) = attachments
+        .find(OWNER, network)
+        .and_then(|entry| entry.status())
+    {
         return Ok(refresh(attachments, status));
     }
 

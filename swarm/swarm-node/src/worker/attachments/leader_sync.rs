@@ -76,7 +76,9 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
         };
 
         for change in sent {
-            let refusal = refused.iter().find(|it| Id::from(it.0) == subject(&change));
+            let refusal = refused
+                .iter()
+                .find(|refusal| Id::from(refusal.0) == subject(&change));
             let pause = match (refusal, &change) {
                 (Some((id, error)), _) => handle_refusal(&attachments, *id, error.clone()),
                 (None, GrantChange::Spares(..)) => SLOW_RETRY_INTERVAL,
@@ -203,7 +205,9 @@ impl Pauses {
 
     fn contains(&self, change: &GrantChange, assignment: &Assignment) -> bool {
         let pause = self.0.get(&subject(change));
-        pause.is_some_and(|it| it.change == *change && it.version == version(change, assignment))
+        pause.is_some_and(|pause| {
+            pause.change == *change && pause.version == version(change, assignment)
+        })
     }
 
     fn expire(&mut self) {
@@ -231,9 +235,9 @@ fn version(change: &GrantChange, assignment: &Assignment) -> Option<u64> {
         GrantChange::Attach(request) => assignment.attachment(request.id),
         GrantChange::Spares(..) => assignment
             .own_attachments()
-            .max_by_key(|it| it.meta.version),
+            .max_by_key(|attachment| attachment.meta.version),
     };
-    grant.map(|it| it.meta.version)
+    grant.map(|grant| grant.meta.version)
 }
 
 const CONFIRMATION_TIME: Duration = Duration::from_secs(1);

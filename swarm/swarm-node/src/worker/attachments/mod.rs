@@ -53,8 +53,10 @@ pub(super) async fn find(
     records: &Records,
     saved: Option<Arc<Assignment>>,
 ) -> Result<Vec<Arc<Entry>>, AdoptError> {
-    let found = records.adopt(saved).await?.into_iter();
-    Ok(found
+    Ok(records
+        .adopt(saved)
+        .await?
+        .into_iter()
         .map(|(status, device)| Arc::new(Entry::adopted(status, device)))
         .collect())
 }

@@ -50,7 +50,7 @@ pub(crate) async fn wait_until_drained(
     };
 
     let name = &attachment.options.name;
-    let ended = states.wait_for(|it| it.is_drained || it.is_removed || it.is_ready());
+    let ended = states.wait_for(|state| state.is_drained || state.is_removed || state.is_ready());
     match timeout_at(deadline.into(), ended).await {
         Ok(Ok(state)) if state.is_ready() && !state.is_removed => {
             let text = format!("{name} was set ready again while it was draining");
@@ -81,7 +81,7 @@ pub(crate) async fn drain_all(attachments: &Attachments) {
     for entry in &entries {
         let mut states = entry.state.subscribe();
         let _ = states
-            .wait_for(|it| it.is_drained || it.is_removed || it.status.is_none())
+            .wait_for(|state| state.is_drained || state.is_removed || state.status.is_none())
             .await;
     }
 }
@@ -95,7 +95,7 @@ fn unconfirmed_hosts(attachments: &Attachments, id: TaskId) -> String {
     let assignment = attachments.cluster.assignment();
 
     let mut names = Vec::new();
-    for node in assignment.iter().flat_map(|it| &it.nodes) {
+    for node in assignment.iter().flat_map(|assignment| &assignment.nodes) {
         if missing.contains(&node.id) {
             let addr = node
                 .addr
@@ -120,7 +120,7 @@ pub(crate) async fn check(
     let name = &entry.options.name;
 
     let assignment = attachments.cluster.assignment();
-    if assignment.is_none_or(|it| it.attachment(entry.id).is_none()) {
+    if assignment.is_none_or(|assignment| assignment.attachment(entry.id).is_none()) {
         let refusal = entry.state.borrow().refusal.clone();
         return Err(refusal.unwrap_or_else(|| {
             let text = format!("the managers have not confirmed {name} yet; try again");
@@ -152,7 +152,7 @@ async fn find(
 ) -> Result<Arc<Entry>, RequestError> {
     let found = attachments.find(&attachment.owner, &attachment.network);
 
-    let existing = blocking(move || found.filter(|it| !it.device.is_gone())).await;
+    let existing = blocking(move || found.filter(|entry| !entry.device.is_gone())).await;
     existing.ok_or_else(|| {
         let AttachmentStatus { owner, network, .. } = attachment;
         let text = format!("{owner} is no longer attached to network {network}");

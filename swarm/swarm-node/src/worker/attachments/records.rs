@@ -215,7 +215,7 @@ impl Records {
         let (selected, kept): (Vec<_>, Vec<_>) = ids
             .into_iter()
             .filter_map(|id| self.load(id).ok()?)
-            .partition(|it| is_selected(&it.status));
+            .partition(|record| is_selected(&record.status));
 
         for record in selected {
             if !kept.iter().any(|other| other.device == record.device)

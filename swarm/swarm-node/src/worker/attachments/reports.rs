@@ -36,8 +36,10 @@ pub(super) async fn run(attachments: Arc<Attachments>) {
 
         // Options skip the rate limit below, because `attach` waits for them and they are only reported once.
         let has_new_options = reports.iter().any(|(id, report)| {
-            let grant = assignment.as_ref().and_then(|it| it.attachment(*id));
-            grant.is_some_and(|it| !has_same_options(&it.report, report))
+            let grant = assignment
+                .as_ref()
+                .and_then(|assignment| assignment.attachment(*id));
+            grant.is_some_and(|grant| !has_same_options(&grant.report, report))
         });
 
         // Ignore the result. If the reports were lost, the assignment will still differ in the next round.
@@ -60,11 +62,11 @@ pub(super) async fn wait_until_reported(attachments: &Attachments, entry: &Entry
     let is_reported = |assignment: &Assignment| {
         let grant = assignment.attachment(entry.id);
         !assignment.allows_reservations
-            || grant.is_none_or(|it| has_same_options(&it.report, &report(entry, it)))
+            || grant.is_none_or(|grant| has_same_options(&grant.report, &report(entry, grant)))
     };
     let mut assignments = attachments.cluster.assignment.subscribe();
     let _ = assignments
-        .wait_for(|it| it.as_deref().is_none_or(is_reported))
+        .wait_for(|assignment| assignment.as_deref().is_none_or(is_reported))
         .await;
 }
 
@@ -78,7 +80,7 @@ fn outdated(attachments: &Attachments, assignment: &Assignment) -> Vec<(TaskId, 
     let reports = entries.iter().filter_map(|entry| {
         let grant = assignment
             .attachment(entry.id)
-            .filter(|it| it.is_active())?;
+            .filter(|grant| grant.is_active())?;
         let report = report(entry, grant);
         (report != grant.report).then_some((entry.id, report))
     });
@@ -88,7 +90,7 @@ fn outdated(attachments: &Attachments, assignment: &Assignment) -> Vec<(TaskId, 
 fn report(entry: &Entry, grant: &Attachment) -> AttachmentReport {
     let state = entry.state.borrow();
     let status = state.status.as_ref();
-    let is_ready = status.map_or(entry.options.is_ready_at_first(), |it| it.is_ready);
+    let is_ready = status.map_or(entry.options.is_ready_at_first(), |status| status.is_ready);
 
     // Readiness only matters for members of a service. The others always report `Ready`, so that a change costs no Raft
     // entry.

@@ -35,7 +35,7 @@ pub(super) fn reserve(
     device: OpenDevice,
     replaced: Option<&Entry>,
 ) -> Result<Arc<Entry>, RequestError> {
-    let replaces = replaced.map(|it| it.id);
+    let replaces = replaced.map(|entry| entry.id);
     check_host_ports(attachments, &options, &device, replaces)?;
     if options.follows_sockets && device.netns().is_none() {
         let text = "the sockets of a virtual machine cannot be followed; set it ready instead";
@@ -95,11 +95,13 @@ fn select_id(
             return Ok(request.id);
         }
 
-        let previous = assignment.and_then(|it| grants.previous(&it, &request, is_in_use));
+        let previous =
+            assignment.and_then(|assignment| grants.previous(&assignment, &request, is_in_use));
         return Ok(previous.unwrap_or(request.id));
     }
 
-    let substitute = assignment.and_then(|it| grants.substitute(&it, &request, is_in_use));
+    let substitute =
+        assignment.and_then(|assignment| grants.substitute(&assignment, &request, is_in_use));
     let id = substitute.ok_or_else(|| no_address(options))?;
     grants.note_use(id, &options.name);
     Ok(id)
@@ -153,7 +155,10 @@ fn links_in(netns: &NetNs) -> Result<BTreeSet<String>, RequestError> {
         .interfaces()
         .map_err(|error| invalid(format!("cannot read the network namespace: {error}")))?;
 
-    Ok(interfaces.iter().map(|it| it.name.to_string()).collect())
+    Ok(interfaces
+        .iter()
+        .map(|interface| interface.name.to_string())
+        .collect())
 }
 
 /// Picks an interface name and a DNS address that are free in the namespace. `links` lists its existing interfaces.
@@ -197,8 +202,10 @@ fn select_slot(
     };
 
     let first = dns::SERVER_ADDR.to_bits();
-    let mut candidates = (first..first + MAX_PER_NAMESPACE).map(Ipv4Addr::from_bits);
-    let Some(dns_addr) = candidates.find(|addr| !dns_addrs.contains(addr)) else {
+    let Some(dns_addr) = (first..first + MAX_PER_NAMESPACE)
+        .map(Ipv4Addr::from_bits)
+        .find(|addr| !dns_addrs.contains(addr))
+    else {
         let text = format!("the network namespace has {MAX_PER_NAMESPACE} attachments, the limit");
         return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
     };

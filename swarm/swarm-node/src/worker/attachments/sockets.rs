@@ -135,8 +135,11 @@ fn other_members(
     };
 
     let agent = cluster.gossip();
-    let attachments = assignment.attachments.iter();
-    for member in attachments.filter(|it| it.service_id == Some(service.id) && it.id != own) {
+    for member in assignment
+        .attachments
+        .iter()
+        .filter(|attachment| attachment.service_id == Some(service.id) && attachment.id != own)
+    {
         others.exist |= member.is_active();
         if !tables.is_ready(member.id) {
             continue;
@@ -213,7 +216,7 @@ mod tests {
 
         let samples = binary_gossip(TABLE);
         assert_eq!(
-            Vec::from_iter(samples.iter().map(|it| decode(it))),
+            Vec::from_iter(samples.iter().map(|sample| decode(sample))),
             meanings
         );
         for ports in meanings {

@@ -21,8 +21,10 @@ pub(crate) fn statuses(attachments: &Attachments) -> Vec<AttachmentStatus> {
 /// The status of an attachment that was granted, before the data plane has added its part.
 pub(super) fn new_status(entry: &Entry, assignment: &Assignment) -> Option<AttachmentStatus> {
     let interface = &assignment.attachment(entry.id)?.interface;
-    let mut networks = assignment.networks.iter();
-    let network = networks.find(|it| it.id == interface.network_id)?;
+    let network = assignment
+        .networks
+        .iter()
+        .find(|network| network.id == interface.network_id)?;
 
     let interface_name = match &entry.options.device {
         Device::Namespace(_) => entry.slot.interface.as_ref()?.to_string(),
@@ -30,8 +32,11 @@ pub(super) fn new_status(entry: &Entry, assignment: &Assignment) -> Option<Attac
     };
 
     let subnet_gateways = interface.addresses.iter().filter_map(|address| {
-        let mut gateways = network.subnets.iter().map(|subnet| subnet.gateway);
-        gateways.find(|gateway| address.contains(gateway))
+        network
+            .subnets
+            .iter()
+            .map(|subnet| subnet.gateway)
+            .find(|gateway| address.contains(gateway))
     });
 
     Some(AttachmentStatus {

@@ -124,7 +124,7 @@ impl Attachments {
     /// Returns the assignment, unless this host may be a clone and the grants in it are not ours to use.
     pub(super) fn own_assignment(&self) -> Option<Arc<Assignment>> {
         let assignment = self.cluster.assignment();
-        assignment.filter(|it| self.network.config.owns(it))
+        assignment.filter(|assignment| self.network.config.owns(assignment))
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Entry>> {
@@ -139,7 +139,7 @@ impl Attachments {
             state
                 .status
                 .as_ref()
-                .is_some_and(|it| it.is_of(owner, network))
+                .is_some_and(|status| status.is_of(owner, network))
         });
         found.cloned()
     }

@@ -90,7 +90,8 @@ impl Confirmations {
 
         // Nothing notifies us when a node becomes excused, so check again after each interval.
         loop {
-            let confirmed = changes.wait_for(|it| it.get(&change).is_none_or(BTreeSet::is_empty));
+            let confirmed =
+                changes.wait_for(|missing| missing.get(&change).is_none_or(BTreeSet::is_empty));
             if timeout(QUERY_INTERVAL, confirmed).await.is_ok() {
                 return;
             }
@@ -127,7 +128,11 @@ impl Confirmations {
     /// Asks the nodes whose confirmations are missing, until the worker stops.
     pub(in crate::worker) async fn send_queries(&self, agent: &Agent) {
         let mut changes = self.missing.subscribe();
-        while changes.wait_for(|it| !it.is_empty()).await.is_ok() {
+        while changes
+            .wait_for(|missing| !missing.is_empty())
+            .await
+            .is_ok()
+        {
             let mut queries = Vec::new();
             for (change, nodes) in self.missing.borrow().iter() {
                 queries.extend(nodes.iter().map(|node| (*node, *change)));

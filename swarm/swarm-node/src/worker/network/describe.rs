@@ -80,7 +80,7 @@ pub(super) fn set_networks(state: &mut State, assignment: &Assignment) {
         !assignment
             .networks
             .iter()
-            .any(|it| it.id.as_str() == id.as_str())
+            .any(|network| network.id.as_str() == id.as_str())
     });
     for id in removed {
         state.remove_network(id);

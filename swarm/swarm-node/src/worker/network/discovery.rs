@@ -21,7 +21,7 @@ impl Discovery {
     /// Creates a discoverable value from an optional hex container id.
     pub(super) fn of_container(id: Option<&str>) -> Self {
         let number = id.and_then(|id| u64::from_str_radix(id.get(..12)?, 16).ok());
-        let container = number.and_then(|it| it.to_be_bytes().last_chunk().copied());
+        let container = number.and_then(|number| number.to_be_bytes().last_chunk().copied());
         Self::Discoverable { container }
     }
 

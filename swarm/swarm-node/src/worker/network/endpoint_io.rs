@@ -171,7 +171,7 @@ impl EndpointIo {
     fn excused(&self, agent: &Agent, peers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         // Start with everyone excused, then take out the peers that can still answer or send traffic.
         let mut excused = peers.clone();
-        for member in members(agent).iter().filter(|it| it.is_up) {
+        for member in members(agent).iter().filter(|member| member.is_up) {
             excused.remove(&member.node);
         }
 
@@ -181,7 +181,7 @@ impl EndpointIo {
             // A host without a daemon still forwards packets, so wait for it until it falls silent or is
             // marked as down.
             let absent = self.cluster.absent.borrow();
-            for node in assignment.nodes.iter().filter(|it| !it.down) {
+            for node in assignment.nodes.iter().filter(|node| !node.down) {
                 if !absent.dead.contains(&node.id) && !absent.unreachable.contains(&node.id) {
                     excused.remove(&node.id);
                 }
@@ -206,18 +206,26 @@ pub(in crate::worker) fn hosts_in(assignment: &Assignment, network: NetworkId) -
     if assignment
         .networks
         .iter()
-        .any(|it| it.id == network && it.ingress)
+        .any(|candidate| candidate.id == network && candidate.ingress)
     {
         return assignment.nodes.iter().map(|node| node.id).collect();
     }
 
-    let attachments = assignment.attachments.iter();
-    let with_attachments = attachments
-        .filter(|it| it.is_active() && it.in_network(network).is_some())
-        .map(|it| it.node_id);
-    let tasks = assignment.services.iter().flat_map(|it| &it.tasks);
+    let with_attachments = assignment
+        .attachments
+        .iter()
+        .filter(|attachment| attachment.is_active() && attachment.in_network(network).is_some())
+        .map(|attachment| attachment.node_id);
+    let tasks = assignment
+        .services
+        .iter()
+        .flat_map(|service| &service.tasks);
     let with_tasks = tasks
-        .filter(|task| task.networks.iter().any(|it| it.network_id == network))
+        .filter(|task| {
+            task.networks
+                .iter()
+                .any(|attachment| attachment.network_id == network)
+        })
         .map(|task| task.node);
     with_attachments.chain(with_tasks).collect()
 }

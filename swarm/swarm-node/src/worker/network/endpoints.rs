@@ -124,19 +124,21 @@ impl Endpoints {
         former: Option<&Assignment>,
         assignment: &Assignment,
     ) {
-        let former_services = former.map_or(&[][..], |it| &it.services);
-        let former_attachments = former.map_or(&[][..], |it| &it.attachments);
-        let added_services = not_in(&assignment.services, former_services, |it| it.id);
+        let former_services = former.map_or(&[][..], |former| &former.services);
+        let former_attachments = former.map_or(&[][..], |former| &former.attachments);
+        let added_services = not_in(&assignment.services, former_services, |service| service.id);
         let former_round_robin = self.round_robin.clone();
 
         // Apply removals first, because a new workload may reuse an old one's address.
-        for attachment in not_in(former_attachments, &assignment.attachments, |it| it.id) {
+        for attachment in not_in(former_attachments, &assignment.attachments, |attachment| {
+            attachment.id
+        }) {
             self.remove(state, attachment.id);
         }
 
         // A service that has merely changed appears here as well. Its tasks are removed now and added again
         // below.
-        for service in not_in(former_services, &assignment.services, |it| it.id) {
+        for service in not_in(former_services, &assignment.services, |service| service.id) {
             self.round_robin.remove(&service.id);
             for task in &service.tasks {
                 self.remove(state, task.id);
@@ -160,7 +162,9 @@ impl Endpoints {
             }
         }
 
-        for attachment in not_in(&assignment.attachments, former_attachments, |it| it.id) {
+        for attachment in not_in(&assignment.attachments, former_attachments, |attachment| {
+            attachment.id
+        }) {
             self.insert(
                 state,
                 attachment.id,
@@ -169,13 +173,15 @@ impl Endpoints {
         }
 
         // A change of endpoint mode also affects members that have not changed themselves.
-        let mut changed = self.round_robin.symmetric_difference(&former_round_robin);
-        let has_affected_members = changed.any(|id| {
-            assignment
-                .attachments
-                .iter()
-                .any(|it| it.service_id == Some(*id))
-        });
+        let has_affected_members = self
+            .round_robin
+            .symmetric_difference(&former_round_robin)
+            .any(|id| {
+                assignment
+                    .attachments
+                    .iter()
+                    .any(|attachment| attachment.service_id == Some(*id))
+            });
         if has_affected_members {
             self.apply_all(state);
         }
@@ -195,8 +201,11 @@ impl Endpoints {
     fn insert(&mut self, state: &mut State, id: TaskId, assigned: Assigned) {
         let owner = assigned
             .node()
-            .and_then(|it| NodeName::new(it.as_str()).ok());
-        let networks: Vec<NetworkId> = assigned.networks().map(|it| it.network_id).collect();
+            .and_then(|node| NodeName::new(node.as_str()).ok());
+        let networks: Vec<NetworkId> = assigned
+            .networks()
+            .map(|network| network.network_id)
+            .collect();
         self.workloads.insert(id, assigned);
 
         for network in networks {
@@ -213,7 +222,9 @@ impl Endpoints {
 
     /// Applies the previous daemon's endpoints as though they were gossip records.
     pub(super) fn set_saved(&mut self, state: &mut State, saved: Vec<SavedEndpoint>) {
-        let by_key = saved.into_iter().map(|it| ((it.workload, it.network), it));
+        let by_key = saved
+            .into_iter()
+            .map(|endpoint| ((endpoint.workload, endpoint.network), endpoint));
         self.saved = by_key.collect();
         self.apply_all(state);
     }
@@ -237,17 +248,28 @@ impl Endpoints {
 
     /// All known endpoints of assigned workloads.
     pub(super) fn to_save(&self) -> impl Iterator<Item = SavedEndpoint> {
-        let records = self.tables.values().flat_map(|it| it.records().iter());
+        let records = self
+            .tables
+            .values()
+            .flat_map(|table| table.records().iter());
         let saved = self.saved.values().copied();
         let all = records.filter_map(to_saved).chain(saved);
-        all.filter(|it| self.workloads.get(&it.workload).and_then(Assigned::node) == Some(it.node))
+        all.filter(|endpoint| {
+            self.workloads
+                .get(&endpoint.workload)
+                .and_then(Assigned::node)
+                == Some(endpoint.node)
+        })
     }
 
     /// Returns the workload's assigned networks, as far as this node takes part in them.
     pub(super) fn networks_of(&self, id: TaskId) -> Vec<NetworkId> {
-        let assigned = self.workloads.get(&id).into_iter();
-        let networks = assigned.flat_map(Assigned::networks);
-        networks.map(|it| it.network_id).collect()
+        let networks = self
+            .workloads
+            .get(&id)
+            .into_iter()
+            .flat_map(Assigned::networks);
+        networks.map(|network| network.network_id).collect()
     }
 
     /// Reads the records that have changed since the last call.
@@ -298,7 +320,7 @@ impl Endpoints {
     ) {
         let mut changed = BTreeSet::new();
         for node in present {
-            let position = former.binary_search_by_key(&node.id, |it| it.id);
+            let position = former.binary_search_by_key(&node.id, |known| known.id);
             let is_unchanged = position.is_ok_and(|at| former.get(at) == Some(node));
             if !is_unchanged {
                 changed.insert(node.id);
@@ -317,7 +339,10 @@ impl Endpoints {
 
     fn apply_of_owners(&self, state: &mut State, is_selected: impl Fn(NodeId) -> bool) {
         let saved: Vec<Record> = self.saved.values().filter_map(to_record).collect();
-        let records = self.tables.values().flat_map(|it| it.records().iter());
+        let records = self
+            .tables
+            .values()
+            .flat_map(|table| table.records().iter());
 
         for record in saved.iter().chain(records) {
             if record.owner.as_str().parse().is_ok_and(&is_selected) {
@@ -333,7 +358,11 @@ impl Endpoints {
         };
 
         let key = (new.workload, new.network);
-        if self.saved.get(&key).is_some_and(|it| it.node == new.node) {
+        if self
+            .saved
+            .get(&key)
+            .is_some_and(|saved| saved.node == new.node)
+        {
             self.saved.remove(&key);
         }
     }
@@ -356,8 +385,9 @@ impl Endpoints {
             return None;
         }
 
-        let mut networks = assigned.networks();
-        let network = networks.find(|it| it.network_id.as_str() == record.network.as_str())?;
+        let network = assigned
+            .networks()
+            .find(|network| network.network_id.as_str() == record.network.as_str())?;
 
         let mut endpoint = Endpoint::new(node.as_str(), describe::interface(network));
         endpoint.aliases.clone_from(&network.aliases);
@@ -422,7 +452,7 @@ impl Assigned {
                 let position = endpoint
                     .aliases
                     .iter()
-                    .position(|it| *it == attachment.name);
+                    .position(|alias| *alias == attachment.name);
                 endpoint.name = position.map(|at| endpoint.aliases.remove(at));
                 endpoint.service = attachment.service_id.map(|id| id.as_str().into());
 
@@ -493,7 +523,7 @@ fn not_in<'a, T: Eq, I: Ord>(
         // Unchanged items share an `Arc`, so a pointer comparison usually settles it.
         while others
             .peek()
-            .is_some_and(|it| !Arc::ptr_eq(it, item) && id(it) < id(item))
+            .is_some_and(|other| !Arc::ptr_eq(other, item) && id(other) < id(item))
         {
             others.next();
         }

@@ -130,17 +130,22 @@ pub(in crate::worker) fn networks_by_workload(
     assignment: &Assignment,
 ) -> BTreeMap<TaskId, Vec<swarm_state::NetworkId>> {
     let mut assigned: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for task in assignment.tasks.iter().map(|it| &it.task) {
-        let networks = task.networks.iter().map(|it| it.network_id);
+    for task in assignment.tasks.iter().map(|task| &task.task) {
+        let networks = task.networks.iter().map(|network| network.network_id);
         assigned.insert(task.id, networks.collect());
     }
     for attachment in assignment.own_attachments() {
-        let networks = attachment.networks().map(|it| it.network_id);
+        let networks = attachment.networks().map(|network| network.network_id);
         assigned.insert(attachment.id, networks.collect());
     }
 
     for networks in assigned.values_mut() {
-        networks.retain(|network| assignment.networks.iter().any(|it| it.id == *network));
+        networks.retain(|network| {
+            assignment
+                .networks
+                .iter()
+                .any(|assigned| assigned.id == *network)
+        });
     }
     assigned
 }
@@ -183,8 +188,9 @@ async fn follow_assignment(
 
 /// Joins newly assigned networks and leaves those that are no longer assigned.
 fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<NetworkId>) {
-    let networks = assignment.networks.iter();
-    let desired = networks
+    let desired = assignment
+        .networks
+        .iter()
         .filter_map(|network| NetworkId::new(network.id.as_str()).ok())
         .collect();
 

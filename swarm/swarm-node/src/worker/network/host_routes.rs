@@ -28,8 +28,12 @@ pub(in crate::worker) async fn run(
         let start = clock::instant();
 
         // A read also dumps every workload's links, so skip it unless something has changed.
-        let changes = notifications.as_ref().ok().and_then(|it| it.drain().ok());
-        let has_changed = changes.is_none_or(|it| it.links || it.addresses || it.routes);
+        let changes = notifications
+            .as_ref()
+            .ok()
+            .and_then(|notifications| notifications.drain().ok());
+        let has_changed =
+            changes.is_none_or(|changes| changes.links || changes.addresses || changes.routes);
         let config = network.config.clone();
         let servers = blocking(move || dns_servers(&config)).await;
         if has_changed || read_with.as_ref() != Some(&servers) {

@@ -22,7 +22,7 @@ pub(in crate::worker) async fn introduce(cluster: &ClusterView, network: &NodeNe
 
     let ingress = cluster.ingress_network();
     let mut networks = network.described().endpoints.networks_of(id);
-    networks.retain(|it| Some(*it) != ingress);
+    networks.retain(|network| Some(*network) != ingress);
 
     let mut peers = nodes_with_protected_servers(&assignment, &networks);
     if peers.is_empty() {
@@ -33,7 +33,7 @@ pub(in crate::worker) async fn introduce(cluster: &ClusterView, network: &NodeNe
     // A peer that gossip doesn't list as up cannot confirm anything.
     let stopped_peers = || {
         let mut stopped = peers.clone();
-        for member in members(&agent).iter().filter(|it| it.is_up) {
+        for member in members(&agent).iter().filter(|member| member.is_up) {
             stopped.remove(&member.node);
         }
         stopped
@@ -62,19 +62,24 @@ fn nodes_with_protected_servers(
 ) -> BTreeSet<NodeId> {
     let mut nodes = BTreeSet::new();
 
-    let services = assignment.services.iter();
-    let protected = services.filter(|it| it.access.allow_from.is_some());
-    for task in protected.flat_map(|it| &it.tasks) {
-        let mut interfaces = task.networks.iter();
-        if interfaces.any(|it| networks.contains(&it.network_id)) {
+    let protected = assignment
+        .services
+        .iter()
+        .filter(|service| service.access.allow_from.is_some());
+    for task in protected.flat_map(|service| &service.tasks) {
+        if task
+            .networks
+            .iter()
+            .any(|interface| networks.contains(&interface.network_id))
+        {
             nodes.insert(task.node);
         }
     }
 
     for member in &assignment.attachments {
         let service = member.service_id.and_then(|id| assignment.service(id));
-        let is_protected =
-            member.has_own_allow_from() || service.is_some_and(|it| it.access.allow_from.is_some());
+        let is_protected = member.has_own_allow_from()
+            || service.is_some_and(|service| service.access.allow_from.is_some());
         if is_protected && member.is_active() && networks.contains(&member.interface.network_id) {
             nodes.insert(member.node_id);
         }
@@ -95,7 +100,11 @@ mod tests {
         let saved =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2/assignment.json");
         let mut assignment: Assignment = files::sync::load(&saved).unwrap().unwrap();
-        let networks: Vec<NetworkId> = assignment.networks.iter().map(|it| it.id).collect();
+        let networks: Vec<NetworkId> = assignment
+            .networks
+            .iter()
+            .map(|network| network.id)
+            .collect();
         assert!(nodes_with_protected_servers(&assignment, &networks).is_empty());
 
         let server = Arc::make_mut(&mut assignment.attachments[0]);

@@ -110,8 +110,12 @@ async fn check_host(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) 
 /// gossip port is used because firewalls between nodes have to allow it.
 async fn answers_connections(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) -> bool {
     let assignment = cluster.assignment();
-    let mut nodes = assignment.iter().flat_map(|it| &it.nodes);
-    let Some(ip) = nodes.find(|it| it.id == node).and_then(|it| it.addr) else {
+    let Some(ip) = assignment
+        .iter()
+        .flat_map(|assignment| &assignment.nodes)
+        .find(|peer| peer.id == node)
+        .and_then(|peer| peer.addr)
+    else {
         return false;
     };
     let addr = SocketAddr::new(ip, network.config.node.gossip_port);

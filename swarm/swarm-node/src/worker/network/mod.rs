@@ -140,14 +140,18 @@ impl NodeNetwork {
     }
 
     pub(super) async fn wait_until_enabled(&self) {
-        let _ = self.is_enabled.subscribe().wait_for(|it| *it).await;
+        let _ = self
+            .is_enabled
+            .subscribe()
+            .wait_for(|is_enabled| *is_enabled)
+            .await;
     }
 
     /// Returns what the data plane failed to apply. Conflicts within the desired state are omitted: the
     /// managers allocate unique values, so conflicts arise only briefly when updates are reordered.
     pub(crate) fn failures(&self) -> Vec<DataPlaneFailure> {
         let mut failures = self.data_plane.reports().borrow().failures.clone();
-        failures.retain(|it| it.object != FailedObject::Description);
+        failures.retain(|failure| failure.object != FailedObject::Description);
         failures
     }
 
@@ -239,7 +243,10 @@ impl NodeNetwork {
     /// Whether `endpoint` belongs to a local workload that is no longer attached.
     pub(super) fn has_lost(&self, endpoint: &SavedEndpoint) -> bool {
         let described = self.described();
-        let this_node = described.assignment.as_ref().map(|it| it.node);
+        let this_node = described
+            .assignment
+            .as_ref()
+            .map(|assignment| assignment.node);
         Some(endpoint.node) == this_node && !described.workloads.contains_key(&endpoint.workload)
     }
 
@@ -382,7 +389,7 @@ impl NodeNetwork {
         }
         let assignment = self.described().assignment.clone()?;
         let wanted: BTreeMap<PortKey, &HostPort> =
-            ports.iter().map(|it| (port_key(it), it)).collect();
+            ports.iter().map(|port| (port_key(port), port)).collect();
 
         self.data_plane.read(|state| {
             for (_, service) in state.services() {
@@ -418,8 +425,10 @@ impl NodeNetwork {
         };
 
         let table = described.endpoints.tables.get(&network);
-        let mut records = table.into_iter().flat_map(|table| table.records().iter());
-        records.any(|record| record.owner.as_str() != assignment.node.as_str())
+        table
+            .into_iter()
+            .flat_map(|table| table.records().iter())
+            .any(|record| record.owner.as_str() != assignment.node.as_str())
     }
 
     /// Whether a local or remote workload is ready in at least one network.
@@ -466,7 +475,11 @@ impl NodeNetwork {
                 state
                     .networks()
                     .filter(|(_, network)| network.kind != NetworkKind::Ingress)
-                    .filter(|(id, _)| networks.iter().any(|it| it.as_str() == id.as_str()))
+                    .filter(|(id, _)| {
+                        networks
+                            .iter()
+                            .any(|network| network.as_str() == id.as_str())
+                    })
                     .all(|(id, _)| state.endpoint(task.as_str(), id).is_some())
             })
     }
@@ -490,7 +503,7 @@ impl Described {
         // Fast path: most assignments differ only in the endpoints of other nodes.
         let former_with_same_rest = former
             .as_ref()
-            .filter(|it| it.eq_ignore_endpoints(assignment));
+            .filter(|former| former.eq_ignore_endpoints(assignment));
         if let Some(former) = former_with_same_rest {
             self.endpoints.set_members(state, Some(former), assignment);
             return;
@@ -525,7 +538,9 @@ fn among<'a>(
     wanted: &'a BTreeMap<PortKey, &HostPort>,
     ports: &'a [PublishedPort],
 ) -> impl Iterator<Item = &'a HostPort> {
-    ports.iter().filter_map(|it| wanted.get(&it.key()).copied())
+    ports
+        .iter()
+        .filter_map(|port| wanted.get(&port.key()).copied())
 }
 
 /// How long the sockets are held open for the next daemon. Clients will have timed out by then anyway.

@@ -88,7 +88,7 @@ impl Profiles {
 }
 
 fn is_assigned(assignment: &Assignment, node: NodeId) -> bool {
-    let position = assignment.nodes.binary_search_by_key(&node, |it| it.id);
+    let position = assignment.nodes.binary_search_by_key(&node, |peer| peer.id);
     position.is_ok()
 }
 

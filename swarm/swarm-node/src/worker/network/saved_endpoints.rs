@@ -58,7 +58,9 @@ pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
     });
 
     network.set_saved_profiles(saved.profiles);
-    saved.endpoints.retain(|it| !network.has_lost(it));
+    saved
+        .endpoints
+        .retain(|endpoint| !network.has_lost(endpoint));
     network.set_saved_endpoints(saved.endpoints);
     network.data_plane.serve();
 }
@@ -127,8 +129,11 @@ fn write(file: &Path, saved: &Saved) -> io::Result<()> {
 }
 
 fn running_daemons(agent: &Agent) -> BTreeSet<NodeId> {
-    let members = members(agent).into_iter();
-    members.filter(|it| it.is_up).map(|it| it.node).collect()
+    members(agent)
+        .into_iter()
+        .filter(|member| member.is_up)
+        .map(|member| member.node)
+        .collect()
 }
 
 fn file(data_dir: &Path) -> PathBuf {
@@ -146,6 +151,13 @@ mod tests {
     fn the_file_of_version_0_2_is_loaded() {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2");
         let saved: Saved = files::sync::load(&file(&fixtures)).unwrap().unwrap();
-        assert_eq!(saved.endpoints.iter().filter(|it| it.is_ready).count(), 2);
+        assert_eq!(
+            saved
+                .endpoints
+                .iter()
+                .filter(|endpoint| endpoint.is_ready)
+                .count(),
+            2
+        );
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn run(cluster: &ClusterView, agent: &Agent) {
 
 /// Returns the nodes that the agent doesn't know at their current address. It retries dead members on its own.
 fn missing_nodes(assignment: &Assignment, members: &[Member], port: u16) -> Vec<SocketAddr> {
-    let members: BTreeMap<_, _> = members.iter().map(|it| (it.node, it)).collect();
+    let members: BTreeMap<_, _> = members.iter().map(|member| (member.node, member)).collect();
 
     let mut missing = Vec::new();
     for peer in &assignment.nodes {
@@ -61,7 +61,7 @@ fn missing_nodes(assignment: &Assignment, members: &[Member], port: u16) -> Vec<
             continue;
         };
         let member = members.get(&peer.id);
-        let is_known = member.is_some_and(|it| it.is_up || it.addr == addr);
+        let is_known = member.is_some_and(|member| member.is_up || member.addr == addr);
 
         if !is_known && !peer.down && peer.id != assignment.node {
             missing.push(SocketAddr::new(addr, port));

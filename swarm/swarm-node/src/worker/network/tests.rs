@@ -136,7 +136,7 @@ fn a_saved_profile_gives_the_boundary_the_addresses_of_a_node_without_gossip() {
     ));
     let node = json!({"id": other, "hostname": "b", "down": false, "data_path_addr": "192.0.2.2"});
     assignment.nodes.push(serde_json::from_value(node).unwrap());
-    assignment.nodes.sort_by_key(|it| it.id);
+    assignment.nodes.sort_by_key(|node| node.id);
     swarm.network.set_assignment(&Arc::new(assignment));
 
     let profile = json!({"ipv6": true, "has_ipv6_address": true, "addresses": ["2001:db8::2"]});
@@ -224,7 +224,7 @@ impl Swarm {
         self.network.data_plane.read(|state| {
             let endpoints = state.endpoints();
             endpoints
-                .map(|(id, it)| (id.as_str().parse().unwrap(), it.phase))
+                .map(|(id, endpoint)| (id.as_str().parse().unwrap(), endpoint.phase))
                 .collect()
         })
     }

@@ -91,7 +91,10 @@ impl TrafficMeter {
 
         // Prune only after copying, so that a service that has left this node is reported one last time.
         let assigned = assignment.services.iter().map(|service| &service.name);
-        let running = accounts.namespaces.values().flat_map(|it| &it.service);
+        let running = accounts
+            .namespaces
+            .values()
+            .flat_map(|namespace| &namespace.service);
         let known: BTreeSet<&String> = assigned.chain(running).collect();
         accounts.totals.retain(|name, _| known.contains(name));
 
@@ -136,8 +139,10 @@ impl Namespace {
         if self.service.is_none()
             && let Some(assignment) = assignment
         {
-            let mut workloads = self.workloads.iter();
-            self.service = workloads.find_map(|id| service_name(assignment, *id));
+            self.service = self
+                .workloads
+                .iter()
+                .find_map(|id| service_name(assignment, *id));
         }
     }
 

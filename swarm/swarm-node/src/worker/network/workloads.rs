@@ -92,11 +92,11 @@ impl LocalWorkload {
 
         if let Some(settings) = &self.attachment {
             settings.apply(&mut workload);
-            if let Some(attachment) = assignment.and_then(|it| it.attachment(id)) {
+            if let Some(attachment) = assignment.and_then(|assignment| assignment.attachment(id)) {
                 add_attachment(&mut workload, attachment, settings);
                 add_host_ports(&mut workload, &self.host_ports, None);
             }
-        } else if let Some(task) = assignment.and_then(|it| it.task(id)) {
+        } else if let Some(task) = assignment.and_then(|assignment| assignment.task(id)) {
             add_task(&mut workload, task);
             if workload.dns_servers.is_empty() {
                 workload.dns_servers.clone_from(&self.default_dns_servers);
@@ -124,16 +124,18 @@ impl AttachmentSettings {
             return Some(self.access.clone());
         };
 
-        let attachment = assignment.and_then(|it| it.attachment(id));
-        if attachment.is_some_and(|it| it.service_id.is_some()) {
+        let attachment = assignment.and_then(|assignment| assignment.attachment(id));
+        if attachment.is_some_and(|attachment| attachment.service_id.is_some()) {
             return None;
         }
 
         // Either the service was removed, or the attachment started without a leader and is not a member yet.
-        let former = attachment.and_then(|it| it.former_access.as_deref());
-        let mut services = assignment.into_iter().flat_map(|it| &it.services);
-        let wanted = services.find(|it| it.name == *name || it.id.as_str() == name);
-        let policy = former.or(wanted.map(|it| &it.access));
+        let former = attachment.and_then(|attachment| attachment.former_access.as_deref());
+        let wanted = assignment
+            .into_iter()
+            .flat_map(|assignment| &assignment.services)
+            .find(|service| service.name == *name || service.id.as_str() == name);
+        let policy = former.or(wanted.map(|service| &service.access));
         policy.cloned().or_else(|| present_access(id, state))
     }
 
@@ -157,7 +159,7 @@ impl AttachmentSettings {
 
 /// A task keeps its last policy while it stops. If even that is not known, it gets the strictest one.
 fn access_of_task(id: TaskId, assignment: Option<&Assignment>, state: &State) -> AccessPolicy {
-    match assignment.and_then(|it| it.task(id)) {
+    match assignment.and_then(|assignment| assignment.task(id)) {
         Some(assigned) if !assigned.is_service_removed => assigned.access.clone(),
         Some(_) | None => present_access(id, state).unwrap_or_else(AccessPolicy::closed),
     }

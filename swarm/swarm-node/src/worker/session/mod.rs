@@ -104,8 +104,11 @@ async fn send_requests(
 }
 
 pub(crate) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
-    let managers = assignment.managers.iter();
-    managers.filter_map(|(_, addr)| addr.parse().ok()).collect()
+    assignment
+        .managers
+        .iter()
+        .filter_map(|(_, addr)| addr.parse().ok())
+        .collect()
 }
 
 impl Session {
@@ -234,7 +237,7 @@ impl Session {
         if self
             .cluster
             .assignment()
-            .is_some_and(|it| it.epoch != epoch)
+            .is_some_and(|assignment| assignment.epoch != epoch)
         {
             self.reports.release_seq.send_replace(0);
         }

@@ -53,7 +53,10 @@ pub(super) async fn drive(
                 TaskOutput::Action(action) => driver.begin(action),
                 TaskOutput::Report(status) => driver.report(status),
                 TaskOutput::Publish { phase, networks } => {
-                    let container = driver.supervisor.container().map(|it| it.id.as_str());
+                    let container = driver
+                        .supervisor
+                        .container()
+                        .map(|container| container.id.as_str());
                     driver.endpoint.publish(phase, &networks, container);
                 }
                 TaskOutput::Finish(status) => {
@@ -133,14 +136,14 @@ impl Driver {
     ) -> Self {
         // A task with a health check is reported as running only once it is healthy, so its last known state
         // tells whether an adopted task has passed its check.
-        let state = assigned.as_ref().map(|it| it.task.status.state);
+        let state = assigned.as_ref().map(|assigned| assigned.task.status.state);
         let was_healthy = state.is_none_or(|state| state >= TaskState::Running);
 
         let history = match &adopted {
-            Some(it) if it.launch.health_check.is_some() && !was_healthy => {
-                TaskHistory::AdoptedUnchecked(container_status(&it.running))
+            Some(adopted) if adopted.launch.health_check.is_some() && !was_healthy => {
+                TaskHistory::AdoptedUnchecked(container_status(&adopted.running))
             }
-            Some(it) => TaskHistory::Adopted(container_status(&it.running)),
+            Some(adopted) => TaskHistory::Adopted(container_status(&adopted.running)),
             None => past_exit.map_or(TaskHistory::Unknown, TaskHistory::Exited),
         };
         let endpoint = EndpointIo::new(&tasks.cluster, &tasks.network, id, Patience::Limited);
@@ -199,7 +202,9 @@ impl Driver {
                 TaskInput::Healthy
             }
             Event::Assigned(assigned) => {
-                return self.supervisor.set_assigned(now, assigned.map(|it| *it));
+                return self
+                    .supervisor
+                    .set_assigned(now, assigned.map(|assigned| *assigned));
             }
             Event::Timeout => return self.supervisor.handle_timeout(now),
             Event::NodeNetwork => return,
@@ -241,8 +246,9 @@ impl Driver {
                 self.ports = None;
 
                 let shutdown = *tasks.shutdown.borrow();
-                let grace =
-                    shutdown.map_or(grace, |it| it.remaining_grace(clock::instant(), grace));
+                let grace = shutdown.map_or(grace, |shutdown| {
+                    shutdown.remaining_grace(clock::instant(), grace)
+                });
                 Box::pin(async move {
                     let exit = tasks.runtime.stop(id.as_str(), &signal, grace).await;
                     Event::Input(TaskInput::Stopped(exit))

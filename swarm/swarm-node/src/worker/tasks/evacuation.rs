@@ -83,7 +83,7 @@ impl Worker {
         let Some(tasks) = &self.tasks else { return };
 
         let assigned = self.assigned_tasks();
-        let interrupted = assigned.iter().map(|it| it.task.id).collect();
+        let interrupted = assigned.iter().map(|assigned| assigned.task.id).collect();
         record_interrupted(&self.network.config.node, interrupted).await;
         tasks.shutdown.send_replace(Some(shutdown));
 
@@ -94,12 +94,19 @@ impl Worker {
             let is_announced = sessions.has_changed().unwrap_or(false);
             self.has_session()
                 && (is_announced || began.elapsed() < LEADER_TIMEOUT)
-                && self.assigned_tasks().iter().any(|it| it.task.should_run())
+                && self
+                    .assigned_tasks()
+                    .iter()
+                    .any(|task| task.task.should_run())
         };
 
         // Each task has its own handover timeout. Step through them in ascending order, and publish each one as it
         // passes so that the tasks with that timeout stop.
-        let limits = BTreeSet::from_iter(assigned.iter().map(|it| handover_timeout(&it.task)));
+        let limits = BTreeSet::from_iter(
+            assigned
+                .iter()
+                .map(|assigned| handover_timeout(&assigned.task)),
+        );
         for limit in limits {
             wait_until(limit.saturating_sub(began.elapsed()), || !is_handing_over()).await;
             shutdown.waited = limit;
@@ -126,7 +133,7 @@ impl Worker {
     /// The tasks that have a process or are about to get one.
     fn started_tasks(&self) -> Vec<Task> {
         let started = TaskState::Starting..=TaskState::Running;
-        let tasks = self.assigned_tasks().into_iter().map(|it| it.task);
+        let tasks = self.assigned_tasks().into_iter().map(|task| task.task);
         tasks
             .filter(|task| started.contains(&task.status.state))
             .collect()
@@ -154,7 +161,7 @@ pub(crate) async fn stop_unsupervised(config: &NodeConfig, shutdown: Shutdown) {
 
     let ids = running
         .iter()
-        .filter_map(|it| it.launch.task.parse().ok())
+        .filter_map(|task| task.launch.task.parse().ok())
         .collect();
     record_interrupted(config, ids).await;
 
@@ -164,7 +171,7 @@ pub(crate) async fn stop_unsupervised(config: &NodeConfig, shutdown: Shutdown) {
         let signal = spec
             .container_spec
             .as_ref()
-            .map_or("", |it| it.stop_signal.as_str());
+            .map_or("", |container| container.stop_signal.as_str());
         let grace = shutdown.remaining_grace(clock::instant(), grace_period(spec));
         let stop = runtime.stop(&task.launch.task, signal, grace);
         stops.push(timeout(grace.saturating_add(STOP_MARGIN), stop));

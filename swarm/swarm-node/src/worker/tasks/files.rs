@@ -76,11 +76,14 @@ fn sources<'a>(
 ) -> Result<Vec<Source<'a>>, String> {
     let mut sources = Vec::new();
     for reference in &container.secrets {
-        let mut secrets = assignment.secrets.iter();
-        let Some(secret) = secrets.find(|it| it.id.as_str() == reference.secret_id) else {
+        let Some(secret) = assignment
+            .secrets
+            .iter()
+            .find(|secret| secret.id.as_str() == reference.secret_id)
+        else {
             return Err(format!("secret {} not found", reference.secret_name));
         };
-        if let Some(target) = reference.file.as_ref().filter(|it| !it.name.is_empty()) {
+        if let Some(target) = reference.file.as_ref().filter(|file| !file.name.is_empty()) {
             sources.push(Source::new(
                 true,
                 target,
@@ -91,11 +94,14 @@ fn sources<'a>(
     }
 
     for reference in &container.configs {
-        let mut configs = assignment.configs.iter();
-        let Some(config) = configs.find(|it| it.id.as_str() == reference.config_id) else {
+        let Some(config) = assignment
+            .configs
+            .iter()
+            .find(|config| config.id.as_str() == reference.config_id)
+        else {
             return Err(format!("config {} not found", reference.config_name));
         };
-        if let Some(target) = reference.file.as_ref().filter(|it| !it.name.is_empty()) {
+        if let Some(target) = reference.file.as_ref().filter(|file| !file.name.is_empty()) {
             sources.push(Source::new(
                 false,
                 target,
@@ -144,7 +150,11 @@ fn template_data(sources: &[Source<'_>], launch: &LaunchSpec) -> TemplateData {
         texts.insert(source.target.name.clone(), text);
     }
 
-    for (name, value) in launch.env.iter().filter_map(|it| it.split_once('=')) {
+    for (name, value) in launch
+        .env
+        .iter()
+        .filter_map(|variable| variable.split_once('='))
+    {
         data.env.insert(name.to_owned(), value.to_owned());
     }
     data

@@ -19,7 +19,7 @@ pub(super) fn select_host_ports(
     ports: &[PortConfig],
 ) -> Result<Vec<PortConfig>, String> {
     let mut selected = Vec::new();
-    for port in ports.iter().filter(|it| it.mode() == PublishMode::Host) {
+    for port in ports.iter().filter(|port| port.mode() == PublishMode::Host) {
         let mut port = port.clone();
         port.protocol = Some(port.protocol());
 
@@ -36,13 +36,14 @@ pub(super) fn select_host_ports(
 fn free_port(network: &NodeNetwork, kind: Protocol, requested: &[PortConfig]) -> Option<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
 
-    let mut candidates = (0..COUNT).map(|_| FIRST + NEXT.fetch_add(1, Ordering::Relaxed) % COUNT);
-    candidates.find(|&port| {
-        let candidate = HostPort::new(attachment::Protocol::from_spec(kind), port, port);
-        requested.iter().all(|it| it.published_port != port)
-            && network.port_user(&[candidate], None, None).is_none()
-            && can_bind(kind, port)
-    })
+    (0..COUNT)
+        .map(|_| FIRST + NEXT.fetch_add(1, Ordering::Relaxed) % COUNT)
+        .find(|&port| {
+            let candidate = HostPort::new(attachment::Protocol::from_spec(kind), port, port);
+            requested.iter().all(|other| other.published_port != port)
+                && network.port_user(&[candidate], None, None).is_none()
+                && can_bind(kind, port)
+        })
 }
 
 fn can_bind(protocol: Protocol, port: u16) -> bool {

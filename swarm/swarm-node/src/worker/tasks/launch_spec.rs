@@ -84,7 +84,9 @@ pub(in crate::worker) fn launch_spec(
 pub(crate) fn container_labels(assigned: &AssignedTask) -> Labels {
     let task = &assigned.task;
     let container = task.spec.container_spec.as_ref();
-    let mut labels = container.map(|it| it.labels.clone()).unwrap_or_default();
+    let mut labels = container
+        .map(|container| container.labels.clone())
+        .unwrap_or_default();
 
     let node = task.node_id.map(|id| id.to_string()).unwrap_or_default();
     for (key, value) in [
@@ -160,7 +162,7 @@ fn overlay_addresses(assigned: &AssignedTask, assignment: Option<&Assignment>) -
         .task
         .networks
         .iter()
-        .filter(|it| overlays.contains(&it.network_id));
+        .filter(|network| overlays.contains(&network.network_id));
     attachments
         .flat_map(|attachment| attachment.addresses.iter().map(ipnet::IpNet::addr))
         .collect()

@@ -190,7 +190,7 @@ impl Tasks {
         let is_healthy = self
             .health
             .get(id)
-            .is_none_or(|it| it.status == HealthStatus::Healthy);
+            .is_none_or(|health| health.status == HealthStatus::Healthy);
         if !is_healthy {
             return None;
         }

@@ -16,7 +16,7 @@ use crate::{
 pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> LaunchSpec {
     let spec = launch.spec.container_spec.as_ref();
     let own = spec
-        .and_then(|it| it.dns_config.clone())
+        .and_then(|spec| spec.dns_config.clone())
         .unwrap_or_default();
     let search = own_or(own.search, defaults.search);
     let options = own_or(own.options, defaults.options);
@@ -38,7 +38,7 @@ pub(super) fn with_defaults(mut launch: LaunchSpec, defaults: NameDefaults) -> L
 /// Resolves any remaining `host-gateway` entries to the task's own gateway. The task must already be connected.
 pub(super) fn resolve_host_gateway(launch: &mut LaunchSpec, network: &NodeNetwork) {
     let settings = network.data_plane.settings(launch.task.as_str());
-    let gateway = settings.and_then(|it| it.gateways.first().copied());
+    let gateway = settings.and_then(|settings| settings.gateways.first().copied());
     let address = gateway.unwrap_or(network.config.addresses.data_path.local);
     replace_host_gateway(&mut launch.hosts, &[address]);
 }
@@ -46,10 +46,10 @@ pub(super) fn resolve_host_gateway(launch: &mut LaunchSpec, network: &NodeNetwor
 /// Whether the task's `resolv.conf` lists the host's DNS servers instead of ours or its own.
 pub(super) fn queries_host_servers(launch: &LaunchSpec) -> bool {
     let spec = launch.spec.container_spec.as_ref();
-    let own = spec.and_then(|it| it.dns_config.as_ref());
+    let own = spec.and_then(|spec| spec.dns_config.as_ref());
     launch.host_network
         && launch.default_dns_servers.is_empty()
-        && own.is_none_or(|it| it.nameservers.is_empty())
+        && own.is_none_or(|config| config.nameservers.is_empty())
 }
 
 /// Keeps the `resolv.conf` of a task that queries the host's DNS servers in sync with the host's.

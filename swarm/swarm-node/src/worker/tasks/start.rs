@@ -49,7 +49,10 @@ pub(super) async fn prepare(tasks: &Tasks, assigned: &AssignedTask) -> Result<Pr
         .map_err(|error| error.to_string())?;
 
     // Reject what the runtime cannot do before spending time on pulling the image.
-    tasks.runtime.check(&launch).map_err(|it| it.to_string())?;
+    tasks
+        .runtime
+        .check(&launch)
+        .map_err(|error| error.to_string())?;
     if tasks.runtime.engine().is_none()
         && let Some(error) = RuntimeError::for_engine_options(&launch)
     {

@@ -43,7 +43,7 @@ pub(super) async fn run(tasks: Arc<Tasks>, spawner: Spawner, adopted: Adopted) {
                     return;
                 }
                 let assignment = assignments.borrow_and_update().clone();
-                let Some(assignment) = assignment.filter(|it| tasks.network.config.owns(it)) else {
+                let Some(assignment) = assignment.filter(|assignment| tasks.network.config.owns(assignment)) else {
                     continue;
                 };
                 let source = match &saved {
@@ -92,7 +92,9 @@ fn desired<'a>(
 ) -> Option<Cow<'a, AssignedTask>> {
     let mut assigned = Cow::Borrowed(assignment.task(id)?);
     let shutdown = *tasks.shutdown.borrow();
-    if assigned.task.should_run() && shutdown.is_some_and(|it| it.must_stop(&assigned.task)) {
+    if assigned.task.should_run()
+        && shutdown.is_some_and(|shutdown| shutdown.must_stop(&assigned.task))
+    {
         assigned.to_mut().task.desired_state = TaskState::Shutdown;
     }
     Some(assigned)

@@ -55,7 +55,7 @@ fn two_hundred_attachments_fit_the_usual_file_limit_and_the_error_names_it() {
     setrlimit(Resource::RLIMIT_NOFILE, 1024 + 201, hard).unwrap();
     let cluster = Cluster::with_app(0);
     let containers: Vec<_> = (0..=200)
-        .map(|it| Container::new(&format!("c{it}")))
+        .map(|number| Container::new(&format!("c{number}")))
         .collect();
     for container in &containers[1..] {
         cluster.attach(0, container.options("app"));

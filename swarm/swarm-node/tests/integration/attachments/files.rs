@@ -111,7 +111,7 @@ fn interface_indexes(netns: &NetNs) -> Vec<(String, u32)> {
     let interfaces = Netlink::open_in(netns).unwrap().interfaces().unwrap();
     interfaces
         .iter()
-        .map(|it| (it.name.to_string(), it.index))
+        .map(|interface| (interface.name.to_string(), interface.index))
         .collect()
 }
 

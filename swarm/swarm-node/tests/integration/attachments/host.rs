@@ -43,7 +43,10 @@ fn the_host_reaches_exposed_networks_and_containers_resolve_the_names_of_its_bri
     cluster.restart_daemon(1);
     wait_until("the network is exposed again", TIMEOUT, || {
         let attachments = cluster.nodes[1].handle.attachments();
-        attachments.iter().any(|it| it.options.name == "swarm.host") && reaches(far_addr)
+        attachments
+            .iter()
+            .any(|attachment| attachment.options.name == "swarm.host")
+            && reaches(far_addr)
     });
 
     let unexposed = cluster.call(1, async |node| node.unexpose("app").await);
@@ -119,7 +122,9 @@ fn lookup(netns: &NetNs, server: &str, name: &str) -> Option<IpAddr> {
 
     let mut answer = [0; 512];
     let len = socket.recv(&mut answer).ok()?;
-    answer[..len].last_chunk::<4>().map(|it| IpAddr::from(*it))
+    answer[..len]
+        .last_chunk::<4>()
+        .map(|octets| IpAddr::from(*octets))
 }
 
 fn shell(netns: &NetNs, script: &str) {

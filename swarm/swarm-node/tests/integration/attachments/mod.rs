@@ -85,7 +85,9 @@ impl Container {
 
     fn links(&self) -> BTreeSet<String> {
         let interfaces = Netlink::open_in(&self.netns).unwrap().interfaces().unwrap();
-        let names = interfaces.iter().map(|it| it.name.to_string());
+        let names = interfaces
+            .iter()
+            .map(|interface| interface.name.to_string());
         names
             .filter(|name| name.starts_with("eth") || name == "gw0")
             .collect()
@@ -104,7 +106,7 @@ impl Container {
     fn wait_for(&self, name: &str, server: &str) {
         wait_until(&format!("{server} answers for {name}"), TIMEOUT, || {
             self.ask(name)
-                .is_some_and(|it| it.starts_with(&format!("{server} ")))
+                .is_some_and(|answer| answer.starts_with(&format!("{server} ")))
         });
     }
 }
@@ -160,8 +162,11 @@ impl Cluster {
     /// The names of all attachments, as the first manager knows them.
     fn attached(&self) -> BTreeSet<String> {
         self.read(0, |state| {
-            let attachments = state.attachments().values();
-            attachments.map(|it| it.name.clone()).collect()
+            state
+                .attachments()
+                .values()
+                .map(|attachment| attachment.name.clone())
+                .collect()
         })
     }
 }

@@ -23,7 +23,11 @@ fn detach_undoes_a_cancelled_attach() {
     let control = Container::new("control");
     cluster.attach(0, control.options("app"));
     assert_eq!(cluster.nodes[0].handle.attachments().len(), 1);
-    assert!(containers.iter().all(|it| it.links() == set([])));
+    assert!(
+        containers
+            .iter()
+            .all(|container| container.links() == set([]))
+    );
 }
 
 #[test(namespaces)]

@@ -92,8 +92,10 @@ fn the_options_of_a_service_fix_its_vip_prefer_local_members_and_limit_its_clien
     // The managers learn about a standalone attachment's policy before it starts.
     cluster.attach(1, stranger.options("app").access(policy));
     assert!(cluster.read(0, |state| {
-        let mut attachments = state.attachments().values();
-        attachments.any(|it| it.name == "stranger" && it.has_own_allow_from())
+        state
+            .attachments()
+            .values()
+            .any(|attachment| attachment.name == "stranger" && attachment.has_own_allow_from())
     }));
 
     for (node, name) in ["remote", "local"].into_iter().enumerate() {
@@ -354,9 +356,11 @@ fn servers_of(cluster: &Cluster, client: &Container) -> BTreeSet<String> {
 
     let mut all = BTreeSet::new();
     for answers in ways {
-        let names = answers.iter().map(|it| it.as_deref().unwrap_or("failed"));
+        let names = answers
+            .iter()
+            .map(|answer| answer.as_deref().unwrap_or("failed"));
         let names: BTreeSet<String> = names
-            .map(|it| it.split(' ').next().unwrap().to_owned())
+            .map(|name| name.split(' ').next().unwrap().to_owned())
             .collect();
         if !all.is_empty() && all != names {
             all.insert("uneven".to_owned());

@@ -86,7 +86,7 @@ fn an_attachment_is_found_by_its_names_as_soon_as_its_client_is_attached() {
     for (server, client_addr) in db.addresses.iter().zip(&own.addresses) {
         wait_until("the server answers", TIMEOUT, || {
             let answer = ask(&client.netns, (server.addr(), 80).into());
-            answer.is_ok_and(|it| it == format!("db {}", client_addr.addr()))
+            answer.is_ok_and(|answer| answer == format!("db {}", client_addr.addr()))
         });
     }
 
@@ -253,14 +253,16 @@ fn concurrent_calls_get_distinct_addresses_and_repeated_ones_the_same() {
     let containers: Vec<_> = (0..40).map(|i| Container::new(&format!("c{i}"))).collect();
     let calls: Vec<_> = containers
         .iter()
-        .flat_map(|it| [it.options("app"), it.options("app")])
+        .flat_map(|container| [container.options("app"), container.options("app")])
         .collect();
 
     let results = cluster.call(1, async |node| {
-        futures_util::future::join_all(calls.into_iter().map(|it| node.attach(it))).await
+        futures_util::future::join_all(calls.into_iter().map(|call| node.attach(call))).await
     });
 
-    let addresses = results.into_iter().map(|it| it.unwrap().addresses[0]);
+    let addresses = results
+        .into_iter()
+        .map(|result| result.unwrap().addresses[0]);
     assert_eq!(std::collections::BTreeSet::from_iter(addresses).len(), 40);
     assert_eq!(cluster.attached().len(), 40);
 }

@@ -258,9 +258,11 @@ impl<'a> Subject<'a> {
             sandbox.options.mac = "02:00:00:00:00:01".parse().ok();
         }
 
-        let calls = self.calls(situation, &sandbox).into_iter();
-        let checks = calls.zip(self.calls(situation, &sandbox)).map(
-            |((name, needs, call), (_, _, repetition))| async move {
+        let checks = self
+            .calls(situation, &sandbox)
+            .into_iter()
+            .zip(self.calls(situation, &sandbox))
+            .map(|((name, needs, call), (_, _, repetition))| async move {
                 let result = call.await;
                 let message = result.clone().err().map(|error| error.to_string());
                 let message = message.unwrap_or_default();
@@ -276,8 +278,7 @@ impl<'a> Subject<'a> {
                     assert!(!message.contains("try again"), "{name}: {message}");
                     assert_eq!(repetition.await, result, "{name} again in {situation:?}");
                 }
-            },
-        );
+            });
         self.machine.run(join_all(checks));
     }
 

@@ -132,7 +132,8 @@ impl Usage {
         let heap_bytes = heap::bytes_in_use();
 
         let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
-        let names = threads.filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
+        let names =
+            threads.filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok());
 
         Self {
             threads: names.filter(|name| !name.starts_with("tokio")).count(),

@@ -67,11 +67,17 @@ fn a_peer_is_promoted_demoted_and_removed() {
     let manager = first.manager();
     let other = second.join(&manager, Role::Worker);
     let id = other.status().id.unwrap();
-    let listed = || manager.peers().unwrap().into_iter().find(|it| it.id == id);
+    let listed = || {
+        manager
+            .peers()
+            .unwrap()
+            .into_iter()
+            .find(|peer| peer.id == id)
+    };
 
     let mut events = manager.events();
     wait_until("it is listed", TIMEOUT, || {
-        listed().is_some_and(|it| it.is_up)
+        listed().is_some_and(|peer| peer.is_up)
     });
     let mut peer = listed().unwrap();
     expect(&first, &mut events, &Event::PeerUp(peer.clone()));

@@ -129,12 +129,14 @@ impl Fleet {
     }
 
     pub fn find_job(&self, name: &str) -> Option<Job> {
-        let mut hosts = (0..self.hosts.len()).filter(|host| Some(*host) != self.lost_host);
-        hosts.find_map(|host| {
-            let status = serde_json::from_str(&self.read(host, &format!("{name}.json"))?).ok()?;
-            let dir = self.dir_of(host);
-            Some(Job { host, status, dir })
-        })
+        (0..self.hosts.len())
+            .filter(|host| Some(*host) != self.lost_host)
+            .find_map(|host| {
+                let status =
+                    serde_json::from_str(&self.read(host, &format!("{name}.json"))?).ok()?;
+                let dir = self.dir_of(host);
+                Some(Job { host, status, dir })
+            })
     }
 
     fn read(&self, host: usize, file: &str) -> Option<String> {

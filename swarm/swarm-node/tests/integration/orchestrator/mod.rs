@@ -226,8 +226,11 @@ fn expect_network_of_guest(fleet: &Fleet, guest: &Guest) {
 
 /// The answers of a server on another host are not readable on the wire.
 fn expect_encryption(fleet: &Fleet, client: &Job) {
-    let mut servers = SERVERS.into_iter().map(|name| fleet.job(name));
-    let server = servers.find(|it| it.host != client.host).unwrap();
+    let server = SERVERS
+        .into_iter()
+        .map(|name| fleet.job(name))
+        .find(|server| server.host != client.host)
+        .unwrap();
 
     let capture = fleet.hosts[client.host].run(|| {
         let index = link_index(&"eth1".parse().unwrap()).unwrap().unwrap();
@@ -246,7 +249,7 @@ fn expect_encryption(fleet: &Fleet, client: &Job) {
         assert!(
             !frame
                 .windows(answer.len())
-                .any(|it| it == answer.as_bytes())
+                .any(|window| window == answer.as_bytes())
         );
         if frame.get(46..48) == Some(&4789_u16.to_be_bytes()) {
             tunnel_packets += 1;
@@ -269,7 +272,10 @@ fn expect_members(from: &NetNs, to: (IpAddr, u16), client: IpAddr, members: &[&s
 }
 
 fn answers(members: &[&str], client: IpAddr) -> BTreeSet<String> {
-    members.iter().map(|it| format!("{it} {client}")).collect()
+    members
+        .iter()
+        .map(|member| format!("{member} {client}"))
+        .collect()
 }
 
 /// Waits for a series of connections of which none fails, and which gets exactly these answers.
@@ -285,7 +291,9 @@ fn expect_answers(from: &NetNs, to: (IpAddr, u16), expected: BTreeSet<String>) {
 fn expect_udp_server(clients: &[UdpClient], server: &str) {
     for client in clients {
         wait_until(&format!("{server} answers UDP"), TIMEOUT, || {
-            client.request().is_some_and(|it| it.starts_with(server))
+            client
+                .request()
+                .is_some_and(|answer| answer.starts_with(server))
         });
     }
 }

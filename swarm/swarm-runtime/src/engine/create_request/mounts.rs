@@ -38,8 +38,8 @@ pub(in crate::engine) struct HostMounts {
 pub(in crate::engine) fn check_support(engine: &Engine, mount: &Mount) -> Result<(), RuntimeError> {
     let volume = mount.volume_options.as_ref();
     let bind = mount.bind_options.as_ref();
-    let has_subpath = volume.is_some_and(|it| !it.subpath.is_empty());
-    let forces_recursion = bind.is_some_and(|it| it.read_only_force_recursive);
+    let has_subpath = volume.is_some_and(|volume| !volume.subpath.is_empty());
+    let forces_recursion = bind.is_some_and(|bind| bind.read_only_force_recursive);
     let is_image = mount.kind() == Some(MountKind::Image);
 
     let status = &engine.status;
@@ -83,7 +83,9 @@ impl HostMounts {
         for name in EtcDir::FILES {
             let target = Path::new("/etc").join(name);
             let is_replaced = files.iter().any(|file| file.path == target)
-                || mounts.iter().any(|it| Path::new(&it.target) == target);
+                || mounts
+                    .iter()
+                    .any(|mount| Path::new(&mount.target) == target);
             if !is_replaced {
                 let source = EtcDir::new(task.dir.path()).path().join(name);
                 let read_only = request.options.container.read_only;
@@ -128,7 +130,7 @@ impl HostMounts {
     async fn add_bind(&mut self, mount: &Mount) -> Result<(), RuntimeError> {
         // Create the source ourselves, because engines before API 1.42 ignore this option.
         let options = mount.bind_options.as_ref();
-        if options.is_some_and(|it| it.create_mountpoint) {
+        if options.is_some_and(|options| options.create_mountpoint) {
             // The path is user-supplied and may be on a slow network file system.
             let source = PathBuf::from(&mount.source);
             let created = blocking(move || {

@@ -329,7 +329,7 @@ impl Run {
     /// Lets time pass until this output.
     fn time_until(&mut self, output: &str) -> Duration {
         let start = self.now;
-        while !self.outputs().iter().any(|it| it == output) {
+        while !self.outputs().iter().any(|emitted| emitted == output) {
             self.time_out();
         }
         self.now - start

@@ -145,8 +145,13 @@ fn reservations_end_with_their_node_their_network_or_their_time() {
         let mut world = world.clone();
         end(&mut world);
         assert!(world.state.reservations().is_empty());
-        let mut nodes = world.state.nodes().values();
-        assert!(nodes.all(|node| node.address(app).is_none()));
+        assert!(
+            world
+                .state
+                .nodes()
+                .values()
+                .all(|node| node.address(app).is_none())
+        );
     }
 }
 
@@ -157,8 +162,12 @@ fn a_node_gets_few_spares_and_only_in_its_own_networks() {
     send(&mut world, 1, GrantChange::Spares(app, 30));
     send(&mut world, 2, GrantChange::Spares(app, 30));
 
-    let spares = world.state.reservations().values();
-    let holders: Vec<NodeId> = spares.map(|it| it.node_id).collect();
+    let holders: Vec<NodeId> = world
+        .state
+        .reservations()
+        .values()
+        .map(|spare| spare.node_id)
+        .collect();
     assert_eq!(holders, [world.nodes[1]; Reservation::SPARES_PER_NETWORK]);
 }
 

@@ -110,7 +110,11 @@ impl Simulation {
             return;
         }
 
-        let is_in_use = |id| host.workloads.values().any(|(it, _)| it.id == id);
+        let is_in_use = |id| {
+            host.workloads
+                .values()
+                .any(|(workload, _)| workload.id == id)
+        };
         let grant = if host.has_leader {
             host.grants.previous(&host.assignment, &request, is_in_use)
         } else {
@@ -129,7 +133,11 @@ impl Simulation {
 
     fn ask_leader(&mut self, node: usize) {
         let host = &mut self.hosts[node];
-        let workloads: Vec<_> = host.workloads.values().map(|it| it.0.clone()).collect();
+        let workloads: Vec<_> = host
+            .workloads
+            .values()
+            .map(|workload| workload.0.clone())
+            .collect();
 
         for change in host
             .grants
@@ -177,7 +185,7 @@ impl Simulation {
         for (request, addr) in self.running() {
             let attachment = state.attachments().get(&request.id);
             let grant = attachment.or_else(|| state.reservations().get(&request.id));
-            if grant.is_none_or(|it| it.interface.addresses[0].addr() != addr) {
+            if grant.is_none_or(|grant| grant.interface.addresses[0].addr() != addr) {
                 return Err(format!("{} uses {addr} without a grant", request.name));
             }
             if let Some(other) = users.insert(addr, &request.name) {
@@ -190,7 +198,7 @@ impl Simulation {
     fn check_confirmed(&self) -> Result<(), String> {
         for (request, _) in self.running() {
             let attachment = self.world.state.attachments().get(&request.id);
-            if !attachment.is_some_and(|it| request.is_confirmed_by(it)) {
+            if !attachment.is_some_and(|attachment| request.is_confirmed_by(attachment)) {
                 return Err(format!("the managers do not know {}", request.name));
             }
         }

@@ -46,7 +46,7 @@ pub(super) fn find(
     // The Docker CLI resolves a service's networks with this query and prints our error, so explain why a
     // local network won't do.
     let mut named = all.iter().filter(|network| network.name == term).peekable();
-    let is_local = named.peek().is_some() && named.all(|it| it.scope != "swarm");
+    let is_local = named.peek().is_some() && named.all(|network| network.scope != "swarm");
     if scope == "swarm" && is_local && term != NetworkTarget::HOST {
         let text = format!(
             "network {term} not found in the swarm. {}",

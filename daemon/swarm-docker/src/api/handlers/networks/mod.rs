@@ -371,8 +371,11 @@ fn remove_request_fields(spec: &mut NetworkSpec) -> Result<(), ApiError> {
 
 /// Rejects unknown driver options. Docker ignores them, so a typo there can silently leave a network unencrypted.
 fn check_options(spec: &NetworkSpec) -> Result<(), ApiError> {
-    let mut names = spec.options.keys();
-    match names.find(|name| !NETWORK_OPTIONS.contains(&name.as_str())) {
+    match spec
+        .options
+        .keys()
+        .find(|name| !NETWORK_OPTIONS.contains(&name.as_str()))
+    {
         None => Ok(()),
         Some(name) => Err(ApiError::bad_request(format!(
             "overlay networks have no option {}; leave it out, or use one of {}",

@@ -166,7 +166,7 @@ pub(crate) fn add_client_elements(
             let allowed = member
                 .service_name
                 .as_deref()
-                .and_then(|it| verdicts.by_service.get(it));
+                .and_then(|name| verdicts.by_service.get(name));
 
             // Denied members have an element too, so that they can be told apart from unknown senders.
             let sender = Value::concat([mac.into(), addr.into()]);

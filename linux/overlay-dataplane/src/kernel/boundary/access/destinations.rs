@@ -95,10 +95,10 @@ fn icmp_errors(topology: &Topology) -> Chain {
         for ip in topology.gateway.ip_versions() {
             let addresses = confined
                 .iter()
-                .map(|it| topology.gateway.interface(*it, ip.version).addr());
+                .map(|addr| topology.gateway.interface(*addr, ip.version).addr());
             let pairs = addresses
                 .clone()
-                .map(|it| Value::concat([it.into(), it.into()]));
+                .map(|addr| Value::concat([addr.into(), addr.into()]));
 
             let own = Rule::new().when_in(Expression::concat([ip.source, ip.backend]), pairs);
             let foreign = Rule::new().when_in(ip.source, addresses);

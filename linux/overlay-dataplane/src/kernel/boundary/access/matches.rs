@@ -64,7 +64,7 @@ pub(super) fn at_bridge_addresses(
     let rules = gateway.ip_versions().iter().map(|ip| {
         let addresses = addresses
             .iter()
-            .map(|it| gateway.interface(*it, ip.version).addr());
+            .map(|address| gateway.interface(*address, ip.version).addr());
         Rule::new().when_in(address(*ip), addresses)
     });
     rules.collect()
@@ -72,7 +72,7 @@ pub(super) fn at_bridge_addresses(
 
 /// Concatenates two rules, so that a packet has to match both.
 pub(super) fn both(first: &Rule, second: &Rule) -> Rule {
-    let statements: Vec<Statement> = [first, second].map(|it| it.statements.clone()).concat();
+    let statements: Vec<Statement> = [first, second].map(|part| part.statements.clone()).concat();
     Rule {
         statements,
         comment: None,

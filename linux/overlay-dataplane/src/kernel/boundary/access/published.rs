@@ -47,8 +47,10 @@ pub(super) fn add_chains(table: &mut Table, topology: &Topology) {
     let to_this_host = Rule::new().when(Field::RouteOfDestination, Field::LOCAL);
 
     let mut requests = request_filter(Verdict::Accept);
-    let servers = topology.bridge_addresses_of(|it| {
-        it.has_published_ports() && it.access.restricts_published_ports() && !it.access.is_audit
+    let servers = topology.bridge_addresses_of(|workload| {
+        workload.has_published_ports()
+            && workload.access.restricts_published_ports()
+            && !workload.access.is_audit
     });
     for of_server in at_bridge_addresses(topology, &servers, |ip| ip.source) {
         requests.rules.push(refusal::reset_forgotten(&of_server));

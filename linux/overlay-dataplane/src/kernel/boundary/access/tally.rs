@@ -107,8 +107,10 @@ impl Observation {
         let [_, _, path, outcome] = event.to_be_bytes();
         let protocol = Protocol::try_from(u8::try_from(protocol).ok()?).ok()?;
         Some(Self {
-            path: Path::ALL.into_iter().find(|it| *it as u8 == path)?,
-            outcome: Outcome::ALL.into_iter().find(|it| *it as u8 == outcome)?,
+            path: Path::ALL.into_iter().find(|known| *known as u8 == path)?,
+            outcome: Outcome::ALL
+                .into_iter()
+                .find(|known| *known as u8 == outcome)?,
             client,
             server,
             port: PortKey::new(protocol, u16::try_from(port).ok()?),

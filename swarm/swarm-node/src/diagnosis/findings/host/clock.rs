@@ -51,7 +51,7 @@ mod tests {
 
     /// For these seconds of the question, of the answer, and on the leader's clock.
     fn problem(times: [i64; 3]) -> Option<String> {
-        let [asked, answered, leader] = times.map(|it| Timestamp::from_millis(it * 1000));
-        examine(asked, answered, leader, "master").map(|it| it.problem)
+        let [asked, answered, leader] = times.map(|time| Timestamp::from_millis(time * 1000));
+        examine(asked, answered, leader, "master").map(|finding| finding.problem)
     }
 }

@@ -107,7 +107,10 @@ impl LinkMonitor {
 
     pub(crate) fn blocked(&self) -> impl Iterator<Item = (NodeId, Port)> {
         self.peers.iter().flat_map(|(id, peer)| {
-            let blocked = peer.losses.iter().filter(|(_, it)| it.prove_block());
+            let blocked = peer
+                .losses
+                .iter()
+                .filter(|(_, losses)| losses.prove_block());
             blocked.map(|(port, _)| (*id, *port))
         })
     }

@@ -42,11 +42,11 @@ fn full_networks(state: &State, clock: Timestamp) -> Vec<Finding> {
         for is_ipv4 in [true, false] {
             let subnets = usage
                 .iter()
-                .filter(|it| it.subnet.addr().is_ipv4() == is_ipv4);
+                .filter(|usage| usage.subnet.addr().is_ipv4() == is_ipv4);
             let has_room = subnets
                 .clone()
-                .any(|it| it.available > 0 || it.quarantined > 0);
-            let subnets: Vec<String> = subnets.map(|it| it.subnet.to_string()).collect();
+                .any(|usage| usage.available > 0 || usage.quarantined > 0);
+            let subnets: Vec<String> = subnets.map(|subnet| subnet.subnet.to_string()).collect();
             if has_room || subnets.is_empty() {
                 continue;
             }

@@ -55,8 +55,8 @@ pub(crate) fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> 
 /// Points to the nodes other than `own` that have reported findings in their status.
 pub(crate) fn nodes_with_findings(state: &State, own: NodeId) -> Option<Finding> {
     let others = state.nodes().values().filter(|node| node.id != own);
-    let reporting =
-        others.filter(|it| it.status.state == NodeState::Ready && !it.status.message.is_empty());
+    let reporting = others
+        .filter(|node| node.status.state == NodeState::Ready && !node.status.message.is_empty());
     let names = list_names(reporting.map(Node::display_name));
     if names.is_empty() {
         return None;
@@ -146,7 +146,7 @@ fn arguments(state: &State, nodes: &[&Node]) -> String {
         let namesakes = state
             .nodes()
             .values()
-            .filter(|it| it.display_name() == name);
+            .filter(|node| node.display_name() == name);
         if namesakes.count() == 1 && is_host_name(name) {
             name
         } else {
@@ -157,10 +157,10 @@ fn arguments(state: &State, nodes: &[&Node]) -> String {
 }
 
 fn is_host_name(name: &str) -> bool {
-    name.starts_with(|it: char| it.is_ascii_alphanumeric())
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 fn quorum_at_risk(state: &State) -> Option<Finding> {

@@ -54,14 +54,16 @@ fn missing_replicas(state: &State, service: &Service, now: Timestamp) -> Option<
     let counts = state.task_counts(service);
     let mut reason = replicas
         .values()
-        .find_map(|it| restart_loop(state, it, now, |task| !task.was_failed_by_node()));
+        .find_map(|replica| restart_loop(state, replica, now, |task| !task.was_failed_by_node()));
     if counts.running < counts.desired {
-        let obstacle = replicas.values().find_map(|it| obstacle(state, it, now));
+        let obstacle = replicas
+            .values()
+            .find_map(|replica| obstacle(state, replica, now));
 
         // Reboots say nothing about the service, so they only matter while a replica is missing.
         let interruptions = replicas
             .values()
-            .find_map(|it| restart_loop(state, it, now, Task::was_failed_by_node));
+            .find_map(|replica| restart_loop(state, replica, now, Task::was_failed_by_node));
         reason = obstacle.or(reason).or(interruptions);
     }
     let reason = reason?;

@@ -33,16 +33,22 @@ pub(super) fn judge_address(evidence: &Evidence) -> Option<Step> {
     };
     let step = Step::new(kind, &configured).on(&path.entry.name);
 
-    let mut attempts = evidence.attempts.iter().filter(|it| it.to == path.addr);
-    Some(match attempts.find_map(|it| evidence.receiver(it)) {
-        Some(backend) => step.seen(&format!(
-            "a connection to it arrived at {}",
-            backend.workload
-        )),
-        None => step
-            .seen("no connection to it was seen at a backend")
-            .skipped(),
-    })
+    Some(
+        match evidence
+            .attempts
+            .iter()
+            .filter(|attempt| attempt.to == path.addr)
+            .find_map(|attempt| evidence.receiver(attempt))
+        {
+            Some(backend) => step.seen(&format!(
+                "a connection to it arrived at {}",
+                backend.workload
+            )),
+            None => step
+                .seen("no connection to it was seen at a backend")
+                .skipped(),
+        },
+    )
 }
 
 pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
@@ -51,7 +57,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
 
     let mut configured = match path.backends.as_slice() {
         [] => "no task is running".to_owned(),
-        backends => list(backends.iter().map(|it| &it.workload)),
+        backends => list(backends.iter().map(|backend| &backend.workload)),
     };
     if path.omitted > 0 {
         configured += &format!("; {} more are not probed", path.omitted);
@@ -82,8 +88,12 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     }
 
     // It takes the managers a few seconds to notice that a node is down.
-    let mut hosts = path.backends.iter().map(|it| &it.workload.host);
-    if let Some(host) = hosts.find(|it| !evidence.inspections.contains_key(&it.id)) {
+    if let Some(host) = path
+        .backends
+        .iter()
+        .map(|backend| &backend.workload.host)
+        .find(|host| !evidence.inspections.contains_key(&host.id))
+    {
         let observed = format!("{none_ready}; {} does not answer the managers", host.name);
         return Some(
             step.seen(&observed)
@@ -92,7 +102,11 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     }
 
     let (reason, remedy) = path.service.as_ref()?.absence.clone();
-    let remedy = match path.backends.iter().find(|it| is_unannounced(evidence, it)) {
+    let remedy = match path
+        .backends
+        .iter()
+        .find(|backend| is_unannounced(evidence, backend))
+    {
         Some(backend) => remedies::check_gossip(&backend.workload, &path.entry),
         None => remedy,
     };
@@ -102,5 +116,5 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
 /// Whether the backend's own node considers it ready, although the entry node does not.
 fn is_unannounced(evidence: &Evidence, backend: &Backend) -> bool {
     let own_node = evidence.inspections.get(&backend.workload.host.id);
-    own_node.is_some_and(|it| it.ready.contains(&backend.workload.id))
+    own_node.is_some_and(|inspection| inspection.ready.contains(&backend.workload.id))
 }

@@ -36,7 +36,7 @@ pub(super) fn questions(path: &Path, client_port: u16) -> Vec<Question> {
     ];
 
     let questions = subjects.into_iter().filter_map(|(topic, addr, passage)| {
-        let ip = addr.filter(|it| it.is_ipv4() == path.addr.is_ipv4())?;
+        let ip = addr.filter(|addr| addr.is_ipv4() == path.addr.is_ipv4())?;
         let client = SocketAddr::new(ip, client_port);
 
         let (from, to) = if passage == Passage::Replied {
@@ -85,10 +85,10 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
 
     let of_stand_in = evidence
         .answers(Topic::StandIn)
-        .find_map(|(_, it)| it.cause.as_ref());
+        .find_map(|(_, examination)| examination.cause.as_ref());
     let mut causes = evidence
         .answers(Topic::Client)
-        .filter_map(|(_, it)| it.cause.clone());
+        .filter_map(|(_, examination)| examination.cause.clone());
 
     // A rule that appears to drop the probes, although they passed, comes after DNAT and is harmless.
     let refuted = if evidence.has_any_passed() {
@@ -96,10 +96,10 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     } else {
         None
     };
-    let Some(mut cause) = causes.find(|it| Some(it.name()) != refuted) else {
+    let Some(mut cause) = causes.find(|cause| Some(cause.name()) != refuted) else {
         let clue = evidence
             .answers(Topic::Client)
-            .find_map(|(_, it)| it.clue.as_ref())?;
+            .find_map(|(_, examination)| examination.clue.as_ref())?;
         return Some(step.warning(Remedy::advice(format!(
             "{entry} {clue}. Check that this route reaches the client"
         ))));

@@ -137,9 +137,10 @@ fn expected_header(path: &Path, journey: &Journey<'_>, stop: &Stop<'_>) -> Optio
 
 /// The tunnel address of the host at which a packet enters or leaves its tunnel.
 fn vtep(journey: &Journey<'_>, direction: Direction, tap: Tap) -> Option<IpAddr> {
-    let mut stops = journey.stops.iter();
-    stops
-        .find(|it| it.tap == tap && it.direction == direction)?
+    journey
+        .stops
+        .iter()
+        .find(|stop| stop.tap == tap && stop.direction == direction)?
         .host
         .vtep
 }
@@ -148,7 +149,7 @@ fn vtep(journey: &Journey<'_>, direction: Direction, tap: Tap) -> Option<IpAddr>
 pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'static str, Remedy)> {
     // After a prompt reply there is no drop to explain: either the captures lost track of the packet, or another
     // machine responded.
-    let journey = lost.first().filter(|it| !it.reply.is_prompt())?;
+    let journey = lost.first().filter(|journey| !journey.reply.is_prompt())?;
     let [last, .., missed] = journey.gap() else {
         return None;
     };
@@ -156,7 +157,7 @@ pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'sta
     // Only blame corruption if it explains most of the losses.
     let corrupt = lost
         .iter()
-        .filter(|it| it.gap().iter().any(|stop| stop.is_corrupt))
+        .filter(|journey| journey.gap().iter().any(|stop| stop.is_corrupt))
         .count();
     if corrupt * 2 > lost.len() {
         let packets = corrupt as u64;
@@ -207,17 +208,18 @@ pub(super) fn clues(evidence: &Evidence, gap: &[Stop<'_>]) -> Vec<String> {
             examination
                 .clue
                 .iter()
-                .map(|it| format!("{} {it}", question.host.name)),
+                .map(|clue| format!("{} {clue}", question.host.name)),
         );
     }
 
     for stop in gap {
         let node = &stop.host.name;
         match evidence.inspections.get(&stop.host.id) {
-            Some(it) => clues.extend(
-                it.findings
+            Some(inspection) => clues.extend(
+                inspection
+                    .findings
                     .first()
-                    .map(|it| format!("{node} reports: {it}")),
+                    .map(|finding| format!("{node} reports: {finding}")),
             ),
             None => clues.push(format!(
                 "{node} does not answer the managers, or runs another version"
@@ -232,7 +234,10 @@ pub(super) fn clues(evidence: &Evidence, gap: &[Stop<'_>]) -> Vec<String> {
             Some(_) => {}
         }
 
-        let drops = stop.recording.into_iter().flat_map(|it| &it.drops);
+        let drops = stop
+            .recording
+            .into_iter()
+            .flat_map(|recording| &recording.drops);
         clues.extend(
             drops.map(|(name, count)| format!("{name} rose by {count} in {}", stop.name())),
         );
@@ -251,7 +256,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
 
     if let Some(silent) = gap
         .iter()
-        .find(|it| !evidence.inspections.contains_key(&it.host.id))
+        .find(|stop| !evidence.inspections.contains_key(&stop.host.id))
     {
         return remedies::check_node(&silent.host.name);
     }
@@ -279,7 +284,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
         )
     } else if last.host.id != missed.host.id {
         let hosts = if gap.len() > 2 { "both hosts and " } else { "" };
-        let is_tunnel = gap.iter().any(|it| it.tap == Tap::TunnelOut);
+        let is_tunnel = gap.iter().any(|stop| stop.tap == Tap::TunnelOut);
         let traffic = if is_tunnel {
             format!("VXLAN on {}/udp", path.vxlan_port)
         } else {
@@ -313,8 +318,9 @@ fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -
     let path = &evidence.path;
     let other_family = if path.addr.is_ipv4() { "ip6" } else { "ip" };
     let mut filters = Vec::from_iter(&evidence.namespace(last.workload?)?.filters);
-    filters
-        .retain(|it| it.is_inbound == (missed.tap == Tap::Delivered) && it.family != other_family);
+    filters.retain(|filter| {
+        filter.is_inbound == (missed.tap == Tap::Delivered) && filter.family != other_family
+    });
     if filters.is_empty() {
         return None;
     }
@@ -372,7 +378,7 @@ fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -
 fn enter(stop: &Stop<'_>) -> String {
     let prefix = stop
         .workload
-        .map(|it| format!("swarm-bin enter {} -- ", shell_word(&it.name)));
+        .map(|workload| format!("swarm-bin enter {} -- ", shell_word(&workload.name)));
     prefix.unwrap_or_default()
 }
 

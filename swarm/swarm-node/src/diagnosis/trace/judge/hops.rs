@@ -57,8 +57,8 @@ pub(super) fn journeys(evidence: &Evidence) -> Vec<Journey<'_>> {
         let backend = intended_backend(evidence, &serving, attempt);
 
         // A backend that is not ready receives no real traffic, so ignore the flows that addressed it directly.
-        let is_idle =
-            backend.is_some_and(|it| !serving.iter().any(|other| std::ptr::eq(*other, it)));
+        let is_idle = backend
+            .is_some_and(|backend| !serving.iter().any(|other| std::ptr::eq(*other, backend)));
         if is_idle && attempt.to != evidence.path.addr {
             continue;
         }
@@ -66,7 +66,7 @@ pub(super) fn journeys(evidence: &Evidence) -> Vec<Journey<'_>> {
         for (&kind, reply) in &attempt.replies {
             // A missing echo only means something if the backend's node was able to send one.
             if kind != PacketKind::Opening
-                && !backend.is_some_and(|it| can_echo(evidence, it, attempt))
+                && !backend.is_some_and(|backend| can_echo(evidence, backend, attempt))
             {
                 continue;
             }
@@ -91,7 +91,7 @@ pub(super) fn worst_hop<'j, 'a>(journeys: &'j [Journey<'a>]) -> Vec<&'j Journey<
     let mut by_hop = BTreeMap::<_, Vec<_>>::new();
     for journey in journeys {
         if let [last, .., missed] = journey.gap() {
-            let key = [last, missed].map(|it| (it.direction, it.checkpoint, it.name()));
+            let key = [last, missed].map(|stop| (stop.direction, stop.checkpoint, stop.name()));
             by_hop.entry(key).or_default().push(journey);
         }
     }
@@ -128,9 +128,9 @@ impl<'a> Journey<'a> {
         let (requests, replies) = self.stops.split_at(self.stops.len() / 2);
 
         // A response to a request that never reached the backend has come from somewhere else.
-        let has_missed_backend = requests
-            .iter()
-            .any(|it| it.checkpoint == Checkpoint::ServerInterface && it.count == Some(0));
+        let has_missed_backend = requests.iter().any(|request| {
+            request.checkpoint == Checkpoint::ServerInterface && request.count == Some(0)
+        });
         if self.reply.is_answered() && !has_missed_backend {
             if self.reply.is_prompt() {
                 return Fate::Completed;
@@ -149,7 +149,7 @@ impl<'a> Journey<'a> {
         let Some((last, stop)) = credible
             .iter()
             .enumerate()
-            .rfind(|(_, it)| it.count > Some(0))
+            .rfind(|(_, stop)| stop.count > Some(0))
         else {
             return Fate::Lost(0, 1);
         };
@@ -167,7 +167,9 @@ impl<'a> Journey<'a> {
         // The client's socket ignores a reply from any other address than the one it contacted.
         let end = self.stops.len() - 1;
         if last == end {
-            let is_from_server = stop.header.is_none_or(|it| it.from == self.attempt.to);
+            let is_from_server = stop
+                .header
+                .is_none_or(|header| header.from == self.attempt.to);
             return if is_from_server {
                 Fate::Late
             } else {
@@ -175,8 +177,12 @@ impl<'a> Journey<'a> {
             };
         }
 
-        let mut later = self.stops.iter().enumerate().skip(last + 1);
-        let next_observed = later.find(|(_, it)| it.count.is_some());
+        let next_observed = self
+            .stops
+            .iter()
+            .enumerate()
+            .skip(last + 1)
+            .find(|(_, stop)| stop.count.is_some());
         Fate::Lost(last, next_observed.map_or(end, |(index, _)| index))
     }
 }
@@ -185,7 +191,7 @@ impl<'a> Journey<'a> {
 fn first_shortfall(stops: &[Stop<'_>], offset: usize) -> Option<Fate> {
     let mut captured = (offset..)
         .zip(stops)
-        .filter(|(_, it)| it.tap != Tap::Sent && it.count > Some(0));
+        .filter(|(_, stop)| stop.tap != Tap::Sent && stop.count > Some(0));
     let (mut last, first) = captured.next()?;
 
     for (index, stop) in captured {
@@ -218,9 +224,10 @@ fn intended_backend<'a>(
         Tap::Out,
     );
 
-    let addressed = path.backends.iter().find(|it| {
-        it.addr
-            .is_some_and(|it| it == attempt.to || Some(it) == translated)
+    let addressed = path.backends.iter().find(|backend| {
+        backend
+            .addr
+            .is_some_and(|addr| addr == attempt.to || Some(addr) == translated)
     });
     let known = addressed.or_else(|| evidence.receiver(attempt));
     if known.is_some() || path.omitted > 0 {
@@ -233,11 +240,13 @@ fn intended_backend<'a>(
         packet,
         Tap::TunnelOut,
     )
-    .map(|it| it.ip());
-    serving.iter().copied().min_by_key(|it| {
+    .map(|addr| addr.ip());
+    serving.iter().copied().min_by_key(|backend| {
         (
-            it.workload.host.vtep != vtep,
-            evidence.recording_of(it).map(|it| it.sightings.len()),
+            backend.workload.host.vtep != vtep,
+            evidence
+                .recording_of(backend)
+                .map(|recording| recording.sightings.len()),
         )
     })
 }
@@ -253,7 +262,10 @@ fn captured_destination(
 /// Whether this flow can expect replies to its echoes. There are none from a virtual machine, or from a workload that
 /// forwards the port, which shows as packets that are answered without being delivered to a local socket.
 fn can_echo(evidence: &Evidence, backend: &Backend, attempt: &Attempt) -> bool {
-    let Some(recording) = evidence.recording_of(backend).filter(|it| !it.cannot_echo) else {
+    let Some(recording) = evidence
+        .recording_of(backend)
+        .filter(|recording| !recording.cannot_echo)
+    else {
         return false;
     };
 
@@ -261,8 +273,10 @@ fn can_echo(evidence: &Evidence, backend: &Backend, attempt: &Attempt) -> bool {
         return evidence.has_seen(backend, attempt, Tap::Delivered);
     }
 
-    let mut sightings = recording.sightings.iter();
-    let has_delivered_any = sightings.any(|((_, tap), _)| *tap == Tap::Delivered);
+    let has_delivered_any = recording
+        .sightings
+        .iter()
+        .any(|((_, tap), _)| *tap == Tap::Delivered);
     has_delivered_any || !evidence.has_answered(backend)
 }
 
@@ -275,30 +289,31 @@ fn stops<'a>(
     let path = &evidence.path;
     let places = places(path, backend);
 
-    let there = places.iter().map(|it| (Direction::Request, it));
-    let back = places.iter().rev().map(|it| (Direction::Reply, it));
+    let there = places.iter().map(|place| (Direction::Request, place));
+    let back = places.iter().rev().map(|place| (Direction::Reply, place));
 
     let mut stops: Vec<Stop<'_>> = Vec::new();
     for (direction, &(checkpoint, host, workload)) in there.chain(back) {
         let tap = tap_at(checkpoint, direction);
-        let recording = evidence.recording(host.id, workload.map(|it| it.id));
+        let recording = evidence.recording(host.id, workload.map(|workload| workload.id));
         let packet = PacketId {
             port,
             kind,
             direction,
         };
-        let sighting = recording.and_then(|it| it.sighting(packet, tap));
+        let sighting = recording.and_then(|recording| recording.sighting(packet, tap));
 
         let count = match tap {
             // A reply is due for each request that was delivered.
-            Tap::Sent => stops.last().map_or(Some(1), |it| it.count),
+            Tap::Sent => stops.last().map_or(Some(1), |stop| stop.count),
             Tap::TunnelIn | Tap::TunnelOut
-                if path.is_encrypted && !recording.is_some_and(|it| it.has_decrypted) =>
+                if path.is_encrypted
+                    && !recording.is_some_and(|recording| recording.has_decrypted) =>
             {
                 None
             }
             Tap::In | Tap::Out | Tap::TunnelIn | Tap::TunnelOut | Tap::Delivered => {
-                recording.map(|_| sighting.map_or(0, |it| it.count))
+                recording.map(|_| sighting.map_or(0, |sighting| sighting.count))
             }
         };
 
@@ -310,8 +325,8 @@ fn stops<'a>(
             workload,
             recording,
             count,
-            is_corrupt: sighting.is_some_and(|it| it.count == 0),
-            header: sighting.and_then(|it| it.header.as_ref()),
+            is_corrupt: sighting.is_some_and(|sighting| sighting.count == 0),
+            header: sighting.and_then(|sighting| sighting.header.as_ref()),
         });
     }
     stops
@@ -367,7 +382,8 @@ const fn tap_at(checkpoint: Checkpoint, direction: Direction) -> Tap {
 
 impl<'a> Stop<'a> {
     pub(super) fn name(&self) -> &'a str {
-        self.workload.map_or(&self.host.name, |it| &it.name)
+        self.workload
+            .map_or(&self.host.name, |workload| &workload.name)
     }
 
     /// For example `web.1 on node01`.
@@ -388,7 +404,7 @@ impl fmt::Display for Stop<'_> {
             Tap::TunnelIn => write!(f, "arriving at {place} in the tunnel"),
         }?;
 
-        match self.header.and_then(|it| it.device.as_ref()) {
+        match self.header.and_then(|header| header.device.as_ref()) {
             Some(device) => write!(f, " ({device})"),
             None => Ok(()),
         }

@@ -53,7 +53,10 @@ enum Topic {
 impl Evidence {
     /// The follow-up questions that the observations raise.
     pub(crate) fn questions(&self) -> Vec<Question> {
-        let port = self.attempts.first().map_or(0, |it| it.client_port);
+        let port = self
+            .attempts
+            .first()
+            .map_or(0, |attempt| attempt.client_port);
         let mut questions = client::questions(&self.path, port);
 
         let journeys = hops::journeys(self);
@@ -62,7 +65,7 @@ impl Evidence {
         }
 
         // Don't wait again for nodes that have already failed to respond.
-        questions.retain(|it| self.inspections.contains_key(&it.host.id));
+        questions.retain(|question| self.inspections.contains_key(&question.host.id));
         questions
     }
 
@@ -79,8 +82,8 @@ impl Evidence {
             return vec![step];
         }
 
-        let audited = self.path.denial.iter().filter(|it| it.is_audit);
-        let mut steps: Vec<Step> = audited.map(|it| it.step("")).collect();
+        let audited = self.path.denial.iter().filter(|denial| denial.is_audit);
+        let mut steps: Vec<Step> = audited.map(|denial| denial.step("")).collect();
         steps.extend(client::judge(self));
 
         // Without a backend or a socket, it does not matter what became of the packets.
@@ -99,7 +102,11 @@ impl Evidence {
 
     /// The failed step, if a policy denies the connection and no packet got through.
     fn denial(&self) -> Option<Step> {
-        let denial = self.path.denial.as_ref().filter(|it| !it.is_audit)?;
+        let denial = self
+            .path
+            .denial
+            .as_ref()
+            .filter(|denial| !denial.is_audit)?;
 
         // The probes came from a stand-in, so their success says nothing about the real client.
         if self.path.source.client.is_some() {
@@ -134,8 +141,8 @@ impl Evidence {
         let step = self.path.restriction.clone()?;
         let reply = self.attempts.first()?.opening()?;
 
-        let has_stopped_at_entry = request.loss.is_some_and(|it| {
-            it.last_seen <= Checkpoint::EntryHost && it.first_missed > Checkpoint::EntryHost
+        let has_stopped_at_entry = request.loss.is_some_and(|loss| {
+            loss.last_seen <= Checkpoint::EntryHost && loss.first_missed > Checkpoint::EntryHost
         });
         let fits = if self.path.is_published() {
             has_stopped_at_entry
@@ -159,7 +166,7 @@ impl Evidence {
         self.attempts.iter().any(|attempt| {
             let mut backends = self.path.backends.iter();
             attempt.replies.values().any(Reply::is_answered)
-                || backends.any(|it| self.has_seen(it, attempt, Tap::Delivered))
+                || backends.any(|backend| self.has_seen(backend, attempt, Tap::Delivered))
         })
     }
 
@@ -179,7 +186,7 @@ impl Evidence {
         self.path
             .backends
             .iter()
-            .find(|it| self.has_seen(it, attempt, Tap::In))
+            .find(|backend| self.has_seen(backend, attempt, Tap::In))
     }
 
     fn has_seen(&self, backend: &Backend, attempt: &Attempt, tap: Tap) -> bool {
@@ -188,22 +195,31 @@ impl Evidence {
             kind,
             direction: Direction::Request,
         });
-        self.recording_of(backend)
-            .is_some_and(|recording| packets.any(|it| recording.sighting(it, tap).is_some()))
+        self.recording_of(backend).is_some_and(|recording| {
+            packets.any(|packet| recording.sighting(packet, tap).is_some())
+        })
     }
 
     /// Whether a response from this backend's own server has reached the source.
     fn has_answered(&self, backend: &Backend) -> bool {
-        let mut answered = self
-            .attempts
+        self.attempts
             .iter()
-            .filter(|it| it.opening().is_some_and(Reply::is_answered));
-        answered.any(|it| Some(it.to) == backend.addr || self.has_seen(backend, it, Tap::In))
+            .filter(|attempt| attempt.opening().is_some_and(Reply::is_answered))
+            .any(|attempt| {
+                Some(attempt.to) == backend.addr || self.has_seen(backend, attempt, Tap::In)
+            })
     }
 
     fn recording(&self, node: NodeId, namespace: Option<TaskId>) -> Option<&Recording> {
-        let mut recordings = self.inspections.get(&node)?.recordings.iter();
-        Some(&recordings.find(|it| it.0 == namespace)?.1)
+        Some(
+            &self
+                .inspections
+                .get(&node)?
+                .recordings
+                .iter()
+                .find(|recording| recording.0 == namespace)?
+                .1,
+        )
     }
 
     fn recording_of(&self, backend: &Backend) -> Option<&Recording> {
@@ -213,7 +229,7 @@ impl Evidence {
     fn answers(&self, topic: Topic) -> impl Iterator<Item = &(Question, Examination)> {
         self.examinations
             .iter()
-            .filter(move |it| it.0.topic == topic)
+            .filter(move |examination| examination.0.topic == topic)
     }
 
     fn namespace(&self, workload: &Workload) -> Option<&Namespace> {

@@ -21,7 +21,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let Some(backend) = faulty.first() else {
         let sockets: BTreeSet<SocketAddr> = examined
             .iter()
-            .flat_map(|it| fitting(evidence, it))
+            .flat_map(|backend| fitting(evidence, backend))
             .collect();
         return Some(if sockets.is_empty() {
             step.seen("no listening socket could be read").skipped()
@@ -73,7 +73,7 @@ fn faulty(evidence: &Evidence) -> impl Iterator<Item = &Backend> {
 
 fn sockets<'a>(evidence: &'a Evidence, backend: &Backend) -> &'a [(Protocol, SocketAddr)] {
     let namespace = evidence.namespace(&backend.workload);
-    namespace.map_or(&[], |it| &it.sockets)
+    namespace.map_or(&[], |namespace| &namespace.sockets)
 }
 
 /// The sockets of a backend with the right protocol and port, at any address.
@@ -81,8 +81,9 @@ fn at_port(evidence: &Evidence, backend: &Backend) -> Vec<SocketAddr> {
     let path = &evidence.path;
     let wanted = (path.destination.protocol, path.target_port);
 
-    let sockets = sockets(evidence, backend).iter();
-    let at_port = sockets.filter(|(protocol, addr)| (*protocol, addr.port()) == wanted);
+    let at_port = sockets(evidence, backend)
+        .iter()
+        .filter(|(protocol, addr)| (*protocol, addr.port()) == wanted);
     at_port.map(|(_, addr)| *addr).collect()
 }
 
@@ -113,7 +114,9 @@ fn explain(evidence: &Evidence, backend: &Backend) -> (String, Remedy) {
 
     let all = sockets(evidence, backend);
     let reachable = all.iter().filter(|(_, addr)| !addr.ip().is_loopback());
-    let open: BTreeSet<(Protocol, u16)> = reachable.map(|it| (it.0, it.1.port())).collect();
+    let open: BTreeSet<(Protocol, u16)> = reachable
+        .map(|socket| (socket.0, socket.1.port()))
+        .collect();
     if let Some(remedy) = use_other_port(evidence, &open) {
         let ports = open
             .iter()
@@ -182,8 +185,11 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
     let Destination { port, protocol, .. } = path.destination;
 
     let service = path.service.as_ref();
-    let published = service.and_then(|it| path.destination.find_published(&it.ports));
-    let first_open = open.iter().find(|it| it.0 == protocol).map(|it| it.1);
+    let published = service.and_then(|service| path.destination.find_published(&service.ports));
+    let first_open = open
+        .iter()
+        .find(|socket| socket.0 == protocol)
+        .map(|socket| socket.1);
 
     // Outside clients use the published port, so it is the mapping that has to change.
     if path.is_published() {
@@ -207,7 +213,7 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
     let meant = match first_open {
         Some(open) => path.destination.with_port(open),
         None => Destination {
-            protocol: open.iter().find(|it| it.1 == port)?.0,
+            protocol: open.iter().find(|socket| socket.1 == port)?.0,
             ..path.destination.clone()
         },
     };

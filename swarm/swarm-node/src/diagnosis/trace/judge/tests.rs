@@ -22,7 +22,7 @@ fn a_healthy_connection_passes_all_steps() {
     let steps = healthy().judge();
 
     assert!(
-        steps.iter().all(|it| it.outcome == Outcome::Ok),
+        steps.iter().all(|step| step.outcome == Outcome::Ok),
         "{steps:#?}"
     );
     assert_eq!(steps.len(), 5);
@@ -275,7 +275,7 @@ fn healthy() -> Evidence {
         let inspection = Inspection {
             namespaces: [(task(slot), namespace)].into(),
             recordings: [None, Some(task(slot)), Some(task(9))]
-                .map(|it| (it, Recording::default()))
+                .map(|namespace| (namespace, Recording::default()))
                 .into(),
             ready: [task(1), task(2)].into(),
             ..Inspection::default()
@@ -336,7 +336,7 @@ fn record(evidence: &mut Evidence, port: u16, kind: PacketKind, seen: usize) {
 
     for (index, ((host, slot), key)) in taps.enumerate() {
         let sightings = &mut recording(evidence, host, slot).sightings;
-        sightings.retain(|it| it.0 != key);
+        sightings.retain(|sighting| sighting.0 != key);
         sightings.extend((index < seen).then_some((
             key,
             Sighting {
@@ -344,7 +344,7 @@ fn record(evidence: &mut Evidence, port: u16, kind: PacketKind, seen: usize) {
                 header: None,
             },
         )));
-        sightings.sort_by_key(|it| it.0);
+        sightings.sort_by_key(|sighting| sighting.0);
     }
 }
 
@@ -366,8 +366,12 @@ fn set_reply(evidence: &mut Evidence, reply: Reply) {
 }
 
 fn recording(evidence: &mut Evidence, host: char, slot: Option<u8>) -> &mut Recording {
-    let mut recordings = inspection(evidence, host).recordings.iter_mut();
-    &mut recordings.find(|it| it.0 == slot.map(task)).unwrap().1
+    &mut inspection(evidence, host)
+        .recordings
+        .iter_mut()
+        .find(|recording| recording.0 == slot.map(task))
+        .unwrap()
+        .1
 }
 
 /// The last step, which must have failed and be of this kind.

@@ -26,7 +26,7 @@ pub(super) fn judge(evidence: &Evidence, journeys: &[Journey<'_>]) -> [Step; 2] 
     let flows = flow_count(journeys.iter());
     let sizes = if journeys
         .iter()
-        .any(|it| it.kind == PacketKind::FullSizeEcho)
+        .any(|journey| journey.kind == PacketKind::FullSizeEcho)
     {
         "with small and full-size packets"
     } else {
@@ -68,7 +68,7 @@ pub(super) fn judge(evidence: &Evidence, journeys: &[Journey<'_>]) -> [Step; 2] 
 /// For example `6 sent, 6 left web.1, 6 left node01, 4 reached node02, 4 reached db.1, 4 delivered`.
 fn counts(journeys: &[Journey<'_>], direction: Direction) -> String {
     let mut totals = BTreeMap::<_, Total<'_>>::new();
-    for stop in journeys.iter().flat_map(|it| &it.stops) {
+    for stop in journeys.iter().flat_map(|journey| &journey.stops) {
         if stop.direction == direction
             && let Some(count) = stop.count
         {
@@ -121,9 +121,13 @@ fn with_loss(
     };
 
     // Flows to other backends never passed this hop, so they do not count as having survived it.
-    let same_way = all.iter().filter(|it| {
-        gap.iter()
-            .all(|stop| it.stops.iter().any(|it| it.name() == stop.name()))
+    let same_way = all.iter().filter(|journey| {
+        gap.iter().all(|stop| {
+            journey
+                .stops
+                .iter()
+                .any(|other| other.name() == stop.name())
+        })
     });
     let flows = flow_count(same_way);
     let affected = flow_count(lost.iter().copied());
@@ -132,7 +136,7 @@ fn with_loss(
     // only some flows suggests one bad path among several.
     let loses_only_full_size = all
         .iter()
-        .all(|it| it.gap().is_empty() || it.kind == PacketKind::FullSizeEcho);
+        .all(|journey| journey.gap().is_empty() || journey.kind == PacketKind::FullSizeEcho);
     let (packets, pattern) = if loses_only_full_size {
         (
             "small packets got through. The full-size ones",
@@ -186,8 +190,8 @@ fn with_loss(
     // Healthy networks lose the odd packet, so one flow is tolerated if many others like it worked.
     let alike = all
         .iter()
-        .filter(|it| it.kind == journey.kind && it.fate == Fate::Completed);
-    let lossy_flows = flow_count(all.iter().filter(|it| !it.gap().is_empty()));
+        .filter(|other| other.kind == journey.kind && other.fate == Fate::Completed);
+    let lossy_flows = flow_count(all.iter().filter(|journey| !journey.gap().is_empty()));
     if lossy_flows == 1 && flows > 1 && alike.count() >= MANY_FLOWS {
         step.outcome = Outcome::Warning;
     }
@@ -208,20 +212,25 @@ fn describe_reply(reply: &Reply) -> String {
 /// Whether NAT could explain the `lost` packets, given that the server answered every time. Echoes
 /// prove nothing then, because the backend's node ignores or confuses flows whose ports have changed.
 fn is_answered_but_untraceable(lost: &[&Journey<'_>], all: &[Journey<'_>]) -> bool {
-    let mut openings = all.iter().filter(|it| it.kind == PacketKind::Opening);
+    let mut openings = all
+        .iter()
+        .filter(|journey| journey.kind == PacketKind::Opening);
     lost.iter()
-        .any(|it| it.may_be_translated() && it.reply.is_prompt())
-        && openings.all(|it| it.reply.is_prompt())
+        .any(|journey| journey.may_be_translated() && journey.reply.is_prompt())
+        && openings.all(|opening| opening.reply.is_prompt())
 }
 
 /// Completes the step `reply` when no packet was lost.
 fn with_result(step: Step, evidence: &Evidence, journeys: &[Journey<'_>]) -> Step {
-    let late = journeys.iter().filter(|it| it.fate == Fate::Late).count();
+    let late = journeys
+        .iter()
+        .filter(|journey| journey.fate == Fate::Late)
+        .count();
     let answer = evidence
         .attempts
         .iter()
         .filter_map(Attempt::opening)
-        .find(|it| it.is_answered());
+        .find(|reply| reply.is_answered());
     let mut observed = match answer {
         _ if late > 0 => format!(
             "{}; {late} arrived after the probe had timed out",
@@ -237,7 +246,7 @@ fn with_result(step: Step, evidence: &Evidence, journeys: &[Journey<'_>]) -> Ste
             evidence
                 .attempts
                 .iter()
-                .any(|it| evidence.has_seen(backend, it, Tap::In))
+                .any(|attempt| evidence.has_seen(backend, attempt, Tap::In))
         });
         observed += &format!(
             "; seen at {} of {} backends",
@@ -257,7 +266,7 @@ fn with_result(step: Step, evidence: &Evidence, journeys: &[Journey<'_>]) -> Ste
 }
 
 fn flow_count<'j, 'a: 'j>(journeys: impl Iterator<Item = &'j Journey<'a>>) -> usize {
-    BTreeSet::from_iter(journeys.map(|it| it.attempt.client_port)).len()
+    BTreeSet::from_iter(journeys.map(|journey| journey.attempt.client_port)).len()
 }
 
 /// With at least this many successful flows, a single lossy one is only a warning.

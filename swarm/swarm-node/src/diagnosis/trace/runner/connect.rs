@@ -67,7 +67,7 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
             if let Some(packet) = Packet::parse(&captured.bytes)
                 && let Some(flow) = running
                     .iter_mut()
-                    .find(|it| it.attempt.client_port == packet.to.port())
+                    .find(|flow| flow.attempt.client_port == packet.to.port())
             {
                 flow.receive(&packet, &captured.bytes);
             }
@@ -90,7 +90,7 @@ pub(super) fn run(flows: &Flows, targets: &[SocketAddr]) -> io::Result<Vec<Attem
             contacted.push(to);
             last_start = now;
         } else if running.is_empty() {
-            attempts.sort_by_key(|it| it.client_port);
+            attempts.sort_by_key(|attempt| attempt.client_port);
             return Ok(attempts);
         } else {
             // ICMP errors show only on the flows' own sockets, which are checked at this interval.
@@ -175,7 +175,7 @@ impl<'a> Flow<'a> {
 
         // The socket is non-blocking, so a TCP connect normally returns `EINPROGRESS` and `poll` finds out the result.
         let connected = flow.socket.connect(&to.into());
-        let reply = match connected.map_err(|it| (it.raw_os_error(), it)) {
+        let reply = match connected.map_err(|error| (error.raw_os_error(), error)) {
             Ok(()) if is_udp => {
                 flow.send_datagrams();
                 return Ok(flow);
@@ -258,7 +258,7 @@ impl<'a> Flow<'a> {
         {
             for (kind, len) in self.echoes(20, packet.mss()) {
                 let result = packet.send_echo(Direction::Request, len);
-                let reply = result.map_or_else(|it| failure(&it), |()| Reply::TimedOut);
+                let reply = result.map_or_else(|error| failure(&error), |()| Reply::TimedOut);
                 self.attempt.replies.insert(kind, reply);
             }
         }
@@ -275,7 +275,7 @@ impl<'a> Flow<'a> {
             self.socket.peer_addr().map(drop)
         };
 
-        match result.map_err(|it| (it.raw_os_error(), it)) {
+        match result.map_err(|error| (error.raw_os_error(), error)) {
             Err((Some(libc::EAGAIN | libc::ENOTCONN), _)) => {}
             // A server may accept a connection and reset it straight away.
             Ok(()) | Err((Some(libc::ECONNRESET | libc::EPIPE), _)) => {
@@ -288,8 +288,11 @@ impl<'a> Flow<'a> {
             Err((_, error)) => self.settle(PacketKind::Opening, failure(&error)),
         }
 
-        let mut replies = self.attempt.replies.values();
-        let is_settled = replies.all(|it| *it != Reply::TimedOut);
+        let is_settled = self
+            .attempt
+            .replies
+            .values()
+            .all(|reply| *reply != Reply::TimedOut);
         is_settled || now >= self.start + TIMEOUT
     }
 

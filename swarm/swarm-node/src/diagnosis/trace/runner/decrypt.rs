@@ -23,7 +23,7 @@ impl TunnelKeys {
             let (_, host) = state.hosts().find(|(id, _)| id.as_str() == own.as_str())?;
             let networks = state
                 .networks()
-                .filter_map(|(_, it)| Some((it.vni, it.keys.clone()?)));
+                .filter_map(|(_, network)| Some((network.vni, network.keys.clone()?)));
             Some(Self {
                 own_vtep: host.vtep,
                 networks: networks.collect(),
@@ -59,7 +59,9 @@ impl TunnelKeys {
 pub(super) fn datagrams(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut windows = payload.windows(COMMON_PREFIX_LEN);
     let first = windows.next();
-    let second_start = windows.position(|it| Some(it) == first).map(|it| it + 1);
+    let second_start = windows
+        .position(|window| Some(window) == first)
+        .map(|position| position + 1);
     payload.chunks(second_start.unwrap_or(usize::MAX))
 }
 
@@ -82,7 +84,8 @@ mod tests {
         for count in 0..=batch.len() {
             let payload = batch[..count].concat();
             assert!(
-                datagrams(payload.as_bytes()).eq(batch[..count].iter().map(|it| it.as_bytes()))
+                datagrams(payload.as_bytes())
+                    .eq(batch[..count].iter().map(|datagram| datagram.as_bytes()))
             );
         }
     }

@@ -47,7 +47,9 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
     }
 
     let interface = match &header.device {
-        Some(name) if !is_outgoing => interfaces.iter().find(|it| it.name.as_str() == name)?,
+        Some(name) if !is_outgoing => interfaces
+            .iter()
+            .find(|interface| interface.name.as_str() == name)?,
         Some(_) | None => owner(&interfaces, own.ip())?,
     };
     let device = interface.name.as_str();
@@ -116,15 +118,20 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
 
 /// The addresses of the calling thread's namespace.
 pub(super) fn own_addresses() -> Vec<IpAddr> {
-    let interfaces = Netlink::open().ok().and_then(|it| it.interfaces().ok());
-    let addresses = interfaces.into_iter().flatten().flat_map(|it| it.addresses);
-    addresses.map(|it| it.addr()).collect()
+    let interfaces = Netlink::open()
+        .ok()
+        .and_then(|netlink| netlink.interfaces().ok());
+    let addresses = interfaces
+        .into_iter()
+        .flatten()
+        .flat_map(|interface| interface.addresses);
+    addresses.map(|address| address.addr()).collect()
 }
 
 fn owner(interfaces: &[Interface], addr: IpAddr) -> Option<&Interface> {
     interfaces
         .iter()
-        .find(|it| it.addresses.iter().any(|net| net.addr() == addr))
+        .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr))
 }
 
 /// `interface` is the one that has the packet's source address.
@@ -160,8 +167,19 @@ fn duplicate_address(netlink: &Netlink, interface: &Interface, addr: IpAddr) -> 
     let mac = address_conflict::other_owner(interface.name.as_str(), ipv4).ok()??;
 
     // A router with proxy ARP answers for every address.
-    let mut routers = netlink.routes().ok()?.into_iter().filter_map(|it| it.via);
-    if routers.any(|it| netlink.neighbour_mac(&interface.name, it).ok().flatten() == Some(mac)) {
+    if netlink
+        .routes()
+        .ok()?
+        .into_iter()
+        .filter_map(|route| route.via)
+        .any(|router| {
+            netlink
+                .neighbour_mac(&interface.name, router)
+                .ok()
+                .flatten()
+                == Some(mac)
+        })
+    {
         return None;
     }
     Some(Cause::DuplicateAddress {

@@ -56,7 +56,7 @@ pub(super) async fn run(
     inspection.ready = node.data_plane.read(|state| {
         let ready = request.endpoints.iter().filter(|(id, network)| {
             let endpoint = state.endpoint(id.as_str(), network.as_str());
-            endpoint.is_some_and(|it| it.phase == Phase::Ready)
+            endpoint.is_some_and(|endpoint| endpoint.phase == Phase::Ready)
         });
         ready.map(|(id, _)| *id).collect()
     });
@@ -64,8 +64,8 @@ pub(super) async fn run(
     let findings = diagnostics.findings.borrow();
     let relevant = findings
         .iter()
-        .filter(|it| CAUSES_OF_LOSS.contains(&it.cause));
-    inspection.findings = relevant.map(|it| it.problem.clone()).collect();
+        .filter(|finding| CAUSES_OF_LOSS.contains(&finding.cause));
+    inspection.findings = relevant.map(|finding| finding.problem.clone()).collect();
     inspection
 }
 

@@ -103,14 +103,15 @@ impl<'a> Packet<'a> {
         ];
         let (port, direction) = ends
             .into_iter()
-            .find(|it| flows.client_ports.contains(&it.0))?;
+            .find(|end| flows.client_ports.contains(&end.0))?;
         if (self.protocol == UDP) != (flows.protocol == Protocol::Udp) {
             return None;
         }
 
         // A majority is enough, so that a corrupted echo is still recognised.
         let start = self.payload.iter().take(SMALL_ECHO_LEN);
-        let is_echo = start.filter(|it| **it == filler(direction)).count() > SMALL_ECHO_LEN * 3 / 4;
+        let is_echo =
+            start.filter(|byte| **byte == filler(direction)).count() > SMALL_ECHO_LEN * 3 / 4;
 
         let kind = match self.payload.len() {
             SMALL_ECHO_LEN if is_echo => PacketKind::SmallEcho,
@@ -152,7 +153,7 @@ impl<'a> Packet<'a> {
     }
 
     pub(super) fn has_flag(&self, flag: u8) -> bool {
-        self.header.get(13).is_some_and(|it| it & flag != 0)
+        self.header.get(13).is_some_and(|flags| flags & flag != 0)
     }
 
     /// The maximum segment size of a SYN. Linux always puts this option first.

@@ -18,11 +18,12 @@ pub(super) struct Process(u32);
 impl Process {
     /// The main process of a task, or a process of an attached container.
     pub(super) fn of_workload(node: &LocalNode, id: TaskId) -> Option<Self> {
-        let netns = node.netns(id).map(|it| it.inode());
+        let netns = node.netns(id).map(|netns| netns.inode());
 
         // Check the namespace too, because the PID may have been reused.
-        let is_inside =
-            |process: &Self| netns.is_none() || process.identity("ns/net").map(|it| it.1) == netns;
+        let is_inside = |process: &Self| {
+            netns.is_none() || process.identity("ns/net").map(|identity| identity.1) == netns
+        };
 
         if let Some(assigned) = node.assignment()?.task(id) {
             return Some(Self(assigned.task.status.container.as_ref()?.pid)).filter(is_inside);
@@ -35,14 +36,16 @@ impl Process {
         let entries = fs::read_dir("/proc").ok()?;
         entries
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok().map(Self))
-            .filter(|it| is_inside(it) && it.identity("root") != host_root)
-            .max_by_key(|it| it.0)
+            .filter(|process| is_inside(process) && process.identity("root") != host_root)
+            .max_by_key(|process| process.0)
     }
 
     /// The variables that the process was started with.
     pub(super) fn environment(self) -> Vec<(String, String)> {
         let text = read(&format!("/proc/{}/environ", self.0)).unwrap_or_default();
-        let pairs = text.split('\0').filter_map(|it| it.split_once('='));
+        let pairs = text
+            .split('\0')
+            .filter_map(|variable| variable.split_once('='));
         pairs
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect()

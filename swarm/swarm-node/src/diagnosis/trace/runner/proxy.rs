@@ -22,7 +22,7 @@ pub(super) fn find(environment: &[(String, String)], host: &str, port: u16) -> O
     };
     let (name, url) = names
         .iter()
-        .flat_map(|it| spellings(environment, it))
+        .flat_map(|name| spellings(environment, name))
         .next()?;
     Some(format!("{name}={}", server_of(url)?))
 }
@@ -40,7 +40,7 @@ fn spellings<'a>(
 fn server_of(url: &str) -> Option<&str> {
     // The credentials go first, because a password may contain any of the other separators.
     let public = url.rsplit('@').next()?;
-    let without_scheme = public.split_once("://").map_or(public, |it| it.1);
+    let without_scheme = public.split_once("://").map_or(public, |parts| parts.1);
     without_scheme.split(['/', '?']).next()
 }
 
@@ -56,7 +56,9 @@ fn exempts(list: &str, host: &str, port: u16) -> bool {
             // Clients do not resolve a name to compare it with a subnet.
             entry == host
                 || match addr {
-                    Some(addr) => entry.parse::<IpNet>().is_ok_and(|it| it.contains(&addr)),
+                    Some(addr) => entry
+                        .parse::<IpNet>()
+                        .is_ok_and(|subnet| subnet.contains(&addr)),
                     None => host.ends_with(&format!(".{entry}")),
                 }
         })
@@ -92,7 +94,9 @@ mod tests {
     }
 
     fn proxy(variables: &str, host: &str) -> Option<String> {
-        let pairs = variables.split(' ').filter_map(|it| it.split_once('='));
+        let pairs = variables
+            .split(' ')
+            .filter_map(|variable| variable.split_once('='));
         find(
             &Vec::from_iter(pairs.map(|(a, b)| (a.into(), b.into()))),
             host,

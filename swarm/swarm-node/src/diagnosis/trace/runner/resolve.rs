@@ -63,10 +63,10 @@ pub(super) async fn run(
     let local = node.clone();
     let (environment, files) = blocking(move || {
         let process = workload.and_then(|id| Process::of_workload(&local, id));
-        let own_files = process.and_then(|it| {
+        let own_files = process.and_then(|process| {
             Some(NameFiles {
-                resolv_conf: it.file("/etc/resolv.conf")?,
-                hosts: it.file("/etc/hosts")?,
+                resolv_conf: process.file("/etc/resolv.conf")?,
+                hosts: process.file("/etc/hosts")?,
             })
         });
         let environment = process.map(Process::environment).unwrap_or_default();
@@ -76,7 +76,7 @@ pub(super) async fn run(
     let proxy = proxy::find(&environment, &host, port);
 
     let settings = namespace.and_then(|id| node.data_plane.settings(id.as_str()));
-    let swarm_server = settings.map(|it| it.dns_server);
+    let swarm_server = settings.map(|settings| settings.dns_server);
     let resolution = match files {
         _ if !needs_dns => None,
         Some(files) => {
@@ -95,7 +95,7 @@ async fn resolve_on_host(node: &LocalNode, name: String) -> Resolution {
     let lookup = run_in(node, None, move || (name, 0).to_socket_addrs());
     let transcript = match timeout(TIMEOUT, lookup).await {
         Ok(Ok(Ok(found))) => {
-            return answer_of("the host's resolver", found.map(|it| it.ip()).collect());
+            return answer_of("the host's resolver", found.map(|addr| addr.ip()).collect());
         }
         Ok(Ok(Err(error)) | Err(error)) => format!("the host's resolver: {error}"),
         Err(_) => "the host's resolver does not respond".to_owned(),
@@ -125,7 +125,7 @@ impl Resolver {
             });
         let lines = resolv_conf
             .lines()
-            .filter_map(|it| it.split_once([' ', '\t']));
+            .filter_map(|line| line.split_once([' ', '\t']));
 
         // Name servers add up, but for the other settings the last one wins.
         let mut resolver = Self {
@@ -139,13 +139,15 @@ impl Resolver {
             match keyword {
                 "nameserver" => resolver
                     .servers
-                    .extend(words.next().and_then(|it| it.parse::<IpAddr>().ok())),
+                    .extend(words.next().and_then(|word| word.parse::<IpAddr>().ok())),
                 "search" | "domain" => {
                     resolver.search = words.take(MAX_DOMAINS).map(str::to_owned).collect()
                 }
                 "options" => {
                     for option in words {
-                        let ndots = option.strip_prefix("ndots:").and_then(|it| it.parse().ok());
+                        let ndots = option
+                            .strip_prefix("ndots:")
+                            .and_then(|value| value.parse().ok());
                         resolver.ndots = ndots.unwrap_or(resolver.ndots);
                         resolver.rotates |= option == "rotate";
                     }
@@ -187,7 +189,7 @@ impl Resolver {
     fn servers(&self, swarm_server: Option<IpAddr>) -> Vec<IpAddr> {
         let mut servers = self.servers.clone();
         if self.rotates {
-            servers.sort_by_key(|it| Some(*it) == swarm_server);
+            servers.sort_by_key(|server| Some(*server) == swarm_server);
         }
         servers
     }
@@ -397,7 +399,7 @@ fn listed_addresses(hosts: &str, name: &str) -> Vec<IpAddr> {
         let mut words = line.split('#').next()?.split_ascii_whitespace();
         let addr = words.next()?.parse().ok()?;
         words
-            .any(|it| it.eq_ignore_ascii_case(name))
+            .any(|word| word.eq_ignore_ascii_case(name))
             .then_some(addr)
     });
     addresses.collect()

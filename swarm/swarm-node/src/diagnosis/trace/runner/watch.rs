@@ -69,7 +69,7 @@ impl Watches {
     ) -> io::Result<()> {
         let ports = &flows.client_ports;
         let mut watches = self.lock();
-        watches.retain(|it| !it.thread.is_finished());
+        watches.retain(|watch| !watch.thread.is_finished());
         if watches.len() >= MAX_WATCHES || ports.len() > MAX_FLOWS {
             return Err(io::Error::other("too many traces are running"));
         }
@@ -119,8 +119,8 @@ impl Watches {
         // This drops each watch's `_interest`, which stops all threads before we wait for the first one.
         let threads: Vec<_> = self
             .lock()
-            .extract_if(.., |it| it.trace == trace)
-            .map(|it| (it.namespace, it.thread))
+            .extract_if(.., |watch| watch.trace == trace)
+            .map(|watch| (watch.namespace, watch.thread))
             .collect();
 
         let mut recordings = Vec::new();
@@ -128,7 +128,7 @@ impl Watches {
             let result = thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            recordings.extend(result.map(|it| (namespace, it)));
+            recordings.extend(result.map(|recording| (namespace, recording)));
         }
         recordings
     }
@@ -199,7 +199,7 @@ impl Recorder {
 
         // With checksum offloading, the outer checksum assumes a completed inner one, so it can only be verified once
         // the inner checksum has been filled in.
-        let is_tunnel_corrupt = inner.is_some_and(|it| it.has_valid_checksum().is_some())
+        let is_tunnel_corrupt = inner.is_some_and(|packet| packet.has_valid_checksum().is_some())
             && outer.has_valid_checksum() == Some(false);
         self.record_packet(captured, outer, inner, is_tunnel_corrupt)
     }
@@ -255,7 +255,7 @@ impl Recorder {
         }
 
         let is_intact = packet.is_intact(id) && !is_tunnel_corrupt;
-        let device = captured.interface.and_then(|it| self.device_name(it));
+        let device = captured.interface.and_then(|index| self.device_name(index));
         let sighting = self.sightings.entry((id, tap)).or_insert_with(|| Sighting {
             count: 0,
             header: Some(Header {
