@@ -6,8 +6,7 @@ cd "$(dirname "$0")/../.."
 
 # What each crate of the product may depend on. Crates in dev/ may depend on all others.
 declare -A may=(
-  [overlay-core]="" [overlay-gossip]="" [overlay-ipam]="" [overlay-lb]="" [overlay-raft]="overlay-raft-engine"
-  [overlay-raft-engine]=""
+  [overlay-core]="" [overlay-gossip]="" [overlay-ipam]="" [overlay-lb]="" [overlay-raft]=""
 
   [overlay-linux]="overlay-core"
   [overlay-dataplane]="overlay-core overlay-lb overlay-linux"
@@ -62,7 +61,7 @@ while read -r crate folder; do
     [[ $crate != overlay-* || $dependency != swarm-* ]] || complain "tests and examples of $crate must not use $dependency"
   done
 
-  [[ $folder == third-party/* ]] || dev/scripts/imports "$folder" || complain "the imports inside $crate break the rules in dev/scripts/imports"
+  dev/scripts/imports "$folder" || complain "the imports inside $crate break the rules in dev/scripts/imports"
 
   # Only overlay-linux may contain unsafe code.
   root=$folder/src/lib.rs
@@ -76,7 +75,7 @@ detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- sw
 [ -z "$detached" ] || complain "use a TaskGroup or swarm_io::blocking instead of"$'\n'"$detached"
 
 # A rename is durable only after an fsync of its directory. The listed files either do that, or hold state that a power cut voids.
-renames=$(git grep -l 'fs::rename(' -- '*/src/*.rs' ':!dev' ':!third-party' ':!swarm/swarm-runtime' ':!swarm/swarm-io/src/files/sync.rs' \
+renames=$(git grep -l 'fs::rename(' -- '*/src/*.rs' ':!dev' ':!swarm/swarm-runtime' ':!swarm/swarm-io/src/files/sync.rs' \
   ':!'swarm/swarm-node/src/worker/{saved,network/saved_endpoints,attachments/records}.rs \
   ':!daemon/swarm-client/src/cli/backup.rs' ':!daemon/swarm-plugins/src/install/files.rs' || true)
 [ -z "$renames" ] || complain "use swarm_io::files::sync::rename instead of fs::rename in"$'\n'"$renames"
