@@ -18,4 +18,5 @@ mod half_failed;
 mod hostile;
 mod pair;
 mod sim;
+mod stale_read;
 mod tcp;

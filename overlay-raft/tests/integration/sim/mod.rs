@@ -5,4 +5,5 @@ mod faults;
 mod forwarding;
 mod half_failed;
 mod membership;
+mod reads;
 mod world;

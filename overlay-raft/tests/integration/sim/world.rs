@@ -65,6 +65,10 @@ pub struct Node {
     pub slow_write_millis: Option<u64>,
     /// The state machine is reported as stuck.
     pub is_stuck: bool,
+    /// While the process is paused, the messages that wait in its sockets.
+    backlog: Option<Vec<Message>>,
+    /// When the last message of that backlog is handled, by sender.
+    backlog_ends: BTreeMap<usize, Instant>,
     pub replica: Replica,
 }
 
@@ -99,9 +103,14 @@ pub struct World {
     pub confirmed: BTreeMap<u64, u64>,
     /// The value at each log index, as the first member has applied it.
     applied: BTreeMap<u64, u64>,
+    /// Unanswered reads, each with the lowest index at which it is linearizable.
+    reads: BTreeMap<ProposalId, u64>,
+    /// The highest index that any member has applied or read at.
+    observed_index: u64,
+    pub confirmed_reads: u64,
     /// The leader of each term.
     leaders: BTreeMap<u64, usize>,
-    /// Members with their events, except changes of the leader.
+    /// Members with their events, except changes of the leader and confirmed reads.
     pub events: Vec<(usize, Event)>,
     /// Milliseconds in which a majority was running and connected.
     millis_with_majority: u64,
@@ -134,6 +143,9 @@ impl World {
             proposals: BTreeMap::new(),
             confirmed: BTreeMap::new(),
             applied: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            observed_index: 0,
+            confirmed_reads: 0,
             leaders: BTreeMap::new(),
             events: Vec::new(),
             millis_with_majority: 0,
@@ -158,6 +170,8 @@ impl World {
                 is_disk_blocked: false,
                 slow_write_millis: None,
                 is_stuck: false,
+                backlog: None,
+                backlog_ends: BTreeMap::new(),
                 replica: Replica::default(),
             });
             world.start(member);
@@ -242,6 +256,9 @@ impl World {
             151 => self.nodes[victim].slow_write_millis = Some(self.rng.random_range(50..500)),
             152..=157 => self.nodes[member].slow_write_millis = None,
             158 => self.network.cut_one_way(victim, member),
+            159..=200 => {
+                self.read(member);
+            }
             _ => {}
         }
     }
@@ -306,18 +323,36 @@ impl World {
         assert!(is_confirmed, "no write at {member}, seed {}", self.seed);
     }
 
+    /// Starts a read. If it is ever confirmed, it must include all that anybody has seen by now.
+    pub fn read(&mut self, member: usize) -> ProposalId {
+        let id = ProposalId(2_000_000 + self.next_value);
+        self.next_value += 1;
+
+        self.reads.insert(id, self.observed_index);
+        self.input(member, Input::Read { id });
+        id
+    }
+
+    fn check_read(&mut self, id: ProposalId, index: u64) {
+        let lowest = self.reads.remove(&id).expect("a read is confirmed once");
+        assert!(
+            index >= lowest,
+            "a stale read at {index} began after {lowest} was visible, seed {}",
+            self.seed
+        );
+
+        self.observed_index = self.observed_index.max(index);
+        self.confirmed_reads += 1;
+    }
+
     /// Reads at a member, which must have all confirmed values in time.
     #[track_caller]
     pub fn read_within(&mut self, member: usize, millis: u64) {
-        let read = ProposalId(2_000_000 + self.millis);
         let newest = self.confirmed.values().copied().max().unwrap_or_default();
-        self.input(member, Input::Read { id: read });
+        let read = self.read(member);
 
         let is_answered = self.run_until(millis, |world| {
-            let is_confirmed = world.events.iter().any(|(_, event)| {
-                matches!(event, Event::ReadConfirmed { id, index } if *id == read && *index >= newest)
-            });
-            is_confirmed && world.status(member).applied >= newest
+            !world.reads.contains_key(&read) && world.status(member).applied >= newest
         });
         assert!(is_answered, "no read at {member}, seed {}", self.seed);
     }
@@ -364,12 +399,18 @@ impl World {
                 && now < until
             {
                 self.messages.push(until, message);
+            } else if let Some(backlog) = &mut self.nodes[message.to].backlog {
+                backlog.push(message);
             } else if !self.network.is_cut(message.from, message.to) {
                 self.input(message.to, Input::Message(message.bytes));
             }
         }
 
         for member in 0..self.size {
+            if self.is_paused(member) {
+                continue;
+            }
+
             self.complete_writes(member);
             let is_stuck = self.nodes[member].is_stuck;
             if let Some(consensus) = &mut self.nodes[member].consensus
@@ -418,6 +459,7 @@ impl World {
                     self.send(member, transmit.to.get() as usize - 1, transmit.message)
                 }
                 Output::Event(Event::LeaderChanged { .. }) => {}
+                Output::Event(Event::ReadConfirmed { id, index }) => self.check_read(id, index),
                 Output::Event(event) => self.events.push((member, event)),
                 Output::Action(action) => self.handle_action(member, action),
             }
@@ -460,6 +502,7 @@ impl World {
                     self.seed
                 );
                 self.nodes[member].replica.apply(index, value);
+                self.observed_index = self.observed_index.max(index);
                 if let Some(proposal) = proposal {
                     assert_eq!(
                         self.proposals[&proposal], value,
@@ -486,8 +529,12 @@ impl World {
 
         for delay in self.network.datagram_delays(from, to) {
             let bytes = bytes.clone();
-            self.messages
-                .push(self.now() + delay, Message { from, to, bytes });
+            let arrival = self.now() + delay;
+            let arrival = self.nodes[to]
+                .backlog_ends
+                .get(&from)
+                .map_or(arrival, |end| arrival.max(*end));
+            self.messages.push(arrival, Message { from, to, bytes });
         }
     }
 
@@ -495,6 +542,29 @@ impl World {
         let node = &mut self.nodes[member];
         node.consensus = None;
         node.writes.clear();
+    }
+
+    /// Stops a member's process, as SIGSTOP or the migration of a virtual machine does.
+    pub fn pause(&mut self, member: usize) {
+        self.nodes[member].backlog.get_or_insert_default();
+    }
+
+    /// The member works off its backlog: each connection in order, but at a pace of its own.
+    pub fn resume(&mut self, member: usize) {
+        let mut arrivals = vec![self.now(); self.size];
+        for message in self.nodes[member].backlog.take().unwrap() {
+            let longest_gap = if self.rng.random_ratio(1, 4) { 20 } else { 2 };
+            let arrival = &mut arrivals[message.from];
+            *arrival += Duration::from_millis(self.rng.random_range(0..=longest_gap));
+            self.messages.push(*arrival, message);
+        }
+
+        // New messages queue behind the backlog.
+        self.nodes[member].backlog_ends = arrivals.into_iter().enumerate().collect();
+    }
+
+    fn is_paused(&self, member: usize) -> bool {
+        self.nodes[member].backlog.is_some()
     }
 
     /// The member loses its disk.
