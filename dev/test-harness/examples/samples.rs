@@ -43,6 +43,12 @@ fn lacks_a_program() {}
 #[ignore = "takes an hour"]
 fn is_long() {}
 
+#[test(slow)]
+fn second_tier() {}
+
+#[test(slow, alone)]
+fn second_tier_alone() {}
+
 mod module {
     #[test]
     fn lacks_a_feature() {

@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use crate::panics::FIRST_PANIC;
 use crate::programs::require_program;
 use crate::registry::{Privileges, Test};
+use crate::times::Stopwatch;
 
 /// Ends a test that cannot run on this machine. It is reported as ignored with this reason, or as
 /// failed if `CI` is set.
@@ -47,8 +48,9 @@ pub(crate) fn main(mode: Mode, name: &str, outcome_path: &str) -> ExitCode {
     let test = Test::all()
         .find(|test| test.name() == name)
         .expect("the parent has the same tests");
-    // Open it now. The test may change its user and its mounts.
+    // Open the files now. The test may change its user and its mounts.
     let mut outcome_file = File::create(outcome_path).expect("the parent has created the file");
+    let stopwatch = Stopwatch::start();
 
     let result = panic::catch_unwind(|| {
         meet_requirements(test);
@@ -57,6 +59,11 @@ pub(crate) fn main(mode: Mode, name: &str, outcome_path: &str) -> ExitCode {
             Mode::CheckRequirements => ExitCode::SUCCESS,
         }
     });
+    if mode == Mode::Run
+        && let Some(stopwatch) = stopwatch
+    {
+        stopwatch.record(test);
+    }
 
     let outcome = match (CANNOT_RUN.get(), result) {
         (Some(reason), _) => format!("{CANNOT_RUN_PREFIX}{reason}"),

@@ -3,12 +3,14 @@
 
 mod child;
 mod corpus;
+mod filters;
 #[cfg(target_os = "linux")]
 mod linux;
 mod panics;
 mod programs;
 mod registry;
 mod runner;
+mod times;
 mod wait;
 
 pub use child::cannot_run;

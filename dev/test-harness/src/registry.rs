@@ -10,6 +10,7 @@ pub struct Test {
     pub(crate) privileges: Privileges,
     pub(crate) programs: &'static [&'static str],
     pub(crate) runs_alone: bool,
+    pub(crate) is_slow: bool,
     pub(crate) ignore_reason: Option<&'static str>,
 }
 
@@ -32,6 +33,7 @@ impl Test {
             privileges: Privileges::Unchanged,
             programs: &[],
             runs_alone: false,
+            is_slow: false,
             ignore_reason: None,
         }
     }
@@ -58,6 +60,11 @@ impl Test {
 
     pub const fn alone(mut self) -> Self {
         self.runs_alone = true;
+        self
+    }
+
+    pub const fn slow(mut self) -> Self {
+        self.is_slow = true;
         self
     }
 

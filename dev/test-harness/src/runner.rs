@@ -9,6 +9,7 @@ use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use tempfile::NamedTempFile;
 
 use crate::child::{self, CANNOT_RUN_PREFIX, Mode, PASSED};
+use crate::filters;
 use crate::registry::Test;
 
 /// Runs the tests of this binary. Takes the arguments of the standard harness.
@@ -20,7 +21,7 @@ pub fn main() -> ExitCode {
         return child::main(mode, name, outcome_path);
     }
 
-    let mut args = Arguments::from_args();
+    let (mut args, filters) = filters::parse(env::args());
     args.test_threads.get_or_insert_with(default_threads);
 
     // Tests that run alone come last, so that each does not wait for other long tests.
@@ -31,7 +32,12 @@ pub fn main() -> ExitCode {
         "no tests: is `#[macro_use] extern crate test_harness;` missing?"
     );
 
-    let trials = tests.into_iter().map(|test| trial(test, &args)).collect();
+    let has_filter = !filters.is_empty();
+    let trials: Vec<Trial> = tests
+        .into_iter()
+        .map(|test| trial(test, &args, has_filter))
+        .collect();
+    filters::apply(&filters, &trials, &mut args);
     libtest_mimic::run(&args, trials).exit_code()
 }
 
@@ -48,10 +54,15 @@ fn default_threads() -> usize {
     thread::available_parallelism().map_or(1, usize::from) * THREADS_PER_CORE
 }
 
-fn trial(test: &'static Test, args: &Arguments) -> Trial {
+fn trial(test: &'static Test, args: &Arguments, has_filter: bool) -> Trial {
+    // A slow test runs when a filter selects it. It stays flagged for `--ignored`, which would
+    // otherwise leave it out.
+    let is_deferred = test.is_slow && (!has_filter || args.ignored);
+    let ignore_reason = test.ignore_reason.or(is_deferred.then_some(SLOW));
+
     // libtest-mimic prints no reason for a test with the ignored flag.
     let wants_ignored = args.ignored || args.include_ignored;
-    if let Some(reason) = test.ignore_reason
+    if let Some(reason) = ignore_reason
         && !wants_ignored
         && !args.list
     {
@@ -60,16 +71,22 @@ fn trial(test: &'static Test, args: &Arguments) -> Trial {
     }
 
     // nextest learns from the list which tests are ignored.
-    let is_ignored = test.ignore_reason.is_some() || (args.list && is_listed_as_ignored(test));
+    let is_ignored = ignore_reason.is_some() || (args.list && is_listed_as_ignored(test));
     let captures = !args.nocapture;
     Trial::ignorable_test(test.name(), move || report(run(test, captures)?))
         .with_kind(kind(test))
         .with_ignored_flag(is_ignored)
 }
 
-/// The prefix of the name in lists. `.config/nextest.toml` selects tests by it.
+/// The prefix of the name in lists. `.config/nextest.toml` and `dev/scripts/slow-tests` select
+/// tests by it. libtest-mimic adds the outer brackets.
 fn kind(test: &Test) -> &'static str {
-    if test.runs_alone { "alone" } else { "" }
+    match (test.runs_alone, test.is_slow) {
+        (true, true) => "alone] [slow",
+        (true, false) => "alone",
+        (false, true) => "slow",
+        (false, false) => "",
+    }
 }
 
 fn is_listed_as_ignored(test: &Test) -> bool {
@@ -142,6 +159,8 @@ fn run_process(test: &Test, mode: Mode, captures: bool) -> io::Result<Outcome> {
 fn is_set(variable: &str) -> bool {
     env::var_os(variable).is_some_and(|value| !value.is_empty())
 }
+
+const SLOW: &str = "second tier: run dev/scripts/slow-tests";
 
 /// Tests of networks wait most of the time.
 const THREADS_PER_CORE: usize = 2;

@@ -33,7 +33,8 @@ fn a_test_that_cannot_run_never_passes_in_nextest() {
 #[test]
 fn only_a_test_that_returns_successfully_passes() {
     let output = run_samples(&["--skip", "lacks"], &[]).expect_err("failure");
-    assert!(output.contains("2 passed; 4 failed; 1 ignored"), "{output}");
+    assert!(output.contains("2 passed; 4 failed; 3 ignored"), "{output}");
+    assert!(output.contains("run dev/scripts/slow-tests"), "{output}");
     assert!(output.contains("the message of the panic"), "{output}");
 }
 
@@ -43,7 +44,42 @@ fn an_ignored_test_runs_only_on_request() {
     assert!(output.contains("takes an hour"), "{output}");
 
     let output = run_samples(&["--ignored"], &[]).expect("success");
-    assert!(output.contains("1 passed; 0 failed; 0 ignored"), "{output}");
+    assert!(output.contains("3 passed; 0 failed; 0 ignored"), "{output}");
+}
+
+#[test]
+fn a_slow_test_runs_when_a_filter_selects_it() {
+    for args in [
+        &["[slow]"][..],
+        &["second_tier"],
+        &["second_tier", "--ignored"],
+    ] {
+        let output = run_samples(args, &[]).expect("success");
+        assert!(output.contains("2 passed; 0 failed; 0 ignored"), "{output}");
+    }
+}
+
+#[test]
+fn a_test_runs_if_any_filter_matches_and_it_is_not_skipped() {
+    let output = run_samples(&["passes", "--skip", "tier_alone", "second"], &[]).expect("success");
+    assert!(output.contains("3 passed; 0 failed; 0 ignored"), "{output}");
+    assert!(output.contains("8 filtered out"), "{output}");
+}
+
+#[test]
+fn times_are_recorded_on_request() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    Command::new(test_harness::example("test-harness", "samples"))
+        .args(["--exact", "second_tier"])
+        .env("TEST_TIMES", file.path())
+        .env("CARGO_PKG_NAME", "package")
+        .output()
+        .unwrap();
+
+    let line = std::fs::read_to_string(file).unwrap();
+    let times = line.strip_suffix("\tslow\tpackage\tsecond_tier\n").unwrap();
+    let (wall, cpu) = times.split_once('\t').unwrap();
+    assert!(wall.parse::<f64>().is_ok() && cpu.parse::<f64>().is_ok());
 }
 
 #[test]
@@ -80,6 +116,7 @@ fn run_samples(args: &[&str], variables: &[&str]) -> Result<String, String> {
     let output = Command::new(test_harness::example("test-harness", "samples"))
         .args(args)
         .env_remove("CI")
+        .env_remove("TEST_TIMES")
         .env_remove("NEXTEST")
         .envs(variables.iter().map(|variable| (variable, "1")))
         .output()
