@@ -14,8 +14,9 @@ declare -A may=(
 
   [swarm-io]=""
   [swarm-state]="overlay-core overlay-ipam overlay-lb"
+  [swarm-diagnosis]="overlay-core overlay-gossip overlay-linux overlay-dataplane swarm-io swarm-state"
   [swarm-runtime]="overlay-linux swarm-io swarm-state"
-  [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-raft overlay-linux overlay-dataplane swarm-io swarm-state swarm-runtime"
+  [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-raft overlay-linux overlay-dataplane swarm-io swarm-state swarm-runtime swarm-diagnosis"
   [swarm-dashboard]="swarm-io swarm-state swarm-node"
   [swarm-docker]="overlay-core overlay-ipam swarm-dashboard swarm-io swarm-state swarm-runtime swarm-node"
   [swarm-client]=""
@@ -70,7 +71,7 @@ while read -r crate folder; do
 done <<<"$crates"
 
 # These crates run inside other programs, so their tasks need an owner (swarm-io). The supervisor of a node is the root of that tree.
-detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- swarm/swarm-{node,runtime}/src daemon/swarm-{docker,dashboard}/src |
+detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- swarm/swarm-{diagnosis,node,runtime}/src daemon/swarm-{docker,dashboard}/src |
   grep -v 'tokio::spawn(supervisor.run())' || true)
 [ -z "$detached" ] || complain "use a TaskGroup or swarm_io::blocking instead of"$'\n'"$detached"
 

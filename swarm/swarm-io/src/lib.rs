@@ -6,8 +6,10 @@
 //! | `block_in_place` | [`blocking`] | it panics in a `LocalSet` and in a current-thread runtime |
 //! | `std::fs` | [`files`] | a slow disk must not stall heartbeats, and a read error is not a missing file |
 //! | `sleep` in an endless loop | [`tick`], [`Pacer`] | an idle node should wake up rarely, and a busy one should batch its changes |
+//! | `TcpStream::connect` | [`addresses`] | peers must see the address that a node advertises, whichever the routing table prefers |
 #![forbid(unsafe_code)]
 
+pub mod addresses;
 mod alarm;
 mod blocking;
 pub mod files;

@@ -3,10 +3,10 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use rustls::{ClientConfig, ServerConfig};
+use swarm_io::addresses::NodeAddresses;
 use swarm_state::{NodeId, Version};
 
 use crate::{
-    addresses::NodeAddresses,
     epoch::KnownEpoch,
     rpc::{
         Connection, DialError,

@@ -27,7 +27,7 @@ pub fn run(input: &[u8]) {
     match input {
         [b'b', rest @ ..] => crate::node::managing::backup::fuzz(rest),
         [b'c', der @ ..] => certificate(der),
-        [b'd', rest @ ..] => crate::diagnosis::trace::runner::resolve::fuzz(rest),
+        [b'd', rest @ ..] => swarm_diagnosis::trace::runner::fuzz_dns(rest),
         [b'e', json @ ..] => log_entry(json),
         [b'f', stream @ ..] => frames(stream),
         [b'k', text @ ..] => {
@@ -35,7 +35,7 @@ pub fn run(input: &[u8]) {
             round_trip_text::<UnlockKey>(text);
         }
         [b'm', json @ ..] => message(json),
-        [b'p', packet @ ..] => crate::diagnosis::trace::runner::packet::fuzz(packet),
+        [b'p', packet @ ..] => swarm_diagnosis::trace::runner::fuzz_packet(packet),
         [b'r', der @ ..] => signing_request(der),
         [b's', json @ ..] => snapshot(json),
         _ => {}

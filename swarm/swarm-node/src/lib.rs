@@ -44,14 +44,12 @@
 #[macro_use]
 extern crate test_harness;
 
-mod addresses;
 mod api;
 mod attachment;
 mod clock;
 mod config;
 mod credentials;
 mod description;
-mod diagnosis;
 mod epoch;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -73,10 +71,10 @@ pub use attachment::{
     AttachOptions, AttachmentStatus, Device, HostPort, Id, Member, Network, NetworkOptions,
     ParseError, Peer, Protocol, Role, Service, ServiceOptions, ServicePort,
 };
-pub use diagnosis::findings::{Cause, Finding, Severity};
 pub use node::{Event, Events};
 pub use overlay_core::MacAddr;
 pub use overlay_dataplane::{AccessPolicy, AllowList, AllowListError, ServicePolicy};
+pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "tasks")]
 pub use swarm_runtime as runtime;
 

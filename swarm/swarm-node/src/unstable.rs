@@ -40,7 +40,7 @@ impl From<crate::Id> for TaskId {
 
 /// Node health reports and connection traces.
 pub mod diagnosis {
-    pub use crate::diagnosis::*;
+    pub use swarm_diagnosis::*;
 }
 
 /// The protocol between nodes.

@@ -6,17 +6,8 @@
 //! result for old entries of the Raft log.
 
 use serde_json::Value;
+use swarm_diagnosis::untrusted_text::{is_control, printable};
 use swarm_state::{RequestError, RequestErrorKind, object::TaskStatus, spec::NodeDescription};
-
-/// Flattens `text` to a single line without control characters, truncated to `max_len` characters.
-pub(crate) fn printable(text: &str, max_len: usize) -> String {
-    let characters = text.chars().filter_map(|character| match character {
-        '\n' | '\t' => Some(' '),
-        _ if is_control(character) => None,
-        _ => Some(character),
-    });
-    characters.take(max_len).collect()
-}
 
 /// Rejects a host name with control characters. It is not cleaned like other text, because
 /// constraints and commands identify the node by it.
@@ -82,15 +73,6 @@ fn clean_json(value: Value) -> Value {
 
 fn clean(text: &str) -> String {
     printable(text, usize::MAX)
-}
-
-/// C0 and C1 controls, Unicode's line and paragraph separators, and the bidirectional controls.
-fn is_control(character: char) -> bool {
-    character.is_control()
-        || matches!(
-            character,
-            '\u{061c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-        )
 }
 
 /// The cluster state truncates a task's message and error to this length.

@@ -1,12 +1,13 @@
 //! The public handle to a node.
 
+use swarm_diagnosis::findings::{Finding, in_plain_words};
+
 use super::{
     Attachment, Error, LeaveOptions, Status, Ticket,
     membership::{self, Addresses},
 };
 use crate::{
     attachment::{AttachOptions, Id, Network, NetworkOptions, Peer, Role, Service, ServiceOptions},
-    diagnosis::findings::{Finding, in_plain_words},
     node::{Events, RawNode},
 };
 

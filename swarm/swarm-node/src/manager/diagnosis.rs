@@ -2,22 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use swarm_diagnosis::{
+    ConnectionMap, Diagnosis, NodeDiagnosis,
+    findings::{Finding, sanitize, swarm},
+    trace::{
+        Trace, TraceRequest,
+        probe::{Probe, ProbeResult},
+        tracer::{Swarm, Tracer},
+    },
+};
 use swarm_state::{NodeId, RequestError, State};
 
 use super::raft_member::ManagerCore;
 use crate::{
-    clock,
-    diagnosis::{
-        ConnectionMap, Diagnosis, NodeDiagnosis,
-        findings::{Finding, sanitize, swarm},
-        trace::{
-            Trace, TraceRequest,
-            probe::{Probe, ProbeResult},
-            tracer::{Swarm, Tracer},
-        },
-    },
-    gossip,
+    clock, gossip,
     rpc::questions::{Answer, Question},
+    security::tls_info,
 };
 
 impl ManagerCore {
@@ -80,12 +80,17 @@ impl ManagerCore {
             .collect();
 
         // Findings quote task errors, which come from workers and cannot be trusted.
-        let mut findings = self.read(|state| swarm::examine(state, clock::now(), &running));
+        let mut findings =
+            self.read(|state| swarm::examine(state, clock::now(), &running, public_key));
         for finding in &mut findings {
             sanitize(finding);
         }
         findings
     }
+}
+
+fn public_key(certificate: &str) -> String {
+    tls_info("", certificate).cert_issuer_public_key
 }
 
 impl Swarm for ManagerCore {

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use swarm_diagnosis::findings::{Cause, Finding};
 use swarm_state::{NodeId, Version, VersionError};
 
 use super::raft_member::ManagerCore;
 use crate::{
-    diagnosis::findings::{Cause, Finding},
     epoch::ProvenEpoch,
     rpc::{
         Connection,

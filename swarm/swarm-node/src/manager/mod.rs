@@ -16,6 +16,7 @@ mod nat;
 mod node_requests;
 mod peers;
 mod questions;
+pub(crate) mod raft_health;
 mod raft_member;
 mod raft_transport;
 mod relay;

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
+use swarm_io::addresses::DialTarget;
 use swarm_state::{RequestError, RequestErrorKind};
 use tokio::time::timeout;
-
-use crate::addresses::DialTarget;
 
 pub(super) async fn check_reachable(node: DialTarget) -> Result<(), RequestError> {
     let reason = match timeout(CONNECT_TIMEOUT, node.connect()).await {

@@ -13,6 +13,7 @@ use overlay_raft::{
     tokio::{FatalError, Raft, Start, StartError},
 };
 use rustls::{ServerConfig, pki_types::CertificateDer};
+use swarm_diagnosis::findings::duplicates::Duplicates;
 use swarm_io::Spawner;
 use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
@@ -32,7 +33,6 @@ use super::{
 use crate::{
     clock,
     credentials::Credentials,
-    diagnosis::findings::duplicates::Duplicates,
     rpc::{
         Listener, ListenerHandle, ListenerStats,
         control::{ControlReply, ControlRequest},

@@ -8,6 +8,7 @@ use std::{
 };
 
 use overlay_raft::Role;
+use swarm_diagnosis::{findings::status_message::MAX_MESSAGE_LEN, untrusted_text::printable};
 use swarm_io::Pacer;
 use swarm_state::{
     NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind, State,
@@ -26,13 +27,12 @@ use tokio::{
 use super::{raft_member::ManagerCore, worker_requests};
 use crate::{
     clock,
-    diagnosis::findings::status_message::MAX_MESSAGE_LEN,
     rpc::{
         Connection, FrameError, FrameReader, FrameWriter,
         logs::{LogClient, LogInbox, LogOutbox},
         session::{LeaderMessage, Request, WorkerMessage, worker_message_limit},
     },
-    untrusted_text::{clean_description, clean_task_status, printable},
+    untrusted_text::{clean_description, clean_task_status},
 };
 
 /// Rate limit for a node's route and finding reports, which are written to the Raft log. Well-behaved workers

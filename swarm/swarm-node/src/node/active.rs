@@ -2,7 +2,7 @@
 
 use std::{future::pending, net::SocketAddr, sync::Arc, time::Duration};
 
-use swarm_io::{Alarm, TaskGroup};
+use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
 use tokio::{sync::watch, time::timeout};
 
@@ -11,7 +11,6 @@ use super::{
     state_file::StateFile,
 };
 use crate::{
-    addresses::NodeAddresses,
     config::NodeConfig,
     credentials::Credentials,
     worker::{self, Worker},

@@ -4,7 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use overlay_dataplane::host::external_interfaces;
 use overlay_linux::link::{Interface, Netlink};
-use swarm_io::blocking;
+use swarm_io::{
+    addresses::{MappedAddr, NodeAddresses},
+    blocking,
+};
 use swarm_state::{RequestError, object::Epoch};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -12,10 +15,7 @@ use super::{
     errors::{internal, invalid_argument},
     state_file::StateFile,
 };
-use crate::{
-    addresses::{MappedAddr, NodeAddresses},
-    config::{InitRequest, JoinRequest},
-};
+use crate::config::{InitRequest, JoinRequest};
 
 /// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`; empty if not given.
 #[derive(Clone, Copy, Debug)]
@@ -593,11 +593,11 @@ mod tests {
         assert_eq!(text(addresses.control), "203.0.113.5=10.0.1.5");
         assert_eq!(addresses.data_path, addresses.control);
         assert_eq!(
-            crate::diagnosis::findings::addresses::examine(&addresses, false).len(),
+            swarm_diagnosis::findings::addresses::examine(&addresses, false).len(),
             1
         );
         assert_eq!(
-            crate::diagnosis::findings::addresses::examine(&addresses, true).len(),
+            swarm_diagnosis::findings::addresses::examine(&addresses, true).len(),
             0
         );
 

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use swarm_diagnosis::{
+    ConnectionMap, Diagnosis, NodeReport,
+    findings::{Finding, swarm},
+};
 use swarm_state::{
     RequestError,
     spec::{NodeRole, ServiceSpec},
@@ -12,13 +16,7 @@ use super::{
     RawNode,
     errors::{not_in_swarm, unavailable},
 };
-use crate::{
-    diagnosis::{
-        ConnectionMap, Diagnosis, NodeReport,
-        findings::{Finding, swarm},
-    },
-    rpc::session::{Request, Response},
-};
+use crate::rpc::session::{Request, Response};
 
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -20,6 +20,7 @@ use std::{
 use futures_util::future::join_all;
 use overlay_dataplane::wait_for_presence;
 use overlay_gossip::{Config, NameProbe, NodeName, Profile};
+use swarm_diagnosis::findings::{Cause, Finding};
 use swarm_io::files;
 use swarm_state::{Assignment, RequestError};
 use tokio::{
@@ -34,14 +35,7 @@ use super::{
     lock,
     state_file::{StateFile, verdict_file},
 };
-use crate::{
-    clock,
-    config::NodeConfig,
-    credentials::Credentials,
-    diagnosis::findings::{Cause, Finding},
-    rpc::messages::Hello,
-    worker,
-};
+use crate::{clock, config::NodeConfig, credentials::Credentials, rpc::messages::Hello, worker};
 
 /// How long to wait for the original. This delays the first start of a node that has really moved.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

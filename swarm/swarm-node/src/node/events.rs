@@ -14,13 +14,13 @@ use std::{
 
 use futures_util::{Stream, StreamExt, stream};
 use overlay_dataplane::Phase;
+use swarm_diagnosis::findings::{Cause, Finding, in_plain_words};
 use swarm_state::Assignment;
 use tokio::time::{Instant, timeout};
 
 use super::{Membership, RawNode, active::ActiveNode};
 use crate::{
     attachment::{AttachmentStatus, Catalog, Id, Member, Network, Peer, Service},
-    diagnosis::findings::{Cause, Finding, in_plain_words},
     worker::{Worker, attachments},
 };
 

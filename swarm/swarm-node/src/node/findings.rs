@@ -2,10 +2,10 @@
 
 use std::{pin::pin, time::Duration};
 
+use swarm_diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
 use swarm_io::{files, tick};
 
 use super::{RawNode, lock};
-use crate::diagnosis::findings::{Cause, Finding, disk, host, log::FindingLog};
 
 /// How often changes to [`RawNode::findings`] are logged and passed to the worker.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

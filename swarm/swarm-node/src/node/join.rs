@@ -8,6 +8,7 @@ use std::{
 };
 
 use ipnet::{IpNet, Ipv4Net};
+use swarm_io::addresses::NodeAddresses;
 use swarm_state::{RequestError, RequestErrorKind, Version, spec::Availability};
 use tokio::{net::lookup_host, time::sleep};
 
@@ -21,7 +22,6 @@ use super::{
     state_file::{StateFile, delete_incomplete, delete_membership},
 };
 use crate::{
-    addresses::NodeAddresses,
     clock,
     config::{JoinRequest, NodeConfig},
     rpc::{

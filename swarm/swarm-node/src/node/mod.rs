@@ -55,6 +55,7 @@ mod trace;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::Ipv4Net;
+use swarm_diagnosis::findings::Finding;
 use swarm_io::{Alarm, Spawner};
 use swarm_state::{Change, RequestError};
 use tokio::sync::{self, broadcast, watch};
@@ -79,7 +80,6 @@ pub use self::{
 };
 use crate::{
     config::NodeConfig,
-    diagnosis::findings::Finding,
     security::DataKey,
     worker::{Standby, attachments::CallOrder},
 };

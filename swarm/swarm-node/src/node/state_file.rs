@@ -8,14 +8,13 @@ use std::{
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use swarm_io::files;
+use swarm_io::{addresses::NodeAddresses, files};
 use swarm_state::{
     InstalledVersion, RequestError, Version, VersionError, leader::Move, object::Epoch,
 };
 
 use super::errors::{already_in_swarm, internal};
 use crate::{
-    addresses::NodeAddresses,
     config::NodeConfig,
     credentials::Credentials,
     epoch::KnownEpoch,

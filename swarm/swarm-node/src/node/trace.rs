@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use swarm_diagnosis::{Trace, TraceRequest, WorkloadNetwork, trace::workload::Workload};
 use swarm_state::spec::NodeRole;
 use swarm_state::{RequestError, RequestErrorKind};
 
 use super::{RawNode, errors::not_in_swarm};
-use crate::diagnosis::{Trace, TraceRequest, WorkloadNetwork, trace::workload::Workload};
 
 impl RawNode {
     /// Follows a connection with real probes, up to the reply or the step that fails. The backends

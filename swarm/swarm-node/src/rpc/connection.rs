@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use swarm_io::addresses::DialTarget;
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout_at;
@@ -17,7 +18,6 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::frames::{FrameError, FrameReader, FrameWriter, Frames};
 use super::greeting::Greeting;
-use crate::addresses::DialTarget;
 use crate::clock;
 use crate::security::tls::{ALPN, SERVER_NAME, client_config_without_verification, identity_of};
 use crate::security::{CertRole, PeerIdentity};

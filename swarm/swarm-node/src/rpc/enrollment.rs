@@ -13,6 +13,7 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
+use swarm_io::addresses::DialTarget;
 use swarm_state::{ClusterId, NodeId};
 
 use super::{
@@ -20,7 +21,6 @@ use super::{
     frames::FrameError,
     messages::{Hello, IssueReply, IssueRequest, Location, RenewRequest, RootCaReply},
 };
-use crate::addresses::DialTarget;
 use crate::security::{
     CaDigest, CaError, IdentityError, JoinToken, NodeIdentity, NodeKey, PeerIdentity, TlsError,
     tls::{self, check_chain},

@@ -44,4 +44,4 @@ pub use frames::{FrameError, FrameReader, FrameWriter, Frames};
 pub use listener::{Accepted, Listener, ListenerHandle, ListenerStats};
 pub use logs::{LogItem, LogOptions, TaskLine, TaskLogs};
 
-pub use crate::addresses::DialTarget;
+pub use swarm_io::addresses::DialTarget;

@@ -2,8 +2,7 @@
 
 use overlay_dataplane::Connections;
 use serde::{Deserialize, Serialize};
-
-use crate::diagnosis::{
+use swarm_diagnosis::{
     NodeReport,
     trace::probe::{Envelope, ProbeResult},
 };

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+use swarm_diagnosis::Diagnosis;
 use swarm_state::{
     Assignment, AssignmentChanges, AttachRequest, Command, NetworkId, RequestError, TaskId,
     TaskStatusUpdate, Timestamp,
@@ -15,11 +16,8 @@ use super::{
     logs::{LogBatch, LogRequest},
     questions::{Answer, Question},
 };
+use crate::attachment::{Catalog, Network, Service};
 use crate::untrusted_text::clean_task_status;
-use crate::{
-    attachment::{Catalog, Network, Service},
-    diagnosis::Diagnosis,
-};
 
 pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
 pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;

@@ -133,6 +133,11 @@ impl PeerIdentity {
         !self.remaining(now).is_zero()
     }
 
+    /// Returns the validity period.
+    pub fn validity(&self) -> std::ops::Range<SystemTime> {
+        self.not_before..self.not_after
+    }
+
     /// Returns the length of the validity period.
     pub fn lifetime(&self) -> Duration {
         self.not_after

@@ -1,9 +1,10 @@
 //! The settings of a worker.
 
 use ipnet::IpNet;
+use swarm_io::addresses::NodeAddresses;
 use swarm_state::{Assignment, InstalledVersion, leader::Move};
 
-use crate::{addresses::NodeAddresses, config::NodeConfig};
+use crate::config::NodeConfig;
 
 /// Settings of a worker.
 #[derive(Clone, Debug)]

@@ -7,6 +7,10 @@ use std::{
 
 use overlay_dataplane::DataPlane;
 use overlay_gossip::tokio::Agent;
+use swarm_diagnosis::{
+    Diagnostics,
+    findings::{Finding, gateway},
+};
 use swarm_state::{AssignedTask, Assignment, worker::AbsentMembers};
 use tokio::sync::watch;
 
@@ -14,14 +18,7 @@ use super::{
     RenewError, Worker, attachments::Attachments, leader_requests::LeaderRequests,
     network::NodeNetwork,
 };
-use crate::{
-    credentials::Credentials,
-    diagnosis::{
-        Diagnostics,
-        findings::{Finding, gateway},
-    },
-    security::NodeIdentity,
-};
+use crate::{credentials::Credentials, security::NodeIdentity};
 
 /// The cluster, as this node sees it.
 impl Worker {
@@ -104,7 +101,7 @@ impl Worker {
     pub(crate) fn session_finding(&self) -> Option<Finding> {
         self.managers
             .contact
-            .finding(self.credentials().identity.subject())
+            .finding(&self.credentials().identity.subject().validity())
     }
 }
 

@@ -31,6 +31,10 @@ mod workload_network;
 use std::{fmt, net::SocketAddr, path::Path, sync::Arc};
 
 use futures_util::FutureExt;
+use swarm_diagnosis::{
+    Diagnostics, LocalNode,
+    checks::{certificate_check, port_probes},
+};
 use swarm_io::{Alarm, TaskGroup, blocking};
 use swarm_state::{Assignment, NodeId};
 use tokio::sync::mpsc;
@@ -51,14 +55,7 @@ pub(crate) use self::{
     standby::Standby,
     tasks::HealthChanges,
 };
-use crate::{
-    config::NodeConfig,
-    credentials::Credentials,
-    diagnosis::{
-        Diagnostics, LocalNode,
-        checks::{certificate_check, port_probes},
-    },
-};
+use crate::{config::NodeConfig, credentials::Credentials};
 
 /// A running worker. Dropping it stops its background tasks, gossip agent and data plane.
 ///
@@ -288,7 +285,7 @@ impl Worker {
         let access = Arc::clone(managers);
         let checks = certificate_check::run(
             Arc::clone(&contact),
-            move || access.credentials().identity,
+            move || access.credentials().identity.subject().validity(),
             diagnostics.certificate.clone(),
         );
         group.spawn_loop("certificate check", checks);

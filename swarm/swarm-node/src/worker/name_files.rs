@@ -2,10 +2,10 @@
 //! namespace.
 
 use overlay_dataplane::dns;
+use swarm_diagnosis::trace::runner::NameFiles;
 use swarm_state::TaskId;
 
 use super::{cluster::ClusterView, network::NodeNetwork, tasks};
-use crate::diagnosis::trace::runner::NameFiles;
 
 /// Returns the files for a task or an attachment. Does blocking I/O.
 pub(super) fn name_files(cluster: &ClusterView, network: &NodeNetwork, id: TaskId) -> NameFiles {

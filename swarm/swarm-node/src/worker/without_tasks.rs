@@ -5,6 +5,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use futures_util::stream::{self, Empty};
+use swarm_diagnosis::trace::runner::NameFiles;
 use swarm_io::Alarm;
 use swarm_state::{Assignment, NodeId, TaskId};
 
@@ -15,7 +16,6 @@ use super::{
 };
 use crate::{
     config::NodeConfig,
-    diagnosis::trace::runner::NameFiles,
     rpc::{LogItem, LogOptions},
 };
 

@@ -3,13 +3,13 @@
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use overlay_dataplane::NetNs;
-use swarm_state::{RequestError, RequestErrorKind, TaskId, object::TaskState};
-
-use super::{Worker, attachments, name_files::name_files};
-use crate::diagnosis::{
+use swarm_diagnosis::{
     WorkloadNetwork,
     trace::{runner::NameFiles, workload::is_named},
 };
+use swarm_state::{RequestError, RequestErrorKind, TaskId, object::TaskState};
+
+use super::{Worker, attachments, name_files::name_files};
 
 impl Worker {
     /// Finds a local workload by name, id, service or owner, and describes its network.

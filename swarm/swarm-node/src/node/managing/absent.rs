@@ -3,6 +3,7 @@
 
 use std::{error::Error, future::pending, net::SocketAddr, sync::Arc};
 
+use swarm_diagnosis::findings::Finding;
 use swarm_state::{Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole};
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
-    diagnosis::findings::Finding,
     security::{DataKey, NodeIdentity},
     worker::Worker,
 };

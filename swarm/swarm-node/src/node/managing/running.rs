@@ -3,14 +3,14 @@
 use std::{error::Error, time::Duration};
 
 use overlay_raft::{MemberId, Status};
+use swarm_diagnosis::findings::Finding;
 use swarm_state::spec::NodeState;
 use tokio::time::{sleep, timeout};
 
 use super::autolock;
 use crate::{
     config::NodeConfig,
-    diagnosis::findings::{Finding, raft_health},
-    manager::{LeaderReply, Manager, renew_own_certificate},
+    manager::{LeaderReply, Manager, raft_health, renew_own_certificate},
     rpc::control::{ControlReply, ControlRequest},
     security::{DataKey, NodeIdentity, NodeKey},
     worker::Worker,

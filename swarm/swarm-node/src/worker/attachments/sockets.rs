@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use overlay_gossip::{NetworkId, NodeName, Phase};
+use swarm_diagnosis::checks::listening::PortWatcher;
 use swarm_state::{
     AssignedService, Assignment, TaskId,
     object::TaskPort,
@@ -22,7 +23,6 @@ use swarm_state::{
 use super::table::{Attachments, Entry};
 use crate::{
     clock,
-    diagnosis::checks::listening::PortWatcher,
     worker::{cluster::ClusterView, network::NodeNetwork},
 };
 

@@ -12,6 +12,7 @@ use std::{
 
 use overlay_dataplane::{PortKey, UpdateError};
 use overlay_gossip::tokio::Agent;
+use swarm_diagnosis::checks::listening::wait_until_listening;
 use swarm_state::{
     Assignment, NetworkId, NodeId, RequestError, RequestErrorKind, TaskId,
     worker::{self, Condition, EndpointPhase},
@@ -25,10 +26,7 @@ use super::{
     LocalWorkload, NodeNetwork, confirmations::PhaseChange, endpoints::publish_held_back,
     publish_endpoints,
 };
-use crate::{
-    diagnosis::checks::listening::wait_until_listening, gossip::members,
-    worker::cluster::ClusterView,
-};
+use crate::{gossip::members, worker::cluster::ClusterView};
 
 /// The I/O of one workload.
 #[derive(Clone)]

@@ -10,6 +10,7 @@ use std::{
 };
 
 use overlay_gossip::{Config, Event, NetworkId, NodeName, Profile, tokio::Agent};
+use swarm_diagnosis::{checks::port_probes, findings::duplicates::Duplicates};
 use swarm_io::Pacer;
 use swarm_state::{
     Assignment, NodeId, TaskId,
@@ -26,7 +27,6 @@ use tokio::{
 use super::{NodeNetwork, liveness, publish_endpoints, seeds};
 use crate::{
     clock,
-    diagnosis::{checks::port_probes, findings::duplicates::Duplicates},
     gossip::keys,
     worker::{cluster::ClusterView, saved},
 };

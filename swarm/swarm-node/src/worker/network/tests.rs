@@ -1,10 +1,10 @@
 use bytes::Bytes;
 use overlay_gossip::{NodeName, Record};
 use serde_json::json;
+use swarm_io::addresses::{MappedAddr, NodeAddresses};
 use swarm_state::{NetworkId, ServiceId};
 
 use super::{discovery::Discovery, *};
-use crate::addresses::{MappedAddr, NodeAddresses};
 use crate::config::NodeConfig;
 
 /// A worker that knows all gossip keys can publish records with any key.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use swarm_diagnosis::findings::{Finding, host};
 use swarm_io::tick;
 use tokio::sync::watch;
 
 use crate::{
     clock,
-    diagnosis::findings::{Finding, host},
     rpc::session::{Request, Response},
     worker::leader_requests::LeaderRequests,
 };

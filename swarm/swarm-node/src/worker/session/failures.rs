@@ -3,11 +3,9 @@
 use std::io;
 
 use rustls::AlertDescription;
+use swarm_diagnosis::findings::leader_contact::SessionFailure;
 
-use crate::{
-    diagnosis::findings::leader_contact::SessionFailure,
-    rpc::{DialError, FrameError},
-};
+use crate::rpc::{DialError, FrameError};
 
 impl From<&DialError> for SessionFailure {
     fn from(error: &DialError) -> Self {

@@ -5,11 +5,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use swarm_diagnosis::findings::leader_contact::LeaderContact;
 use tokio::sync::watch;
 
 use crate::{
     credentials::Credentials,
-    diagnosis::findings::leader_contact::LeaderContact,
     rpc::{
         EnrollmentError, enrollment,
         messages::{Hello, RenewRequest},

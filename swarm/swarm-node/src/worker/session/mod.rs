@@ -12,6 +12,11 @@ use std::{
     time::Duration,
 };
 
+use swarm_diagnosis::{
+    Diagnostics,
+    findings::{Finding, leader_contact::SessionFailure, status_message::StatusMessage},
+    trace::runner::watch::Watches,
+};
 use swarm_io::{Spawner, blocking, tick};
 use swarm_state::{
     Assignment, RequestError, Timestamp,
@@ -34,11 +39,6 @@ use super::{
 use crate::{
     clock,
     credentials::Credentials,
-    diagnosis::{
-        Diagnostics,
-        findings::{Finding, leader_contact::SessionFailure, status_message::StatusMessage},
-        trace::runner::watch::Watches,
-    },
     gossip::members,
     rpc::{
         Connection, DialError, FrameError, FrameReader, FrameWriter,

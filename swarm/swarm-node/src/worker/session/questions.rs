@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use swarm_diagnosis::{
+    Diagnostics,
+    trace::runner::{self, watch::Watches},
+};
 use swarm_io::blocking;
 
 use crate::{
-    diagnosis::{
-        Diagnostics,
-        trace::runner::{self, watch::Watches},
-    },
     rpc::questions::{Answer, Question},
     worker::{cluster::ClusterView, name_files::name_files, network::NodeNetwork},
 };

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, convert::Infallible, future::pending, sync::Arc};
 
+use swarm_diagnosis::checks::listening::PortWatcher;
 use swarm_state::{
     AssignedTask, TaskId,
     object::{ContainerStatus, TaskExit, TaskPort, TaskState, TaskStatus},
@@ -19,7 +20,6 @@ use super::{
 };
 use crate::{
     clock,
-    diagnosis::checks::listening::PortWatcher,
     runtime::{AdoptedTask, LaunchSpec, RunningTask},
     worker::network::endpoint_io::{EndpointIo, Patience, Pending, complete, until},
 };

@@ -23,6 +23,9 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use swarm_diagnosis::{
+    checks::socket_checks, findings::listening::Unreachable, trace::runner::NameFiles,
+};
 use swarm_io::{Alarm, TaskFailure};
 use swarm_runtime::{AdoptedTask, TaskRuntime};
 use swarm_state::{Assignment, TaskId, object::TaskStatus};
@@ -40,12 +43,7 @@ use super::{
     network::{ConnectError, LocalWorkload, NodeNetwork},
     reports::Reports,
 };
-use crate::{
-    config::NodeConfig,
-    diagnosis::{
-        checks::socket_checks, findings::listening::Unreachable, trace::runner::NameFiles,
-    },
-};
+use crate::config::NodeConfig;
 
 /// The tasks that the previous daemon left running.
 pub(super) struct Adopted {

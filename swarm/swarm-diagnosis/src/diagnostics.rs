@@ -1,0 +1,105 @@
+//! The latest results of a node's checks.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use swarm_state::TaskId;
+use tokio::sync::watch;
+
+use super::{
+    Link, LocalNode, NodeReport,
+    checks::{port_probes::BlockedPorts, socket_checks},
+    findings::{
+        Finding, addresses,
+        data_plane::{self, SwarmView},
+        duplicates::Duplicates,
+        listening::Unreachable,
+    },
+};
+
+/// Collects what the [checks](super::checks) have found. Each check writes to its own channel.
+#[derive(Debug)]
+pub struct Diagnostics {
+    /// The node that is checked.
+    pub node: LocalNode,
+    /// The result of the last check of the node's certificate.
+    pub certificate: watch::Sender<Option<Finding>>,
+    /// The result of the last comparison with the leader's clock.
+    pub clock: watch::Sender<Option<Finding>>,
+    /// The result of the last round of probes to other nodes.
+    pub links: watch::Sender<BlockedPorts>,
+    /// The local tasks whose programs do not listen where clients arrive.
+    pub unreachable_tasks: watch::Sender<BTreeMap<TaskId, Unreachable>>,
+    /// Copies of this node.
+    pub duplicates: Arc<Duplicates>,
+    /// The findings of the whole node, including those of its disk and its manager. They are at most
+    /// a second old.
+    pub findings: watch::Sender<Vec<Finding>>,
+}
+
+impl Diagnostics {
+    /// Starts without any results.
+    pub fn new(node: LocalNode) -> Self {
+        Self {
+            node,
+            certificate: watch::Sender::default(),
+            clock: watch::Sender::default(),
+            links: watch::Sender::default(),
+            unreachable_tasks: watch::Sender::default(),
+            duplicates: Arc::default(),
+            findings: watch::Sender::default(),
+        }
+    }
+
+    /// What this node answers when a manager asks for its findings and links.
+    pub fn report(&self) -> NodeReport {
+        let findings = self.findings.borrow().clone();
+        NodeReport {
+            findings,
+            links: self.links(),
+        }
+    }
+
+    /// The findings about this node's certificate and clock, and the sockets of its tasks.
+    pub fn host_findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.certificate.borrow().clone());
+        findings.extend(self.clock.borrow().clone());
+
+        if let Some(assignment) = self.node.assignment() {
+            let unreachable = self.unreachable_tasks.borrow();
+            findings.extend(socket_checks::findings(&assignment, &unreachable));
+        }
+        findings
+    }
+
+    /// The findings about this node's addresses, its data plane and host, and its links to other nodes.
+    pub fn network_findings(&self) -> Vec<Finding> {
+        let assignment = self.node.assignment();
+        let may_have_peers = assignment
+            .as_ref()
+            .is_none_or(|assignment| assignment.nodes.len() > 1);
+        let mut findings = addresses::examine(&self.node.addresses, may_have_peers);
+
+        let blocked = self.links.borrow();
+        let view = SwarmView {
+            assignment: assignment.as_deref(),
+            gossip_port: self.node.gossip_port,
+            blocked_tunnels: &blocked.tunnels,
+        };
+        findings.extend(data_plane::examine(&self.node.data_plane, &view));
+        findings.extend_from_slice(&blocked.findings);
+        findings
+    }
+
+    fn links(&self) -> Vec<Link> {
+        let data_plane = &self.node.data_plane;
+        let sent_bytes = data_plane.sent_bytes();
+
+        let mut links = Vec::new();
+        for (host, tunnel) in data_plane.tunnels() {
+            if let Ok(peer) = host.as_str().parse() {
+                links.push(Link::new(peer, &tunnel, sent_bytes.get(&host).copied()));
+            }
+        }
+        links
+    }
+}

@@ -1,0 +1,159 @@
+//! Why a node has no session with the leader.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    ops::Range,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant, SystemTime},
+};
+
+use super::{Cause, Finding};
+use crate::clock;
+
+/// Elections and manager restarts finish within this time, and are not worth reporting.
+const MIN_DURATION: Duration = Duration::from_secs(4);
+/// The addresses include redirects from managers, so their number has to be bounded.
+const MAX_MANAGERS: usize = 16;
+
+/// Tracks a worker's attempts to open a session with the leader.
+#[derive(Debug, Default)]
+pub struct LeaderContact {
+    /// `None` while there is a session.
+    outage: Mutex<Option<Outage>>,
+}
+
+/// Why an attempt to open a session failed.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum SessionFailure {
+    /// The connection failed or was closed, for the given reason.
+    Unreachable(String),
+    /// The manager responded, but is not the leader.
+    NotLeader,
+    /// One side rejected the other's certificate, for the given reason.
+    Certificate(String),
+    /// The manager does not accept this node's version; with the reason.
+    Version(String),
+}
+
+#[derive(Debug)]
+struct Outage {
+    since: Instant,
+    /// The last failure at each manager.
+    failures: BTreeMap<SocketAddr, SessionFailure>,
+}
+
+impl LeaderContact {
+    /// Ends the outage, if there is one.
+    pub fn session_started(&self) {
+        *self.outage() = None;
+    }
+
+    /// Whether no attempt has failed since the last session started.
+    pub fn has_session(&self) -> bool {
+        self.outage().is_none()
+    }
+
+    /// Records a failed attempt at this manager.
+    pub fn session_failed(&self, manager: SocketAddr, failure: SessionFailure) {
+        let mut guard = self.outage();
+        let outage = guard.get_or_insert_with(|| Outage {
+            since: clock::instant(),
+            failures: BTreeMap::new(),
+        });
+
+        if outage.failures.len() < MAX_MANAGERS || outage.failures.contains_key(&manager) {
+            outage.failures.insert(manager, failure);
+        }
+    }
+
+    /// The finding of a node whose certificate has this validity, if it has had no session for a while.
+    pub fn finding(&self, validity: &Range<SystemTime>) -> Option<Finding> {
+        let guard = self.outage();
+        let outage = guard.as_ref()?;
+        if clock::instant().duration_since(outage.since) < MIN_DURATION {
+            return None;
+        }
+
+        let is_valid = validity.contains(&clock::system_now());
+        Some(explain(&outage.failures, is_valid))
+    }
+
+    fn outage(&self) -> MutexGuard<'_, Option<Outage>> {
+        self.outage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Selects the most specific cause that the failures show.
+fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> Finding {
+    let details = describe(failures);
+    let reaches_manager = failures
+        .values()
+        .any(|failure| *failure == SessionFailure::NotLeader);
+    let is_rejected = failures
+        .values()
+        .any(|failure| matches!(failure, SessionFailure::Certificate(_)));
+    let is_incompatible = failures
+        .values()
+        .any(|failure| matches!(failure, SessionFailure::Version(_)));
+
+    if is_incompatible {
+        return Finding::new(
+            Cause::IncompatibleVersion,
+            format!("this node has no leader, because its version is rejected ({details})"),
+            "Upgrade the oldest nodes until all are within one minor version of each other",
+        );
+    }
+
+    if !is_valid {
+        return Finding::new(
+            Cause::RejectedCertificate,
+            format!(
+                "this node's certificate has expired or is not valid yet, and no manager has renewed it ({details})"
+            ),
+            "Check the clock of this host, and that the swarm has a leader",
+        );
+    }
+
+    // If any manager responded, the certificate is fine. Addresses that reject it may belong to a different
+    // swarm by now.
+    if reaches_manager {
+        return Finding::new(
+            Cause::NoLeader,
+            format!(
+                "this node finds no leader of the swarm; its tasks keep running, but nothing can change ({details})"
+            ),
+            "More than half of the managers must run and reach each other. Start them, and repair the network between them. Only if they are lost for good, and not merely cut off, run \"docker swarm init --force-new-cluster\" on exactly one that is left; otherwise that splits the swarm",
+        );
+    }
+
+    if is_rejected {
+        return Finding::new(
+            Cause::RejectedCertificate,
+            format!("this node has no leader, because a certificate is rejected ({details})"),
+            "Check the clocks of the hosts. Only if the other managers have a leader, and the swarm or its certificate authority was replaced, run \"docker swarm leave\" here and join again; that stops this node's tasks",
+        );
+    }
+
+    Finding::new(
+        Cause::NoLeader,
+        format!(
+            "this node has no leader, because it reaches no manager; its tasks keep running ({details})"
+        ),
+        "Check that the managers are running, and that routes and firewalls allow TCP connections to these addresses",
+    )
+}
+
+fn describe(failures: &BTreeMap<SocketAddr, SessionFailure>) -> String {
+    let mut parts = Vec::new();
+    for (manager, failure) in failures {
+        let reason = match failure {
+            SessionFailure::NotLeader => "does not lead",
+            SessionFailure::Unreachable(reason)
+            | SessionFailure::Certificate(reason)
+            | SessionFailure::Version(reason) => reason,
+        };
+        parts.push(format!("manager {manager}: {reason}"));
+    }
+    parts.join("; ")
+}

@@ -1,0 +1,188 @@
+//! Problems of this node that need the operator's attention.
+//!
+//! Findings are computed from the node's current state and never stored, so they disappear when the problem
+//! does. `Node::findings` lists their sources.
+
+pub(crate) mod addresses;
+pub(crate) mod data_plane;
+pub mod disk;
+pub mod duplicates;
+pub mod gateway;
+pub mod host;
+pub mod leader_contact;
+pub(crate) mod links;
+pub mod listening;
+pub mod log;
+pub mod status_message;
+pub mod swarm;
+
+pub use overlay_dataplane::Severity;
+use serde::{Deserialize, Serialize};
+
+use crate::untrusted_text::printable;
+
+/// A problem of a node or of the swarm, with its remedy. `docker info` shows it as a warning.
+///
+/// It has the same fields as the findings of the data plane, but more [causes](Cause).
+pub type Finding = overlay_dataplane::Finding<Cause>;
+
+/// The kind of a [`Finding`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Cause {
+    /// No tunnel packets get through between two nodes. A firewall is only one possible reason.
+    BlockedTunnel,
+    /// Gossip does not get through between two nodes.
+    BlockedGossip,
+    /// This node cannot connect to a manager's port.
+    BlockedManagerPort,
+    /// The network between two nodes drops packets that their interfaces allow.
+    SmallPathMtu,
+    /// The tunnel to another node loses real traffic, or test packets that look like it.
+    LossyTunnel,
+    /// Part of the network could not be configured, or another program is in the way.
+    DataPlaneFailure,
+    /// The node advertises an address that its host does not have.
+    UnconfirmedAddress,
+    /// The leader has marked nodes as down.
+    NodeDown,
+    /// Nodes that are not marked as down respond neither to a diagnosis nor to probes.
+    SilentNode,
+    /// Other nodes have findings.
+    OtherNodes,
+    /// The failure of one more manager would cost the quorum.
+    QuorumAtRisk,
+    /// Tasks of a service cannot start, or keep failing.
+    MissingReplicas,
+    /// The update or rollback of a service has stopped after a failure.
+    PausedUpdate,
+    /// A network has no free address.
+    FullNetwork,
+    /// A subnet of the swarm overlaps with a network of a host.
+    RouteConflict,
+    /// Former managers may have the key of the certificate authority.
+    SharedAuthorityKey,
+    /// Nodes that are down delay the replacement of the certificate authority.
+    DelayedRotation,
+    /// The node reaches no manager, or those that it reaches have no leader.
+    NoLeader,
+    /// The node and the managers do not accept each other's certificates.
+    RejectedCertificate,
+    /// The node is too old or too new for its swarm.
+    IncompatibleVersion,
+    /// The nodes run different versions.
+    MixedVersions,
+    /// The file system of the data directory is full.
+    FullDisk,
+    /// The file system of the data directory is read-only.
+    ReadOnlyDisk,
+    /// A new cluster was forced without this manager.
+    FormerManager,
+    /// Two hosts have the identity of one node.
+    DuplicateNode,
+    /// Writes to the data directory take long or do not finish.
+    SlowDisk,
+    /// The manager does not apply committed changes.
+    StuckManager,
+    /// Sockets may not stay open while the daemon restarts. Lasts until that restart.
+    SocketsNotKept,
+    /// The file system of the data directory will soon be full.
+    NearlyFullDisk,
+    /// The host's firewall drops traffic of the swarm.
+    HostFirewall,
+    /// The host does not route the packets of a device.
+    ForwardingDisabled,
+    /// The conntrack table of the host or of a workload is full, or nearly.
+    FullConntrack,
+    /// The host's table of ARP or IPv6 neighbours overflows.
+    FullNeighbourTable,
+    /// The daemon has nearly reached its limit of file descriptors.
+    TooManyOpenFiles,
+    /// The host's clock differs from that of the leader.
+    ClockSkew,
+    /// The node's certificate is not valid, or will soon expire, and is not renewed.
+    ExpiringCertificate,
+    /// The node's container engine does not work.
+    FailedEngine,
+    /// Tasks do not listen on the target of a published port.
+    ClosedTargetPort,
+    /// Tasks listen only on a loopback address.
+    LoopbackOnly,
+    /// Services of encrypted networks publish ports through an ingress network that is not encrypted.
+    UnencryptedIngress,
+    /// The access policy of a service names a service that does not exist.
+    UnknownClient,
+    /// A node with a newer version reported a cause that this version does not have.
+    #[serde(other)]
+    Other,
+}
+
+/// Converts a finding of the data plane.
+pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
+    use overlay_dataplane::Cause as DataPlaneCause;
+
+    finding.map_cause(|cause| match cause {
+        DataPlaneCause::BlockedTunnel => Cause::BlockedTunnel,
+        DataPlaneCause::SmallPathMtu => Cause::SmallPathMtu,
+        DataPlaneCause::LossyTunnel => Cause::LossyTunnel,
+        DataPlaneCause::HostFirewall => Cause::HostFirewall,
+        DataPlaneCause::ForwardingDisabled => Cause::ForwardingDisabled,
+        DataPlaneCause::FullConntrack => Cause::FullConntrack,
+        DataPlaneCause::FullNeighbourTable => Cause::FullNeighbourTable,
+        DataPlaneCause::TooManyOpenFiles => Cause::TooManyOpenFiles,
+        _ => Cause::DataPlaneFailure,
+    })
+}
+
+/// Replaces remedies that mention Docker or `swarm-bin` commands, which are not available to an application
+/// that embeds a node.
+pub fn in_plain_words(mut finding: Finding) -> Finding {
+    if let Some((_, remedy)) = PLAIN_REMEDIES
+        .iter()
+        .find(|remedy| remedy.0 == finding.cause)
+    {
+        (*remedy).clone_into(&mut finding.remedy);
+    }
+    finding
+}
+
+/// Truncates a finding from another node and strips its control characters.
+pub fn sanitize(finding: &mut Finding) {
+    for text in [
+        &mut finding.object,
+        &mut finding.problem,
+        &mut finding.remedy,
+    ] {
+        *text = printable(text, MAX_TEXT_LEN);
+    }
+}
+
+const PLAIN_REMEDIES: [(Cause, &str); 6] = [
+    (
+        Cause::UnconfirmedAddress,
+        "Check the address that the node advertises",
+    ),
+    (
+        Cause::NoLeader,
+        "Start the managers, and check that they reach each other and that this node reaches them",
+    ),
+    (
+        Cause::RejectedCertificate,
+        "Check the clocks of the hosts, and that the cluster has a leader",
+    ),
+    (
+        Cause::FormerManager,
+        "Start that manager: this node then becomes its worker, or leaves if it was removed",
+    ),
+    (
+        Cause::DuplicateNode,
+        "Start the clone with an empty data directory, so that it joins as a new node",
+    ),
+    (
+        Cause::DataPlaneFailure,
+        "The node keeps retrying. If this persists, check the process's privileges, the kernel's modules, and any program that the problem names",
+    ),
+];
+
+const MAX_TEXT_LEN: usize = 1000;

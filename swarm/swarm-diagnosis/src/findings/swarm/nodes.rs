@@ -1,0 +1,193 @@
+//! Nodes that are down or do not answer, and what that means for the quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_dataplane::health::list_names;
+use swarm_state::{
+    NodeId, State,
+    object::Node,
+    spec::{Availability, NodeRole, NodeState},
+};
+
+use crate::findings::{Cause, Finding};
+
+/// Why a node is down.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Absence {
+    Failed,
+    /// The daemon is running but has no session with the leader.
+    CutOff,
+    /// The node has left the swarm or was drained.
+    Intended,
+}
+
+pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding> {
+    let mut groups: BTreeMap<Absence, Vec<&Node>> = BTreeMap::new();
+    for node in state.nodes().values().filter(|node| is_down(node)) {
+        groups.entry(absence(node, running)).or_default().push(node);
+    }
+
+    let mut findings = Vec::new();
+    for (absence, mut nodes) in groups {
+        nodes.sort_by_key(|node| node.display_name());
+        findings.push(down_nodes(state, absence, &nodes));
+    }
+    findings.extend(quorum_at_risk(state));
+    findings
+}
+
+/// Reports the nodes that did not respond to a diagnosis even though they are not marked as down.
+pub fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> {
+    let nodes = silent.iter().filter_map(|id| state.node(*id));
+    let ready = nodes.filter(|node| !is_down(node));
+    let names = list_names(ready.map(Node::display_name));
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(Finding::new(
+        Cause::SilentNode,
+        format!("no answer from {names}: the daemon may be restarting, stuck or cut off"),
+        "Try again in a moment. If this persists, run \"swarm-bin doctor\" there, and read the daemon's log",
+    ))
+}
+
+/// Points to the nodes other than `own` that have reported findings in their status.
+pub fn nodes_with_findings(state: &State, own: NodeId) -> Option<Finding> {
+    let others = state.nodes().values().filter(|node| node.id != own);
+    let reporting = others
+        .filter(|node| node.status.state == NodeState::Ready && !node.status.message.is_empty());
+    let names = list_names(reporting.map(Node::display_name));
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(Finding::new(
+        Cause::OtherNodes,
+        format!("other nodes report problems: {names}"),
+        "Run \"swarm-bin doctor\" to see them",
+    ))
+}
+
+fn is_down(node: &Node) -> bool {
+    node.status.state == NodeState::Down
+}
+
+fn absence(node: &Node, running: &BTreeSet<NodeId>) -> Absence {
+    if node.status.message == LEFT || node.spec.availability == Availability::Drain {
+        Absence::Intended
+    } else if running.contains(&node.id) {
+        Absence::CutOff
+    } else {
+        Absence::Failed
+    }
+}
+
+fn down_nodes(state: &State, absence: Absence, nodes: &[&Node]) -> Finding {
+    let names = list_names(nodes.iter().map(|node| node.display_name()));
+    let command = removal_command(state, nodes);
+    let (subject, removal) = if nodes.len() == 1 {
+        (
+            format!("node {names} is down"),
+            format!("If it is gone for good, run \"{command}\""),
+        )
+    } else {
+        (
+            format!("nodes {names} are down"),
+            format!("If they are gone for good, run \"{command}\""),
+        )
+    };
+
+    let finding = match absence {
+        Absence::Failed => Finding::new(
+            Cause::NodeDown,
+            format!(
+                "{subject}: the daemon does not answer, and its tasks are replaced on other nodes"
+            ),
+            format!(
+                "Check that the host and its daemon are running, and check its network. {removal}"
+            ),
+        ),
+        Absence::CutOff => Finding::new(
+            Cause::NodeDown,
+            format!("{subject}: the daemon responds to gossip, but has no session with the leader"),
+            "The cause is unknown. Check that the node can reach every manager's port (2377/tcp by default); \"swarm-bin doctor\" on that node shows what it sees",
+        ),
+        Absence::Intended => {
+            let problem = format!("{subject} after leaving the swarm or being drained");
+            Finding::new(Cause::NodeDown, problem, removal).into_note()
+        }
+    };
+    finding.about(names)
+}
+
+/// The command that removes the first few of these nodes, demoting any managers first.
+fn removal_command(state: &State, nodes: &[&Node]) -> String {
+    let nodes = nodes.get(..MAX_ARGUMENTS).unwrap_or(nodes);
+    let removal = format!("docker node rm {}", arguments(state, nodes));
+
+    let mut managers = nodes.to_vec();
+    managers.retain(|node| node.spec.role == NodeRole::Manager);
+    if managers.is_empty() {
+        return removal;
+    }
+    format!(
+        "docker node demote {} && {removal}",
+        arguments(state, &managers)
+    )
+}
+
+/// The arguments that identify these nodes to `docker node`.
+fn arguments(state: &State, nodes: &[&Node]) -> String {
+    let words = nodes.iter().map(|node| {
+        // Fall back to the id if the name is ambiguous, as after a rejoin, or is unsafe to paste into a
+        // shell. Nodes choose their own names.
+        let name = node.display_name();
+        let namesakes = state
+            .nodes()
+            .values()
+            .filter(|node| node.display_name() == name);
+        if namesakes.count() == 1 && is_host_name(name) {
+            name
+        } else {
+            node.id.as_str()
+        }
+    });
+    Vec::from_iter(words).join(" ")
+}
+
+fn is_host_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+}
+
+fn quorum_at_risk(state: &State) -> Option<Finding> {
+    let total = state.managers().count();
+    let down: Vec<&Node> = state.managers().filter(|node| is_down(node)).collect();
+
+    let running = total - down.len();
+    let quorum = total / 2 + 1;
+    if down.is_empty() || running > quorum {
+        return None;
+    }
+
+    Some(Finding::new(
+        Cause::QuorumAtRisk,
+        format!(
+            "only {running} of {total} managers run, without {}: if one more fails, the swarm loses its quorum and cannot be changed",
+            list_names(down.iter().map(|node| node.display_name()))
+        ),
+        format!(
+            "Start the missing managers. If they are gone for good, run \"docker node demote {}\" and promote other nodes",
+            arguments(state, &down)
+        ),
+    ))
+}
+
+/// Matches the number of names that a finding lists.
+const MAX_ARGUMENTS: usize = 4;
+
+/// The status message of a node that has left the swarm.
+pub const LEFT: &str = "the node has left";

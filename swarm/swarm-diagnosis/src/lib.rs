@@ -1,0 +1,41 @@
+//! Finds out what is wrong with a node, a cluster or a connection, and what to do about it.
+//!
+//! This crate is internal to `swarm-node`, and is exempt from semver.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`checks`] | collects facts about a [`LocalNode`] periodically, into its [`Diagnostics`] |
+//! | [`findings`] | turns facts and the cluster state into problems with remedies |
+//! | [`trace`] | follows one connection with real probes |
+//!
+//! The node carries the questions and answers between hosts. Their types here are part of its wire format.
+#![forbid(unsafe_code)]
+
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+
+pub mod checks;
+mod clock;
+mod diagnostics;
+mod enter;
+pub mod findings;
+mod link;
+mod local_node;
+mod map;
+mod report;
+pub mod trace;
+pub mod untrusted_text;
+
+pub use diagnostics::Diagnostics;
+pub use enter::WorkloadNetwork;
+pub use link::{Link, LinkState};
+pub use local_node::LocalNode;
+pub use map::{ConnectionMap, MapEntry, MapPeer, MapService};
+pub use report::{Diagnosis, NodeDiagnosis, NodeReport};
+pub use trace::{Checkpoint, Loss, Outcome, Step, StepKind, Trace, TraceRequest};
+
+#[cfg(test)]
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}

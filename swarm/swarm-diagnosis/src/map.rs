@@ -1,0 +1,285 @@
+//! The connection map, which shows which services talk to each other and suggests labels that allow
+//! exactly that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use overlay_dataplane::{
+    AccessPolicy, AccessRule, AllowList, Connections, Peer, Permission, PortRange, Protocol,
+};
+use serde::{Deserialize, Serialize};
+use swarm_state::{
+    NodeId, State,
+    object::Service,
+    spec::{Labels, NetworkTarget, set_access},
+};
+
+/// The connections that the nodes have seen, from `RawNode::map`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct ConnectionMap {
+    /// Ordered by client, server and port.
+    pub connections: Vec<MapEntry>,
+    /// All services that can have a policy, ordered by name.
+    pub services: Vec<MapService>,
+    /// The nodes that did not respond, or saw more connections than they can keep track of.
+    pub incomplete_nodes: Vec<String>,
+}
+
+/// The connections from one client to one port of one server.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct MapEntry {
+    /// The side that opened the connections.
+    pub client: MapPeer,
+    /// The side that they were addressed to.
+    pub server: MapPeer,
+    /// Such as `5432/tcp`. Beyond 32 ports, the others are counted together as `other/tcp`.
+    pub port: String,
+    /// The label that governs these connections.
+    pub rule: AccessRule,
+    /// The connections that the policy has allowed, or for which there was none.
+    pub allowed: u64,
+    /// The connections that have passed only because of `policy-mode=audit`.
+    pub audited: u64,
+    /// The attempts that were refused.
+    pub denied: u64,
+}
+
+/// One end of a connection.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "snake_case", tag = "kind", content = "name")]
+pub enum MapPeer {
+    /// The name of a service.
+    Service(String),
+    /// The name of an attachment that belongs to no service. No policy can allow it.
+    Attachment(String),
+    /// An address, or `0.0.0.0/0` or `::/0` for many.
+    Address(IpNet),
+}
+
+/// The policy that a service has, and the one that the map suggests.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct MapService {
+    /// The name of the service.
+    pub name: String,
+    /// The labels of the service's current policy.
+    pub labels: Labels,
+    /// The labels that allow the connections that have passed, and nothing else. Denied attempts are
+    /// left out, because they may have been attacks.
+    pub suggested_labels: Labels,
+}
+
+/// Identifies one entry of the map.
+type Edge = (MapPeer, MapPeer, Protocol, u16, AccessRule);
+
+/// The connections that were opened, audited and denied.
+type Counts = [u64; 3];
+
+impl ConnectionMap {
+    /// Sums up the nodes' responses, leaving out services that have been removed.
+    pub fn new(state: &State, answers: &BTreeMap<NodeId, Vec<Connections>>) -> Self {
+        let mut totals: BTreeMap<Edge, Counts> = BTreeMap::new();
+        for seen in answers.values().flatten() {
+            let Some(client) = MapPeer::new(state, &seen.client) else {
+                continue;
+            };
+            let Some(server) = MapPeer::new(state, &seen.server) else {
+                continue;
+            };
+
+            // The counts come from untrusted nodes, so the sums must not overflow.
+            let edge = (client, server, seen.protocol, seen.port, seen.rule);
+            let [opened, audited, denied] = totals.entry(edge).or_default();
+            *opened = opened.saturating_add(seen.opened);
+            *audited = audited.saturating_add(seen.audited);
+            *denied = denied.saturating_add(seen.denied);
+        }
+
+        // A node that reports the maximum number of entries has probably had to drop some.
+        let is_complete = |id| {
+            answers
+                .get(id)
+                .is_some_and(|rows| rows.len() < Connections::MAX_PER_HOST)
+        };
+        let incomplete = state.nodes().iter().filter(|(id, _)| !is_complete(id));
+        let mut incomplete_nodes: Vec<_> = incomplete
+            .map(|(_, node)| node.display_name().to_owned())
+            .collect();
+        incomplete_nodes.sort();
+
+        Self {
+            services: policies(state, &totals),
+            connections: totals.into_iter().map(MapEntry::new).collect(),
+            incomplete_nodes,
+        }
+    }
+}
+
+impl MapEntry {
+    fn new(((client, server, protocol, port, rule), counts): (Edge, Counts)) -> Self {
+        let [opened, audited, denied] = counts;
+        Self {
+            client,
+            server,
+            port: match port {
+                0 => format!("other/{protocol}"),
+                port => format!("{port}/{protocol}"),
+            },
+            rule,
+            allowed: opened.saturating_sub(audited),
+            audited,
+            denied,
+        }
+    }
+}
+
+impl MapPeer {
+    /// All names come from the managers' state, so a node cannot put text of its own into the map.
+    fn new(state: &State, peer: &Peer) -> Option<Self> {
+        Some(match peer {
+            Peer::Service(id) => {
+                Self::Service(state.service(id.as_str().parse().ok()?)?.spec.name.clone())
+            }
+            Peer::Workload(id) => {
+                let attachment = state.attachments().get(&id.as_str().parse().ok()?);
+                Self::Attachment(
+                    attachment
+                        .map_or("(removed)", |attachment| &attachment.name)
+                        .to_owned(),
+                )
+            }
+            Peer::Address(subnet) => Self::Address(subnet.trunc()),
+        })
+    }
+}
+
+/// The peers and ports that one allow list of a service has to permit.
+type Needs<'t> = BTreeSet<(&'t MapPeer, PortRange)>;
+
+fn policies(state: &State, totals: &BTreeMap<Edge, Counts>) -> Vec<MapService> {
+    let mut needs: BTreeMap<(&str, AccessRule), Needs<'_>> = BTreeMap::new();
+    for ((client, server, protocol, port, rule), [opened, audited, _]) in totals {
+        // `allow-to` is a label of the client, whereas the other two belong to the server.
+        let (owner, other) = match rule {
+            AccessRule::AllowTo => (client, server),
+            AccessRule::AllowFrom | AccessRule::PublishFrom => (server, client),
+        };
+
+        // Connections within a service are always allowed, so they need no entry.
+        if let MapPeer::Service(name) = owner
+            && owner != other
+            && (*opened > 0 || *audited > 0)
+        {
+            // Port 0 stands for all the ports that were not counted individually, so allow the whole range.
+            let ports = match *port {
+                0 => PortRange {
+                    protocol: *protocol,
+                    first: 1,
+                    last: u16::MAX,
+                },
+                port => PortRange::single(*protocol, port),
+            };
+            needs
+                .entry((name, *rule))
+                .or_default()
+                .insert((other, ports));
+        }
+    }
+
+    // Services in the host's network cannot have a policy.
+    let services = state.services().values();
+    let services = services.filter(|service| {
+        !service
+            .spec
+            .task_networks()
+            .iter()
+            .any(NetworkTarget::is_host)
+    });
+    let mut policies: Vec<_> = services
+        .map(|service| {
+            let name = service.spec.name.as_str();
+            let needs = AccessRule::ALL.map(|rule| needs.remove(&(name, rule)).unwrap_or_default());
+            MapService::new(state, service, &needs)
+        })
+        .collect();
+    policies.sort_by(|a, b| a.name.cmp(&b.name));
+    policies
+}
+
+impl MapService {
+    fn new(
+        state: &State,
+        service: &Service,
+        [clients, destinations, outside_clients]: &[Needs<'_>; 3],
+    ) -> Self {
+        let clients = clients.iter().filter_map(|(peer, ports)| match peer {
+            MapPeer::Service(name) => Some(Permission {
+                peer: state.name_for_policy(&service.spec, name)?.to_owned(),
+                ports: Some(*ports),
+            }),
+            MapPeer::Attachment(_) | MapPeer::Address(_) => None,
+        });
+
+        let mut suggested = AccessPolicy::default()
+            .allow_from(clients.collect())
+            .allow_to(subnets(destinations));
+        if !service.endpoint.ports.is_empty() {
+            suggested = suggested.publish_from(subnets(outside_clients));
+        }
+
+        let mut labels = Labels::new();
+        set_access(&mut labels, &service.spec.access());
+        let mut suggested_labels = Labels::new();
+        set_access(&mut suggested_labels, &suggested);
+
+        Self {
+            name: service.spec.name.clone(),
+            labels,
+            suggested_labels,
+        }
+    }
+}
+
+/// Builds an allow list of addresses, leaving out entries that a wider one already covers.
+fn subnets(needs: &Needs<'_>) -> AllowList<IpNet> {
+    let mut list = AllowList::default();
+
+    // The set is sorted, so `0.0.0.0/0` and `::/0` come before the individual addresses that they cover.
+    for (peer, ports) in needs {
+        let MapPeer::Address(peer) = **peer else {
+            continue;
+        };
+
+        let is_allowed = |port| list.allows_address(peer.addr(), ports.protocol, port);
+        if !is_allowed(ports.first) || !is_allowed(ports.last) {
+            list.push(Permission {
+                peer,
+                ports: Some(*ports),
+            });
+        }
+    }
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_single_port_does_not_hide_the_range_that_starts_with_it() {
+        let peer = MapPeer::Address("192.0.2.1/32".parse().unwrap());
+        let single = |port| PortRange::single(Protocol::Tcp, port);
+        let all = PortRange {
+            last: u16::MAX,
+            ..single(1)
+        };
+
+        let needs = [single(1), single(443), all].map(|ports| (&peer, ports));
+        assert_eq!(
+            subnets(&needs.into()).to_string(),
+            "192.0.2.1:1/tcp, 192.0.2.1:1-65535/tcp"
+        );
+    }
+}

@@ -1,0 +1,93 @@
+//! What the nodes of a swarm observe: their findings and the links between them.
+//!
+//! ```text
+//!   RawNode::diagnose ──▶ leader ── question, in each session ──▶ nodes
+//!                        │ ◀──────────── NodeReport ────────────┘
+//!        Diagnosis ◀─────┘
+//! ```
+//!
+//! Nothing is stored: each diagnosis asks the nodes again.
+
+use serde::{Deserialize, Serialize};
+use swarm_state::NodeId;
+
+use crate::{
+    Link,
+    findings::{self, Finding},
+};
+
+/// The state of a whole swarm, from `RawNode::diagnose`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Diagnosis {
+    /// All nodes, ordered by their names.
+    pub nodes: Vec<NodeDiagnosis>,
+    /// The problems that the managers see, and that no node reports about itself.
+    pub swarm_findings: Vec<Finding>,
+}
+
+/// One node in a [`Diagnosis`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct NodeDiagnosis {
+    /// The node's id.
+    pub id: NodeId,
+    /// Its host name.
+    pub name: String,
+    /// `None` if it has not answered.
+    pub report: Option<NodeReport>,
+}
+
+/// What one node observes, from `RawNode::report`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct NodeReport {
+    /// Its current problems.
+    pub findings: Vec<Finding>,
+    /// Its tunnels to the other nodes.
+    pub links: Vec<Link>,
+}
+
+impl NodeReport {
+    /// Limits the size of an untrusted report, given the number of nodes in the swarm.
+    pub fn sanitize(&mut self, nodes: usize) {
+        self.links.truncate(nodes);
+        self.findings.truncate(MAX_FINDINGS);
+        for finding in &mut self.findings {
+            findings::sanitize(finding);
+        }
+    }
+}
+
+impl Diagnosis {
+    /// All findings, each with the node that reports it. A healthy swarm has at most
+    /// [notes](crate::findings::Severity::Note).
+    pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeDiagnosis>, &Finding)> {
+        let of_swarm = self.swarm_findings.iter().map(|finding| (None, finding));
+        let of_nodes = self.nodes.iter().flat_map(|node| {
+            let findings = node.report.iter().flat_map(|report| &report.findings);
+            findings.map(move |finding| (Some(node), finding))
+        });
+        of_swarm.chain(of_nodes)
+    }
+}
+
+/// The maximum number of findings accepted from one node.
+const MAX_FINDINGS: usize = 50;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::findings::Cause;
+
+    #[test]
+    fn the_report_of_another_node_is_bounded_and_printable() {
+        let finding = Finding::new(Cause::FullDisk, "a\x1b[2J\nb", "x".repeat(100_000));
+        let mut report = NodeReport {
+            findings: vec![finding; 1000],
+            ..NodeReport::default()
+        };
+
+        report.sanitize(3);
+        assert_eq!(report.findings.len(), MAX_FINDINGS);
+        assert_eq!(report.findings[0].problem, "a[2J b");
+        assert_eq!(report.findings[0].remedy.len(), 1000);
+    }
+}
