@@ -70,6 +70,10 @@ while read -r crate folder; do
   [ "$crate" = overlay-linux ] || grep -q '^#!\[forbid(unsafe_code)\]' "$root" || complain "$root lacks #![forbid(unsafe_code)]"
 done <<<"$crates"
 
+# Users get our dependencies from the registry, so we must build with the same ones (docs/decisions/0021).
+unpublished=$(git grep -nE '^\[(patch|replace)|\bgit *= *"' -- '*Cargo.toml' '*.cargo/config.toml' || true)
+[ -z "$unpublished" ] || complain "depend on published crates instead of"$'\n'"$unpublished"
+
 # These crates run inside other programs, so their tasks need an owner (swarm-io). The supervisor of a node is the root of that tree.
 detached=$(git grep -nE 'tokio::spawn\(|spawn_blocking\(|block_in_place\(' -- swarm/swarm-{diagnosis,node,runtime}/src daemon/swarm-{docker,dashboard}/src |
   grep -v 'tokio::spawn(supervisor.run())' || true)
