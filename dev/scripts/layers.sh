@@ -70,6 +70,15 @@ while read -r crate folder; do
   [ "$crate" = overlay-linux ] || grep -q '^#!\[forbid(unsafe_code)\]' "$root" || complain "$root lacks #![forbid(unsafe_code)]"
 done <<<"$crates"
 
+# An internal crate may change in any release, so it warns its readers, and our other crates require its exact version.
+internal=$(dev/scripts/crates --internal)
+while read -r crate folder; do
+  grep -q "^$crate = .*version = \"=" Cargo.toml || complain "Cargo.toml must pin the internal crate $crate with version = \"=...\""
+  grep -qi '^description = .*internal' "$folder/Cargo.toml" || complain "the description of $crate must say that it is internal"
+  grep -qi 'internal.*semver' "$folder/README.md" || complain "$folder/README.md must say that it is internal and exempt from semver"
+  [ ! -e "api/$crate.txt" ] || complain "$crate is internal; remove api/$crate.txt"
+done <<<"$internal"
+
 # Users get our dependencies from the registry, so we must build with the same ones (docs/decisions/0021).
 unpublished=$(git grep -nE '^\[(patch|replace)|\bgit *= *"' -- '*Cargo.toml' '*.cargo/config.toml' || true)
 [ -z "$unpublished" ] || complain "depend on published crates instead of"$'\n'"$unpublished"

@@ -39,6 +39,7 @@ mod process;
 mod process_exec;
 mod procfs;
 mod shim;
+pub mod spec;
 mod status;
 mod task_dir;
 mod task_runtime;
