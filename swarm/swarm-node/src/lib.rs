@@ -45,7 +45,6 @@
 extern crate test_harness;
 
 mod api;
-mod attachment;
 mod clock;
 mod config;
 mod credentials;
@@ -56,6 +55,7 @@ pub mod fuzz;
 mod gossip;
 #[cfg(feature = "manager")]
 mod manager;
+mod model;
 mod node;
 mod rpc;
 mod security;
@@ -67,9 +67,9 @@ mod worker;
 #[cfg(feature = "manager")]
 pub use api::ClusterOptions;
 pub use api::{Attachment, Builder, Error, ErrorKind, LeaveOptions, Node, State, Status, Ticket};
-pub use attachment::{
-    AttachOptions, AttachmentStatus, Device, HostPort, Id, Member, Network, NetworkOptions,
-    ParseError, Peer, Protocol, Role, Service, ServiceOptions, ServicePort,
+pub use model::{
+    HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Protocol, Role, Service,
+    ServiceOptions, ServicePort,
 };
 pub use node::{Event, Events};
 pub use overlay_core::MacAddr;
@@ -77,6 +77,7 @@ pub use overlay_dataplane::{AccessPolicy, AllowList, AllowListError, ServicePoli
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "tasks")]
 pub use swarm_runtime as runtime;
+pub use worker::attachments::{AttachOptions, AttachmentStatus, Device};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -3,7 +3,7 @@
 use std::{ops::Deref, time::Duration};
 
 use super::Error;
-use crate::{attachment::AttachmentStatus, node};
+use crate::{node, worker::attachments::AttachmentStatus};
 
 /// A handle to a workload in a network. It dereferences to a snapshot of the [`AttachmentStatus`], taken when
 /// the handle was returned.

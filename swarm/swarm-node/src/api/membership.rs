@@ -7,8 +7,8 @@ use swarm_state::RequestErrorKind;
 
 use super::{Error, ErrorKind, LeaveOptions, Ticket};
 use crate::{
-    attachment::Role,
     config::JoinRequest,
+    model::Role,
     node::{ActiveNode, RawNode},
     security::token::CaDigest,
 };

@@ -7,8 +7,9 @@ use super::{
     membership::{self, Addresses},
 };
 use crate::{
-    attachment::{AttachOptions, Id, Network, NetworkOptions, Peer, Role, Service, ServiceOptions},
+    model::{Id, Network, NetworkOptions, Peer, Role, Service, ServiceOptions},
     node::{Events, RawNode},
+    worker::attachments::AttachOptions,
 };
 
 /// A handle to the cluster member running on this host. Clones refer to the same node.

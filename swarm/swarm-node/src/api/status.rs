@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::Error;
 use crate::{
-    attachment::{Id, Role},
+    model::{Id, Role},
     node::{Membership, RawNode},
 };
 

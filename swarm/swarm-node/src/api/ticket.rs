@@ -5,7 +5,7 @@ use std::{fmt, net::SocketAddr, str::FromStr};
 use swarm_state::ClusterId;
 
 use crate::{
-    attachment::{ParseError, Role},
+    model::{ParseError, Role},
     security::JoinToken,
 };
 

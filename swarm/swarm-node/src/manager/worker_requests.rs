@@ -9,8 +9,8 @@ use swarm_state::{
 
 use super::raft_member::ManagerCore;
 use crate::{
-    attachment::{Catalog, Network, Service},
     clock,
+    model::{Catalog, Network, Service},
     rpc::session::{MAX_IMAGES_PER_REQUEST, MAX_TASKS_PER_REQUEST, Request, Response},
 };
 

@@ -6,11 +6,10 @@ use swarm_state::{AttachRequest, RequestError, RequestErrorKind};
 
 use super::RawNode;
 use crate::{
-    attachment::{AttachOptions, AttachmentStatus},
     clock,
     worker::{
         Worker,
-        attachments::{self, Attachments, Records, exposed},
+        attachments::{self, AttachOptions, AttachmentStatus, Attachments, Records, exposed},
     },
 };
 

@@ -13,8 +13,8 @@ use super::{
     errors::{internal, unavailable},
 };
 use crate::{
-    attachment::{Catalog, Id, Network, NetworkOptions, Service, ServiceOptions},
     clock,
+    model::{Catalog, Id, Network, NetworkOptions, Service, ServiceOptions},
     rpc::session::{Request, Response},
     worker::attachments::LEADER_TIMEOUT,
 };

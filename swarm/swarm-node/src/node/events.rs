@@ -20,8 +20,11 @@ use tokio::time::{Instant, timeout};
 
 use super::{Membership, RawNode, active::ActiveNode};
 use crate::{
-    attachment::{AttachmentStatus, Catalog, Id, Member, Network, Peer, Service},
-    worker::{Worker, attachments},
+    model::{Catalog, Id, Member, Network, Peer, Service},
+    worker::{
+        Worker,
+        attachments::{self, AttachmentStatus},
+    },
 };
 
 /// A [`Stream`] of a node's [`Event`]s, from [`Node::events`](crate::Node::events). It does not keep the

@@ -12,7 +12,7 @@ use super::{
     errors::{internal, not_a_manager, unavailable},
 };
 use crate::{
-    attachment::{Id, Peer, Role},
+    model::{Id, Peer, Role},
     security::JoinToken,
 };
 

@@ -16,8 +16,10 @@ use super::{
     logs::{LogBatch, LogRequest},
     questions::{Answer, Question},
 };
-use crate::attachment::{Catalog, Network, Service};
-use crate::untrusted_text::clean_task_status;
+use crate::{
+    model::{Catalog, Network, Service},
+    untrusted_text::clean_task_status,
+};
 
 pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
 pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;

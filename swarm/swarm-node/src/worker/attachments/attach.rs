@@ -7,17 +7,17 @@ use swarm_state::{Assignment, AttachRequest, NetworkId, RequestError, RequestErr
 use tokio::time::{sleep, timeout};
 
 use super::{
+    AttachOptions, AttachmentStatus,
+    describe::{new_status, refresh},
     detach::{disconnect, sweep, sync},
     device::OpenDevice,
     readiness::wait_for_tables,
     reports,
     reserve::{Source, no_address, reserve},
-    status::{new_status, refresh},
     supervisor,
     table::{Attachments, Entry},
 };
 use crate::{
-    attachment::{AttachOptions, AttachmentStatus},
     clock,
     worker::network::{
         endpoint_io::{connect, hosts_in},

@@ -11,10 +11,8 @@ use overlay_dataplane::{LinkName, NetNs, OpenFileLimit, host};
 use serde::{Deserialize, Serialize};
 use swarm_state::{RequestError, RequestErrorKind};
 
-use crate::{
-    attachment::{AttachOptions, Device},
-    worker::network::LocalDevice,
-};
+use super::{AttachOptions, Device};
+use crate::worker::network::LocalDevice;
 
 /// A device that existed when it was opened.
 #[derive(Debug)]

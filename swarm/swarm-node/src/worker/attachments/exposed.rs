@@ -20,15 +20,13 @@ use swarm_state::{AttachRequest, NetworkId, RequestError, RequestErrorKind, Task
 use tokio::time::sleep;
 
 use super::{
+    AttachOptions, AttachmentStatus, Device,
     attach::attach,
+    describe::refresh,
     detach::detach,
-    status::refresh,
     table::{Attachments, OwnerLock},
 };
-use crate::{
-    attachment::{AttachOptions, AttachmentStatus, Device},
-    clock,
-};
+use crate::clock;
 
 /// See [`Node::expose`](crate::Node::expose).
 pub(crate) async fn expose(

@@ -17,10 +17,12 @@
 
 mod attach;
 mod bridge_dns;
+mod describe;
 mod detach;
 mod device;
 pub(crate) mod exposed;
 mod leader_sync;
+mod options;
 mod order;
 mod readiness;
 mod records;
@@ -38,12 +40,16 @@ use swarm_state::Assignment;
 
 pub(crate) use self::{
     attach::{LEADER_TIMEOUT, attach},
+    describe::statuses,
     detach::{detach, detach_all},
     order::CallOrder,
     readiness::{check, drain_all, set_ready, wait_until_drained},
     records::Records,
-    status::statuses,
     table::Attachments,
+};
+pub use self::{
+    options::{AttachOptions, Device},
+    status::AttachmentStatus,
 };
 pub(super) use self::{records::AdoptError, table::Entry};
 use super::network::{ConnectError, NodeNetwork};

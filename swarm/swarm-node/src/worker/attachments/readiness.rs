@@ -9,8 +9,11 @@ use swarm_io::blocking;
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 use tokio::time::{timeout, timeout_at};
 
-use super::table::{Attachments, Entry};
-use crate::{attachment::AttachmentStatus, worker::network::confirmations::PhaseChange};
+use super::{
+    AttachmentStatus,
+    table::{Attachments, Entry},
+};
+use crate::worker::network::confirmations::PhaseChange;
 
 /// See [`Attachment::set_ready`](crate::Attachment::set_ready).
 pub(crate) async fn set_ready(

@@ -20,8 +20,10 @@ use swarm_state::{
     worker::{Grants, VoidGrants},
 };
 
-use super::device::{DeviceIdentity, OpenDevice, OpenError};
-use crate::attachment::AttachmentStatus;
+use super::{
+    AttachmentStatus,
+    device::{DeviceIdentity, OpenDevice, OpenError},
+};
 
 /// The on-disk locations of the records.
 #[derive(Clone, Debug)]

@@ -9,11 +9,11 @@ use swarm_state::{RequestError, RequestErrorKind, TaskId};
 use tokio::sync::watch;
 
 use super::{
+    AttachOptions,
     device::{OpenDevice, link_name},
     table::{Attachments, Entries, Entry, Slot},
 };
 use crate::{
-    attachment::AttachOptions,
     clock,
     worker::network::{GATEWAY_INTERFACE, port_key},
 };

@@ -1,74 +1,76 @@
-//! Builds an attachment's status from its grant and the data plane's settings.
+//! The addresses and settings assigned to an attachment.
 
-use swarm_state::Assignment;
+use std::net::IpAddr;
 
-use super::table::{Attachments, Entry};
-use crate::attachment::{AttachmentStatus, Device};
+use ipnet::IpNet;
+use overlay_core::MacAddr;
+use serde::{Deserialize, Serialize};
+use swarm_state::{NetworkId, TaskId};
 
-/// The connected attachments.
-pub(crate) fn statuses(attachments: &Attachments) -> Vec<AttachmentStatus> {
-    let entries = attachments.all();
-    let statuses = entries.iter().filter_map(|entry| {
-        let mut status = entry.status()?;
-        status.is_held_back = status.is_ready && entry.state.borrow().is_held_back;
-        Some(status)
-    });
-    statuses
-        .map(|status| refresh(attachments, status))
-        .collect()
+use super::AttachOptions;
+use crate::model::Id;
+
+/// An attachment's network settings. The node applies them to a namespace itself, except for `resolv.conf`.
+/// For a virtual machine, you have to configure them in the guest.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct AttachmentStatus {
+    pub(crate) id: TaskId,
+    /// The options as they were given.
+    pub options: AttachOptions,
+    /// The effective owner: `options.owner`, or `options.name` if that is unset.
+    pub owner: String,
+    /// The name of the network.
+    pub network: String,
+    pub(crate) network_id: NetworkId,
+    /// The name of the interface in the namespace, or of the TAP device.
+    pub interface: String,
+    /// The interface's MAC address.
+    pub mac: MacAddr,
+    /// One address for each IP version of the network, with the prefix length of its subnet.
+    pub addresses: Vec<IpNet>,
+    /// The gateway address that the network reserves in the subnet of each address, as
+    /// `network inspect` shows it. Container runtimes report it, but routes use `gateways`.
+    #[serde(default)]
+    pub subnet_gateways: Vec<IpAddr>,
+    /// The next hops of the default routes. Empty in an internal network.
+    #[serde(default)]
+    pub gateways: Vec<IpAddr>,
+    /// The interface's MTU in bytes. Just after the node restarts, this can briefly be 0 and `gateways` empty.
+    #[serde(default)]
+    pub mtu: u16,
+    /// The DNS server that resolves the swarm's names.
+    pub dns_server: IpAddr,
+    /// Whether the workload is [ready](crate::Attachment::set_ready).
+    pub is_ready: bool,
+    /// Whether the workload is ready but out of rotation, because it
+    /// [follows its sockets](AttachOptions::follow_sockets) and is not listening.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_held_back: bool,
 }
 
-/// The status of an attachment that was granted, before the data plane has added its part.
-pub(super) fn new_status(entry: &Entry, assignment: &Assignment) -> Option<AttachmentStatus> {
-    let interface = &assignment.attachment(entry.id)?.interface;
-    let network = assignment
-        .networks
-        .iter()
-        .find(|network| network.id == interface.network_id)?;
-
-    let interface_name = match &entry.options.device {
-        Device::Namespace(_) => entry.slot.interface.as_ref()?.to_string(),
-        Device::Tap(name) => name.clone(),
-    };
-
-    let subnet_gateways = interface.addresses.iter().filter_map(|address| {
-        network
-            .subnets
-            .iter()
-            .map(|subnet| subnet.gateway)
-            .find(|gateway| address.contains(gateway))
-    });
-
-    Some(AttachmentStatus {
-        id: entry.id,
-        options: entry.options.clone(),
-        owner: entry.options.owner_or_name().to_owned(),
-        network: network.name.clone(),
-        network_id: network.id,
-        interface: interface_name,
-        mac: interface.mac,
-        addresses: interface.addresses.clone(),
-        subnet_gateways: subnet_gateways.collect(),
-        gateways: Vec::new(),
-        mtu: 0,
-        dns_server: entry.slot.dns_addr.into(),
-        is_ready: entry.options.is_ready_at_first(),
-        is_held_back: false,
-    })
-}
-
-/// Updates the fields that can change over time, such as the prefix length when a subnet grows, or the path MTU.
-pub(super) fn refresh(attachments: &Attachments, mut status: AttachmentStatus) -> AttachmentStatus {
-    if let Some(assignment) = attachments.cluster.assignment()
-        && let Some(attachment) = assignment.attachment(status.id)
-    {
-        status.addresses.clone_from(&attachment.interface.addresses);
+impl AttachmentStatus {
+    /// Returns the attachment's cluster-wide id, which changes if the attachment is replaced.
+    #[must_use]
+    pub fn id(&self) -> Id {
+        Id(self.id.into())
     }
 
-    if let Some(settings) = attachments.network.data_plane.settings(status.id.as_str()) {
-        status.gateways = settings.gateways;
-        status.mtu = settings.mtu;
-        status.dns_server = settings.dns_server;
+    /// Returns the network's id.
+    #[must_use]
+    pub fn network_id(&self) -> Id {
+        Id(self.network_id.into())
     }
-    status
+
+    /// Returns the contents to write to the workload's `/etc/resolv.conf`.
+    #[must_use]
+    pub fn resolv_conf(&self) -> String {
+        format!("nameserver {}\noptions ndots:0\n", self.dns_server)
+    }
+
+    /// Whether this is the attachment of the owner in the network with this name or id.
+    pub(crate) fn is_of(&self, owner: &str, network: &str) -> bool {
+        self.owner == owner && [&self.network, self.network_id.as_str()].contains(&network)
+    }
 }

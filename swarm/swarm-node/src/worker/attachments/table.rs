@@ -15,16 +15,14 @@ use swarm_state::{
 use tokio::sync::watch;
 
 use super::{
+    AttachOptions, AttachmentStatus,
     device::OpenDevice,
     records::{Record, Records},
 };
-use crate::{
-    attachment::{AttachOptions, AttachmentStatus},
-    worker::{
-        cluster::ClusterView,
-        leader_requests::LeaderRequests,
-        network::{AttachmentSettings, LocalWorkload, NodeNetwork},
-    },
+use crate::worker::{
+    cluster::ClusterView,
+    leader_requests::LeaderRequests,
+    network::{AttachmentSettings, LocalWorkload, NodeNetwork},
 };
 
 /// The attachments of this node, including those that are being attached.

@@ -45,7 +45,7 @@ use self::{
     workloads::{port_limit, published_port},
 };
 use super::config::WorkerConfig;
-use crate::attachment::HostPort;
+use crate::model::HostPort;
 
 pub(super) use self::{
     endpoints::publish_endpoints,

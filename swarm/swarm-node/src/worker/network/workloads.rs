@@ -16,7 +16,7 @@ use swarm_state::{
 };
 
 use super::describe::{interface, protocol, publish_on};
-use crate::attachment::{HostPort, Protocol};
+use crate::model::{HostPort, Protocol};
 
 /// What only this node knows about a workload.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use socket2::{Domain, Socket, Type};
 use swarm_state::spec::{PortConfig, Protocol, PublishMode};
 
 use crate::{
-    attachment::{self, HostPort},
+    model::{self, HostPort},
     worker::network::NodeNetwork,
 };
 
@@ -39,7 +39,7 @@ fn free_port(network: &NodeNetwork, kind: Protocol, requested: &[PortConfig]) ->
     (0..COUNT)
         .map(|_| FIRST + NEXT.fetch_add(1, Ordering::Relaxed) % COUNT)
         .find(|&port| {
-            let candidate = HostPort::new(attachment::Protocol::from_spec(kind), port, port);
+            let candidate = HostPort::new(model::Protocol::from_spec(kind), port, port);
             requested.iter().all(|other| other.published_port != port)
                 && network.port_user(&[candidate], None, None).is_none()
                 && can_bind(kind, port)

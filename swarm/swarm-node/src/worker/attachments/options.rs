@@ -10,7 +10,7 @@ use swarm_state::{
     spec::{Labels, parse_access, set_access},
 };
 
-use super::Protocol;
+use crate::model::HostPort;
 
 /// Options for [`Node::attach`](crate::Node::attach), which connects one workload to one network.
 ///
@@ -116,23 +116,6 @@ pub enum Device {
     Tap(String),
 }
 
-/// A port on this node that is forwarded to an attachment, preserving the client's address.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(deny_unknown_fields, rename_all = "PascalCase")]
-#[non_exhaustive]
-pub struct HostPort {
-    /// The transport protocol.
-    #[serde(default)]
-    pub protocol: Protocol,
-    /// The port on the node, which must not be 0. Only one namespace can use it, regardless of `host_addr`.
-    pub host_port: u16,
-    /// The port inside the workload, which must not be 0.
-    pub target_port: u16,
-    /// The host address to publish on. `None`, `0.0.0.0` and `::` all mean every address.
-    #[serde(default)]
-    pub host_addr: Option<IpAddr>,
-}
-
 impl AttachOptions {
     /// Attaches the network namespace at `path`, such as that of a container.
     pub fn namespace(
@@ -144,7 +127,7 @@ impl AttachOptions {
     }
 
     /// Attaches the virtual machine behind a TAP device. Configure its guest with the
-    /// [`AttachmentStatus`](crate::attachment::AttachmentStatus).
+    /// [`AttachmentStatus`](crate::AttachmentStatus).
     pub fn tap(name: impl Into<String>, tap: impl Into<String>, network: impl AsRef<str>) -> Self {
         Self::new(name, Device::Tap(tap.into()), network)
     }
@@ -282,30 +265,5 @@ impl AttachOptions {
     pub(crate) fn is_ready_at_first(&self) -> bool {
         self.ready
             .unwrap_or(self.service.is_none() || self.follows_sockets)
-    }
-}
-
-impl HostPort {
-    /// A port on all addresses of the node.
-    #[must_use]
-    pub const fn new(protocol: Protocol, host_port: u16, target_port: u16) -> Self {
-        Self {
-            protocol,
-            host_port,
-            target_port,
-            host_addr: None,
-        }
-    }
-
-    /// A TCP port on all addresses of the node.
-    #[must_use]
-    pub const fn tcp(host_port: u16, target_port: u16) -> Self {
-        Self::new(Protocol::Tcp, host_port, target_port)
-    }
-
-    /// A UDP port on all addresses of the node.
-    #[must_use]
-    pub const fn udp(host_port: u16, target_port: u16) -> Self {
-        Self::new(Protocol::Udp, host_port, target_port)
     }
 }
