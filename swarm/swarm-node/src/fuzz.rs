@@ -25,7 +25,7 @@ use crate::security::{
 /// The first byte of the input selects the parser.
 pub fn run(input: &[u8]) {
     match input {
-        [b'b', rest @ ..] => crate::node::managing::backup::fuzz(rest),
+        [b'b', rest @ ..] => crate::manager::backup::fuzz(rest),
         [b'c', der @ ..] => certificate(der),
         [b'd', rest @ ..] => swarm_diagnosis::trace::runner::fuzz_dns(rest),
         [b'e', json @ ..] => log_entry(json),

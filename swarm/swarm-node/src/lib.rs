@@ -50,15 +50,18 @@ mod config;
 mod credentials;
 mod description;
 mod epoch;
+mod errors;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gossip;
-#[cfg(feature = "manager")]
+mod launch;
+#[cfg_attr(not(feature = "manager"), path = "manager/absent.rs")]
 mod manager;
 mod model;
 mod node;
 mod rpc;
 mod security;
+mod state_file;
 #[cfg(feature = "unstable")]
 pub mod unstable;
 mod untrusted_text;

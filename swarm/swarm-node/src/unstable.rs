@@ -12,9 +12,13 @@ pub use swarm_state::{
 
 pub use crate::{
     config::{InitRequest, JoinRequest, NodeConfig},
+    manager::{
+        stored_log::{ReadLogError, read_log},
+        temporary_states::ManagerHealth,
+    },
     node::{
-        Attachment, GatewayEndpoint, GossipStats, LocalState, LocalStatus, ManagerHealth,
-        ManagerStats, NetworkPeer, NodeStats, OwnTask, RawNode, ReadLogError, StartError, read_log,
+        Attachment, GatewayEndpoint, GossipStats, LocalState, LocalStatus, ManagerStats,
+        NetworkPeer, NodeStats, OwnTask, RawNode, StartError,
     },
     rpc::{LogItem, LogOptions, TaskLine, TaskLogs},
     worker::tasks::health::{HealthChange, HealthResult, HealthStatus, TaskHealth},

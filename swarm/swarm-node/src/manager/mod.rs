@@ -6,24 +6,47 @@
 //!   port 2377 ── server ─┬─ session ──▶ swarm_state::leader::Leader ◀── leader: state, gossip
 //!                        └─ control: requests of other managers
 //! ```
+//!
+//! | to | see |
+//! |---|---|
+//! | become a manager, or stop being one | `bootstrap`, `raft_group`, `role` |
+//! | serve the node that it runs on | `running`, `temporary_states` |
+//! | protect its files | `autolock`, `unlock` |
+//! | recover from a disaster | `backup`, `sole_member`, `forced_options`, `stored_log` |
+//!
+//! Without the `manager` feature, `absent.rs` replaces this module.
 
+mod autolock;
+#[cfg(feature = "unstable")]
+pub(crate) mod backup;
+pub(crate) mod bootstrap;
 mod control;
 mod diagnosis;
 mod fence;
+pub(crate) mod forced_options;
 mod leader;
 mod logs;
 mod nat;
 mod node_requests;
 mod peers;
 mod questions;
+mod raft_group;
 pub(crate) mod raft_health;
 mod raft_member;
 mod raft_transport;
 mod relay;
+mod role;
 mod root_rotation;
+mod running;
 mod server;
 mod session;
+pub(crate) mod sole_member;
 mod state_machine;
+#[cfg(feature = "unstable")]
+pub(crate) mod stored_log;
+pub(crate) mod temporary_states;
+#[cfg(feature = "unstable")]
+pub(crate) mod unlock;
 mod worker_requests;
 
 use std::{ops::Deref, sync::Arc};
@@ -31,9 +54,13 @@ use std::{ops::Deref, sync::Arc};
 use overlay_raft::tokio::StartError;
 use swarm_io::{Alarm, TaskGroup, blocking};
 
+pub(crate) use autolock::open_data_key;
+pub(crate) use raft_group::{join, resume};
 pub(crate) use raft_member::{LeaderReply, ManagerConfig, ManagerCore};
+pub(crate) use role::{prepare_new_role, wait_for_new_role};
 pub(crate) use server::{issue_certificate, renew_own_certificate};
 pub(crate) use state_machine::{MemberContext, ReplicatedState, snapshot_to_json};
+pub(crate) use temporary_states::wait_for_role_change;
 
 /// Owns a running manager's background tasks. Dropping it aborts them, which closes the port and the Raft log
 /// shortly afterwards. Use [`stop`](Self::stop) to wait for that.
@@ -100,3 +127,6 @@ impl Deref for Manager {
         &self.core
     }
 }
+
+/// Prefix length of the subnets from the default pools. As in Docker.
+const DEFAULT_SUBNET_SIZE: u8 = 24;

@@ -6,13 +6,14 @@ use swarm_io::{Alarm, TaskGroup, addresses::NodeAddresses};
 use swarm_state::{Assignment, ClusterId, NodeId, RequestError};
 use tokio::{sync::watch, time::timeout};
 
-use super::{
-    certificate, errors::internal, former_managers, launch::Launch, managing::Manager,
-    state_file::StateFile,
-};
+use super::{certificate, former_managers};
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
+    errors::internal,
+    launch::Launch,
+    manager::Manager,
+    state_file::{StateFile, save_identity},
     worker::{self, Worker},
 };
 
@@ -43,7 +44,12 @@ impl ActiveNode {
     ) -> Result<Self, RequestError> {
         // Save the identity first, because the running node may replace it immediately.
         let config = &launch.config;
-        let saved = certificate::save(config, manager.as_deref(), &credentials.identity).await;
+        let saved = save_identity(
+            config,
+            manager.as_deref().map(Manager::data_key),
+            &credentials.identity,
+        )
+        .await;
         let node = Self::start(launch, credentials, state, manager).await?;
 
         let stored = async {

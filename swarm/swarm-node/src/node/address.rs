@@ -6,8 +6,8 @@ use std::{io::ErrorKind, net::IpAddr, time::Duration};
 use overlay_linux::notifications::Notifications;
 use tokio::{io::unix::AsyncFd, net::UdpSocket, time::sleep};
 
-use super::{advertise, state_file::StateFile};
-use crate::clock;
+use super::advertise;
+use crate::{clock, state_file::StateFile};
 
 /// Delay before each check, which gives a new address time to appear after the old one is removed. It must
 /// stay well below the 1.5 to 3 s after which peers declare this node dead.

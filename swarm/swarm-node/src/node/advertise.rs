@@ -11,11 +11,11 @@ use swarm_io::{
 use swarm_state::{RequestError, object::Epoch};
 use tokio::net::{TcpListener, UdpSocket};
 
-use super::{
-    errors::{internal, invalid_argument},
+use crate::{
+    config::{InitRequest, JoinRequest},
+    errors::{internal, invalid_argument, listen_error},
     state_file::StateFile,
 };
-use crate::config::{InitRequest, JoinRequest};
 
 /// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`; empty if not given.
 #[derive(Clone, Copy, Debug)]
@@ -158,21 +158,6 @@ pub(super) async fn check_gossip_port(
         Ok((_, listener)) => Ok(listener),
         Err(error) => Err(listen_error(&format!("{addr} for the gossip"), &error)),
     }
-}
-
-/// Explains a failure to bind one of the swarm's ports.
-pub(super) fn listen_error(what: &str, error: &std::io::Error) -> RequestError {
-    let problem = format!("listen on {what}: {error}");
-    if error.kind() != std::io::ErrorKind::AddrInUse {
-        return internal(problem);
-    }
-
-    let text = format!(
-        "{problem}; Docker's own swarm mode uses the same ports, and \
-         `docker -H unix:///run/docker.sock info` shows whether it is active on this host. Save its \
-         services and secrets before you end it"
-    );
-    internal(text).in_plain_words(problem)
 }
 
 /// Whether `--listen-addr` is empty or the Docker CLI's default.

@@ -8,12 +8,10 @@ use swarm_state::{
 };
 use tokio::time::timeout;
 
-use super::{
-    RawNode,
-    errors::{internal, unavailable},
-};
+use super::RawNode;
 use crate::{
     clock,
+    errors::{internal, unavailable},
     model::{Catalog, Id, Network, NetworkOptions, Service, ServiceOptions},
     rpc::session::{Request, Response},
     worker::attachments::LEADER_TIMEOUT,

@@ -14,19 +14,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use swarm_io::files;
 use swarm_state::Assignment;
 use tokio::{sync::watch, time::sleep};
 
-use super::{
-    managing::Manager,
-    state_file::{identity_dir, raft_dir},
-};
 use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    security::{DataKey, NodeIdentity, PeerIdentity, store, tls_info},
+    manager::Manager,
+    security::{NodeIdentity, PeerIdentity, tls_info},
+    state_file::save_identity,
     worker::{RenewError, Worker},
 };
 
@@ -153,31 +150,18 @@ async fn take(
     let credentials = worker.credentials().with_identity(changed)?;
 
     // Persist before use, because the managers may reject the old certificate once they have seen the new one.
-    save(config, manager, &credentials.identity).await?;
+    save_identity(
+        config,
+        manager.map(Manager::data_key),
+        &credentials.identity,
+    )
+    .await?;
 
     if let Some(manager) = manager {
         manager.set_credentials(credentials.clone());
     }
     worker.set_credentials(credentials.clone());
     Ok(credentials)
-}
-
-/// Writes the node's certificate and private key, which is encrypted on managers of a locked swarm.
-pub(super) async fn save(
-    config: &NodeConfig,
-    manager: Option<&Manager>,
-    identity: &Arc<NodeIdentity>,
-) -> Result<(), store::StoreError> {
-    let data_key = manager.map(Manager::data_key);
-    let raft_dir = raft_dir(&config.data_dir);
-    let identity = Arc::clone(identity);
-
-    // Ask the disk whether this manager is locked, because its state may be stale without a quorum.
-    files::with(&identity_dir(&config.data_dir), move |dir| match data_key {
-        Some(key) if DataKey::is_locked(&raft_dir) => store::save_locked(dir, &identity, &key),
-        Some(_) | None => store::save(dir, &identity),
-    })
-    .await
 }
 
 /// Spreads the requests of all nodes over time.

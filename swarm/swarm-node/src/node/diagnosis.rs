@@ -12,11 +12,11 @@ use swarm_state::{
 };
 use tokio::time::timeout;
 
-use super::{
-    RawNode,
+use super::RawNode;
+use crate::{
     errors::{not_in_swarm, unavailable},
+    rpc::session::{Request, Response},
 };
-use crate::rpc::session::{Request, Response};
 
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -28,14 +28,16 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    RawNode,
-    active::ActiveNode,
+use super::{RawNode, active::ActiveNode, lock};
+use crate::{
+    clock,
+    config::NodeConfig,
+    credentials::Credentials,
     errors::{internal, unavailable},
-    lock,
+    rpc::messages::Hello,
     state_file::{StateFile, verdict_file},
+    worker,
 };
-use crate::{clock, config::NodeConfig, credentials::Credentials, rpc::messages::Hello, worker};
 
 /// How long to wait for the original. This delays the first start of a node that has really moved.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -3,12 +3,15 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use swarm_io::TaskFailure;
+use swarm_io::{TaskFailure, files};
+use swarm_state::RequestError;
 use tokio::time::sleep;
 
-use super::{
-    Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, lock, managing,
-    state_file::delete_membership,
+use super::{Membership, RawNode, active::ActiveNode, address, data_dir::Stage, duplicate, lock};
+use crate::{
+    launch::Launch,
+    manager,
+    state_file::{delete_membership, raft_dir},
 };
 
 /// An event that requires a transition.
@@ -44,7 +47,7 @@ impl RawNode {
         loop {
             let new_role = async {
                 sleep(role_pause).await;
-                managing::wait_for_new_role(&node).await;
+                manager::wait_for_new_role(&node.worker, node.manager.as_deref()).await;
             };
             let occasion = tokio::select! {
                 () = node.stopped() => return,
@@ -79,7 +82,7 @@ impl RawNode {
                 node.remove().await;
                 delete_membership(data_dir).await;
             }
-            Occasion::NewRole => match managing::change_role(&self.launch(), node).await {
+            Occasion::NewRole => match change_role(&self.launch(), node).await {
                 Ok(changed) => self.activate(changed),
                 Err(error) => {
                     let error = error.message;
@@ -113,3 +116,16 @@ impl RawNode {
 
 /// Delay before retrying a failed role change.
 const ROLE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Stops the node and starts it in the other role. Its tasks keep running.
+async fn change_role(launch: &Launch, node: &ActiveNode) -> Result<ActiveNode, RequestError> {
+    let (credentials, state, manager) =
+        manager::prepare_new_role(launch, &node.worker, node.manager.as_deref()).await?;
+
+    // A demoted manager must not keep its log, which contains the swarm's secrets. Stop Raft before deleting it.
+    node.stop().await;
+    if manager.is_none() {
+        let _ = files::remove(&raft_dir(&launch.config.data_dir)).await;
+    }
+    ActiveNode::start(launch, credentials, &state, manager).await
+}

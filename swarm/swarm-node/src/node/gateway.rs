@@ -7,11 +7,8 @@ use overlay_dataplane::{dns, host};
 use swarm_io::{blocking, files};
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
-use super::{
-    Membership, RawNode,
-    errors::{internal, invalid_argument},
-    lock,
-};
+use super::{Membership, RawNode, lock};
+use crate::errors::{internal, invalid_argument};
 
 /// The interface of a local task on `docker_gwbridge`.
 #[derive(Clone, Debug)]

@@ -16,19 +16,19 @@ use super::{
     Membership, RawNode,
     active::ActiveNode,
     advertise::{self, ADVERTISE, AddressOptions, DATA_PATH},
-    errors::{internal, invalid_argument, unavailable},
-    launch::{Launch, parse_availability, read_networks},
-    managing,
-    state_file::{StateFile, delete_incomplete, delete_membership},
 };
 use crate::{
     clock,
     config::{JoinRequest, NodeConfig},
+    errors::{internal, invalid_argument, unavailable},
+    launch::{Launch, parse_availability, read_networks},
+    manager,
     rpc::{
         DialError, DialTarget, EnrollmentError, FrameError, enrollment,
         messages::{IssueRequest, Location},
     },
     security::{CertRole, JoinToken, NodeIdentity, NodeKey},
+    state_file::{StateFile, delete_incomplete, delete_membership},
     untrusted_text::check_hostname,
 };
 
@@ -488,7 +488,7 @@ async fn start_node(launch: &Launch, enrolled: Enrolled) -> Result<ActiveNode, R
     let credentials = state.credentials(&launch.config, identity).await?;
 
     let manager = match role {
-        CertRole::Manager => Some(managing::join(launch, &credentials, peer, &mut state).await?),
+        CertRole::Manager => Some(manager::join(launch, &credentials, peer, &mut state).await?),
         CertRole::Worker => None,
     };
 

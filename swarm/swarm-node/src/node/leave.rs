@@ -3,12 +3,12 @@
 use swarm_io::files;
 use swarm_state::{RequestError, spec::NodeRole};
 
-use super::{
-    Membership, RawNode,
+use super::{Membership, RawNode};
+use crate::{
     errors::{cannot_start, force_required, internal, leave_locked, not_in_swarm},
     state_file::{delete_membership, may_have_membership, raft_dir},
+    worker,
 };
-use crate::worker;
 
 impl RawNode {
     /// Leaves the swarm: stops the node's tasks and removes its networking state. Managers require

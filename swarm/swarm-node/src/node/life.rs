@@ -19,10 +19,13 @@ use tokio::{
 use super::{
     Inner, Membership, RawNode,
     data_dir::{DataDirLock, Stage, StartError},
+};
+use crate::{
+    config::NodeConfig,
     errors::{closed, unavailable},
     state_file::check_version,
+    worker::attachments::CallOrder,
 };
-use crate::{config::NodeConfig, worker::attachments::CallOrder};
 
 /// Shared by the handles that a program holds. Dropping it stops the node.
 #[derive(Debug)]

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use swarm_io::{Task, TaskFailure};
 use swarm_state::{RequestError, RequestErrorKind};
 
-use super::{
-    active::ActiveNode,
-    errors::{already_in_swarm, cannot_start, closed, locked, needs_swarm, still_joining},
-};
+use super::active::ActiveNode;
+use crate::errors::{already_in_swarm, cannot_start, closed, locked, needs_swarm, still_joining};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Membership {

@@ -19,38 +19,42 @@ mod data_dir;
 #[cfg(feature = "unstable")]
 mod diagnosis;
 mod duplicate;
-mod errors;
 mod events;
 mod findings;
 mod follow;
+#[cfg(feature = "manager")]
+mod force_new_cluster;
 mod former_managers;
 #[cfg(feature = "unstable")]
 mod gateway;
 #[cfg(feature = "unstable")]
 mod host_service;
+#[cfg(feature = "manager")]
+mod init;
 mod join;
-mod launch;
 mod leave;
 mod life;
-#[cfg_attr(not(feature = "manager"), path = "managing/absent.rs")]
-pub(crate) mod managing;
 mod membership;
 #[cfg(feature = "unstable")]
 mod own_tasks;
 mod peers;
 #[cfg(feature = "unstable")]
 mod queries;
+mod replicated_state;
+#[cfg(feature = "unstable")]
+mod restore;
 mod resume;
 #[cfg(feature = "unstable")]
 mod runnable;
 mod standby;
-mod state_file;
 #[cfg(feature = "unstable")]
 mod stats;
 #[cfg(feature = "unstable")]
 mod status;
 #[cfg(feature = "unstable")]
 mod trace;
+#[cfg(feature = "unstable")]
+mod unlock;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -70,16 +74,14 @@ use self::{data_dir::Stage, life::Owner};
 #[cfg(feature = "unstable")]
 pub use self::{
     gateway::GatewayEndpoint,
-    managing::{
-        stored_log::{ReadLogError, read_log},
-        temporary_states::ManagerHealth,
-    },
     own_tasks::OwnTask,
     stats::{GossipStats, ManagerStats, NodeStats},
     status::{LocalState, LocalStatus, NetworkPeer},
 };
 use crate::{
     config::NodeConfig,
+    errors,
+    launch::Launch,
     security::DataKey,
     worker::{Standby, attachments::CallOrder},
 };
@@ -127,6 +129,15 @@ impl RawNode {
         Self {
             inner: Arc::clone(&self.inner),
             _owner: None,
+        }
+    }
+
+    fn launch(&self) -> Launch {
+        Launch {
+            config: self.inner.config.clone(),
+            changes: self.inner.changes.clone(),
+            health_changes: self.inner.health_changes.clone(),
+            alarm: Alarm::default(),
         }
     }
 

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use swarm_state::spec::AccessPolicy;
 use swarm_state::{
     AssignedTask, RequestError, RequestErrorKind, State, TaskId,
     object::{ContainerStatus, Task},
-    spec::Labels,
+    spec::{AccessPolicy, Labels},
 };
 
 use tokio::time::{sleep, timeout};
 
-use super::{RawNode, errors::unavailable};
+use super::RawNode;
 use crate::{
+    errors::unavailable,
     rpc::{LogOptions, session::Request},
     runtime::{LogReader, process_container_id},
     worker::tasks::launch_spec::container_labels,

@@ -7,11 +7,9 @@ use swarm_state::{
 };
 use tokio::time::timeout;
 
-use super::{
-    RawNode,
-    errors::{internal, not_a_manager, unavailable},
-};
+use super::RawNode;
 use crate::{
+    errors::{internal, not_a_manager, unavailable},
     model::{Id, Peer, Role},
     security::JoinToken,
 };

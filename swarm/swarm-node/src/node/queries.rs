@@ -1,10 +1,10 @@
 //! [`RawNode`] queries for local status, networks, logs and change notifications.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use overlay_dataplane::DataPlaneFailure;
 use swarm_state::{
-    AssignedNetwork, Assignment, Change, NetworkId, RequestError, State, TaskId,
+    AssignedNetwork, Assignment, Change, NetworkId, NodeId, RequestError, State, TaskId,
     spec::NodeDescription,
 };
 use tokio::{sync::broadcast, time::timeout};
@@ -16,12 +16,22 @@ use super::{
 };
 use crate::{
     config::NodeConfig,
+    manager::temporary_states::ManagerHealth,
     rpc::{LogOptions, TaskLogs},
     runtime::{EngineStatus, NameDefaults, RuntimeError},
     worker::tasks::health::{HealthChange, TaskHealth},
 };
 
 impl RawNode {
+    /// Returns the health of each manager, or an empty map on a worker.
+    #[must_use]
+    pub fn managers(&self) -> BTreeMap<NodeId, ManagerHealth> {
+        match self.manager_and_worker() {
+            Ok((manager, worker)) => manager.managers(&worker),
+            Err(_) => BTreeMap::new(),
+        }
+    }
+
     /// The settings with which the node was started.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {

@@ -5,15 +5,14 @@ use std::time::Duration;
 use swarm_state::{InstalledVersion, Version};
 use tokio::time::sleep;
 
-use super::{
-    Membership, RawNode,
-    active::ActiveNode,
-    advertise,
+use super::{Membership, RawNode, active::ActiveNode, advertise, lock};
+use crate::{
+    clock,
     launch::ResumeError,
-    managing,
+    manager,
+    security::DataKey,
     state_file::{StateFile, load_identity},
 };
-use crate::clock;
 
 impl RawNode {
     /// Resumes the stored membership, retrying in the background on failure. The cause is often transient,
@@ -105,12 +104,22 @@ impl RawNode {
         let credentials = state.credentials(&launch.config, identity).await?;
         self.refuse_duplicate(&state, &credentials).await?;
 
-        let manager = managing::resume(&launch, &credentials, &mut state, data_key).await?;
+        let manager = manager::resume(&launch, &credentials, &mut state, data_key).await?;
 
         // The standby network and the worker manage the same kernel state, so only one may run at a time.
         self.stop_standby().await;
         let node = ActiveNode::start(&launch, credentials, &state, manager).await?;
         Ok(Some(node))
+    }
+
+    /// Returns the key that encrypts the manager's files, or `None` if the key or the log is corrupt.
+    pub(super) async fn data_key(&self) -> Result<Option<DataKey>, ResumeError> {
+        // The cached key lets a manager that was unlocked once restart in-process without asking again.
+        if let Some(key) = lock(&self.inner.data_key).clone() {
+            return Ok(Some(key));
+        }
+
+        manager::open_data_key(&self.inner.config.data_dir).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! Runs the [`Standby`] network while the node belongs to a swarm, but has no worker.
 
-use super::{Membership, RawNode, lock, state_file::StateFile};
-use crate::worker::Standby;
+use super::{Membership, RawNode, lock};
+use crate::{state_file::StateFile, worker::Standby};
 
 impl RawNode {
     /// Starts the standby network if the node is locked or cannot start. A clone gets none, because it

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use swarm_diagnosis::{Trace, TraceRequest, WorkloadNetwork, trace::workload::Workload};
-use swarm_state::spec::NodeRole;
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
 
-use super::{RawNode, errors::not_in_swarm};
+use super::RawNode;
+use crate::errors::not_in_swarm;
 
 impl RawNode {
     /// Follows a connection with real probes, up to the reply or the step that fails. The backends

@@ -13,11 +13,11 @@ use swarm_state::{
     InstalledVersion, RequestError, Version, VersionError, leader::Move, object::Epoch,
 };
 
-use super::errors::{already_in_swarm, internal};
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
     epoch::KnownEpoch,
+    errors::{already_in_swarm, internal},
     security::{DataKey, NodeIdentity, store},
     worker::{
         WorkerConfig,
@@ -28,36 +28,36 @@ use crate::{
 /// The contents of `node.json`, whose presence makes a node resume its membership at startup. It is written
 /// once the node has joined or, on a manager, before it asks to become a Raft voter.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct StateFile {
+pub(crate) struct StateFile {
     /// The version that used the data directory last.
     #[serde(default = "InstalledVersion::unstated")]
-    pub(super) installed: InstalledVersion,
-    pub(super) addresses: NodeAddresses,
+    pub(crate) installed: InstalledVersion,
+    pub(crate) addresses: NodeAddresses,
     /// The interface that held the local control address when the node joined. If the address disappears, the
     /// node switches to this interface's new one.
-    pub(super) interface: String,
+    pub(crate) interface: String,
     /// Like `interface`, but for the data path address.
-    pub(super) data_path_interface: String,
+    pub(crate) data_path_interface: String,
     /// The previous advertised address. If the node is still running there, this host is a clone.
     #[serde(default)]
-    pub(super) moved_from: Option<IpAddr>,
+    pub(crate) moved_from: Option<IpAddr>,
     /// Whether this very process ran at `moved_from`, which rules out a clone.
     #[serde(skip)]
-    pub(super) has_moved_running: bool,
+    pub(crate) has_moved_running: bool,
     /// Networks that the swarm used when the node joined. The gateway bridge avoids them.
-    pub(super) swarm_networks: Vec<IpNet>,
+    pub(crate) swarm_networks: Vec<IpNet>,
     /// Id in the Raft group, if the node is a manager.
-    pub(super) raft_id: Option<u64>,
+    pub(crate) raft_id: Option<u64>,
     /// The epoch of that Raft group. A group never changes its epoch.
     #[serde(default)]
-    pub(super) epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// Managers known when the node joined, as `address:port`.
-    pub(super) managers: Vec<String>,
+    pub(crate) managers: Vec<String>,
 }
 
 impl StateFile {
     /// Returns `None` if the node is not in a swarm.
-    pub(super) async fn load(data_dir: &Path) -> Result<Option<Self>, RequestError> {
+    pub(crate) async fn load(data_dir: &Path) -> Result<Option<Self>, RequestError> {
         let state: Option<Self> = files::load(&path(data_dir)).await.map_err(internal)?;
         if let Some(state) = &state {
             Version::current()
@@ -68,17 +68,17 @@ impl StateFile {
     }
 
     /// Like `load`, but a missing file is an error.
-    pub(super) async fn load_existing(data_dir: &Path) -> Result<Self, RequestError> {
+    pub(crate) async fn load_existing(data_dir: &Path) -> Result<Self, RequestError> {
         let state = Self::load(data_dir).await?;
         state.ok_or_else(|| internal("node.json is missing in the data directory"))
     }
 
-    pub(super) async fn save(&self, data_dir: &Path) -> Result<(), RequestError> {
+    pub(crate) async fn save(&self, data_dir: &Path) -> Result<(), RequestError> {
         files::save(&path(data_dir), self).await.map_err(internal)
     }
 
     /// Saves the certificate and the unencrypted private key, and then this file.
-    pub(super) async fn save_with_identity(
+    pub(crate) async fn save_with_identity(
         &self,
         data_dir: &Path,
         identity: &Arc<NodeIdentity>,
@@ -93,24 +93,24 @@ impl StateFile {
         self.save(data_dir).await
     }
 
-    pub(super) fn manager_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn manager_addresses(&self) -> Vec<SocketAddr> {
         let parsed = self.managers.iter().filter_map(|addr| addr.parse().ok());
         parsed.collect()
     }
 
     /// Whether the file names a manager other than this node.
-    pub(super) fn has_other_managers(&self) -> bool {
+    pub(crate) fn has_other_managers(&self) -> bool {
         self.manager_addresses()
             .into_iter()
             .any(|addr| addr != self.manager_addr())
     }
 
     /// The advertised address of this node's manager.
-    pub(super) fn manager_addr(&self) -> SocketAddr {
+    pub(crate) fn manager_addr(&self) -> SocketAddr {
         self.addresses.manager_addr()
     }
 
-    pub(super) async fn credentials(
+    pub(crate) async fn credentials(
         &self,
         config: &NodeConfig,
         identity: NodeIdentity,
@@ -119,7 +119,7 @@ impl StateFile {
         Credentials::new(identity, self.addresses, epoch.map_err(internal)?).map_err(internal)
     }
 
-    pub(super) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
+    pub(crate) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
         WorkerConfig {
             node: node.clone(),
             installed: self.installed,
@@ -135,19 +135,19 @@ impl StateFile {
 
 /// The only part of a [`StateFile`] that every version is sure to understand.
 #[derive(Deserialize)]
-pub(super) struct VersionStamp {
+pub(crate) struct VersionStamp {
     #[serde(default = "InstalledVersion::unstated")]
     installed: InstalledVersion,
 }
 
 impl VersionStamp {
-    pub(super) fn check(&self) -> Result<(), VersionError> {
+    pub(crate) fn check(&self) -> Result<(), VersionError> {
         Version::current().check_files(self.installed.version)
     }
 }
 
 /// Checks that this version may use the data directory.
-pub(super) async fn check_version(data_dir: &Path) -> Result<(), VersionError> {
+pub(crate) async fn check_version(data_dir: &Path) -> Result<(), VersionError> {
     match files::load(&path(data_dir)).await {
         Ok(Some(stamp)) => VersionStamp::check(&stamp),
         // A file that cannot be loaded is reported, and checked again, when the node resumes.
@@ -155,7 +155,7 @@ pub(super) async fn check_version(data_dir: &Path) -> Result<(), VersionError> {
     }
 }
 
-pub(super) async fn load_identity(
+pub(crate) async fn load_identity(
     data_dir: &Path,
     state: &StateFile,
     data_key: Option<DataKey>,
@@ -181,21 +181,21 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("node.json")
 }
 
-pub(super) fn raft_dir(data_dir: &Path) -> PathBuf {
+pub(crate) fn raft_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("raft")
 }
 
 /// On a clone, contains the address of the original.
-pub(super) fn verdict_file(data_dir: &Path) -> PathBuf {
+pub(crate) fn verdict_file(data_dir: &Path) -> PathBuf {
     data_dir.join("clone-of")
 }
 
-pub(super) fn identity_dir(data_dir: &Path) -> PathBuf {
+pub(crate) fn identity_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("certificates")
 }
 
 /// Returns false only if the state file is definitely missing. A read error proves nothing.
-pub(super) async fn may_have_membership(data_dir: &Path) -> bool {
+pub(crate) async fn may_have_membership(data_dir: &Path) -> bool {
     let stored = files::with(&path(data_dir), files::sync::read).await;
     !matches!(stored, Ok(None))
 }
@@ -204,7 +204,7 @@ pub(super) async fn may_have_membership(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The node belongs to a swarm: only `leave` and the removal of the node may delete that state.
-pub(super) async fn delete_incomplete(data_dir: &Path) -> Result<(), RequestError> {
+pub(crate) async fn delete_incomplete(data_dir: &Path) -> Result<(), RequestError> {
     if may_have_membership(data_dir).await {
         return Err(already_in_swarm());
     }
@@ -214,7 +214,7 @@ pub(super) async fn delete_incomplete(data_dir: &Path) -> Result<(), RequestErro
 }
 
 /// Deletes everything that belongs to a membership: state file, assignment, Raft log and certificate.
-pub(super) async fn delete_membership(data_dir: &Path) {
+pub(crate) async fn delete_membership(data_dir: &Path) {
     // Delete the state file first, so that a crash halfway leaves a non-member rather than a broken member.
     files::with(data_dir, |data_dir| {
         let _ = files::sync::remove(&path(data_dir));
@@ -233,3 +233,20 @@ pub(super) async fn delete_membership(data_dir: &Path) {
 const LOST_DATA_KEY: &str = "the key of this locked manager is missing or damaged: restore \
     raft/data-key.json in the data directory. Only if other managers have a leader, you can instead run \
     `docker swarm leave --force` and join again; that erases this manager's state of the swarm";
+
+/// Writes the node's certificate and private key, which is encrypted on managers of a locked swarm.
+pub(crate) async fn save_identity(
+    config: &NodeConfig,
+    data_key: Option<DataKey>,
+    identity: &Arc<NodeIdentity>,
+) -> Result<(), store::StoreError> {
+    let raft_dir = raft_dir(&config.data_dir);
+    let identity = Arc::clone(identity);
+
+    // Ask the disk whether this manager is locked, because its state may be stale without a quorum.
+    files::with(&identity_dir(&config.data_dir), move |dir| match data_key {
+        Some(key) if DataKey::is_locked(&raft_dir) => store::save_locked(dir, &identity, &key),
+        Some(_) | None => store::save(dir, &identity),
+    })
+    .await
+}

@@ -13,22 +13,21 @@ use swarm_state::{
 };
 use tokio::time::sleep;
 
+use super::{Manager, ManagerConfig, ManagerCore};
 use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    manager::{self, Manager, ManagerConfig, ManagerCore},
-    node::{
-        errors::{internal, unavailable},
-        launch::Launch,
-        state_file::{StateFile, raft_dir},
-    },
+    errors::{internal, listen_error, unavailable},
+    launch::Launch,
+    manager,
     rpc::{
         Listener,
         control::{ControlReply, ControlRequest},
         messages::Hello,
     },
     security::{DataKey, DataKeyError},
+    state_file::{StateFile, raft_dir},
     worker,
 };
 
@@ -41,19 +40,19 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Binds the manager port.
-pub(in crate::node) async fn listen(
+pub(crate) async fn listen(
     credentials: &Credentials,
     state: &StateFile,
 ) -> Result<Listener, RequestError> {
     let addr = state.addresses.listen;
     Listener::bind(addr, Arc::clone(&credentials.server))
         .await
-        .map_err(|error| crate::node::advertise::listen_error(&addr.to_string(), &error))
+        .map_err(|error| listen_error(&addr.to_string(), &error))
 }
 
 /// Why a manager failed to start.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum StartManagerError {
+pub(crate) enum StartManagerError {
     #[error("the key of the Raft log cannot be used: {0}")]
     Key(#[from] DataKeyError),
     #[error(transparent)]
@@ -75,7 +74,7 @@ impl StartManagerError {
 }
 
 /// Opens or creates the encrypted Raft log, loading the data key unless it is given. Blocks on disk I/O.
-pub(in crate::node) fn open_log(
+pub(crate) fn open_log(
     data_dir: &Path,
     data_key: Option<DataKey>,
 ) -> Result<(DataKey, RedbLog), StartManagerError> {
@@ -100,17 +99,17 @@ pub(in crate::node) fn open_log(
 
 /// This node as a member of the Raft group.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct RaftMember {
-    pub(in crate::node) id: MemberId,
+pub(crate) struct RaftMember {
+    pub(crate) id: MemberId,
     /// The advertised address.
-    pub(in crate::node) addr: SocketAddr,
+    pub(crate) addr: SocketAddr,
     /// The epoch of the group.
-    pub(in crate::node) epoch: Epoch,
+    pub(crate) epoch: Epoch,
 }
 
 impl RaftMember {
     /// A member with an id that was never used before.
-    pub(in crate::node) fn new(state: &StateFile) -> Result<Self, RequestError> {
+    pub(crate) fn new(state: &StateFile) -> Result<Self, RequestError> {
         Ok(Self {
             id: MemberId::new(clock::random_raft_id()).map_err(internal)?,
             addr: state.manager_addr(),
@@ -119,7 +118,7 @@ impl RaftMember {
     }
 
     /// Builds the operation that records this member in the cluster state.
-    pub(in crate::node) fn set_manager(self, node: NodeId) -> Operation {
+    pub(crate) fn set_manager(self, node: NodeId) -> Operation {
         Operation::SetManager {
             node,
             raft_id: self.id.get(),
@@ -138,7 +137,7 @@ impl RaftMember {
 }
 
 /// Starts the manager. `data_key` is the key of its log, if it is known already.
-pub(in crate::node) async fn start(
+pub(crate) async fn start(
     launch: &Launch,
     credentials: &Credentials,
     listener: Listener,
@@ -166,7 +165,7 @@ pub(in crate::node) async fn start(
 
 /// Restarts the manager from its stored log. If the log is lost, the node falls back to being a worker and
 /// then rejoins the Raft group as a new member.
-pub(in crate::node) async fn resume(
+pub(crate) async fn resume(
     launch: &Launch,
     credentials: &Credentials,
     state: &mut StateFile,
@@ -311,7 +310,7 @@ fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
 ///
 /// The certificate and the new Raft id are persisted before the group learns of that id. Otherwise, after a
 /// crash, a node that didn't know it was a voter would delete its log, which could cost the group its quorum.
-pub(in crate::node) async fn join(
+pub(crate) async fn join(
     launch: &Launch,
     credentials: &Credentials,
     peer: SocketAddr,
@@ -330,7 +329,7 @@ pub(in crate::node) async fn join(
 
 /// Asks to be removed from the Raft group, where a stopped member would still count towards the quorum.
 /// Returns whether the leader confirmed the removal.
-pub(in crate::node) async fn leave_raft(credentials: &Credentials, peer: SocketAddr) -> bool {
+pub(crate) async fn leave_raft(credentials: &Credentials, peer: SocketAddr) -> bool {
     let node = credentials.identity.subject().node_id;
     let reply = request(credentials, peer, &ControlRequest::LeaveRaft { node }).await;
     matches!(reply, Some(ControlReply::Done))

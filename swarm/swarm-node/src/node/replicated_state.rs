@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use swarm_state::{Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole};
+use swarm_state::{Operation, Reply, RequestError, State, spec::NodeRole};
 
-use super::autolock;
+use super::{Membership, RawNode};
 use crate::{
-    manager::Manager,
-    node::{
-        Membership, RawNode,
-        errors::{no_swarm, not_a_manager},
-    },
+    errors::{no_swarm, not_a_manager},
+    manager::{Manager, wait_for_role_change},
+    worker::Worker,
 };
 
 impl RawNode {
@@ -30,9 +28,7 @@ impl RawNode {
     /// Fails with Docker's message if there is no leader or this node is not a manager.
     pub async fn read_barrier(&self) -> Result<(), RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
-        let manager = self.manager()?;
-        let result = manager.read_barrier().await;
-        result.map_err(|error| permanent_if_stopped(&manager, error))
+        self.manager()?.catch_up().await
     }
 
     /// Commits an operation, forwarding it to the leader if necessary. Once this returns,
@@ -43,21 +39,39 @@ impl RawNode {
     /// The state rejects the operation, there is no leader, or this node is not a manager.
     pub async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
-        let manager = self.manager()?;
-        self.wait_for_temporary_states(&manager, &operation).await?;
-
-        let unlock_key = autolock::unlock_key(&manager);
-        let reply = manager
-            .propose(operation)
-            .await
-            .map_err(|error| permanent_if_stopped(&manager, error))?;
-        autolock::wait_until_saved(&manager, unlock_key).await;
-        Ok(reply)
+        let (manager, worker) = self.manager_and_worker()?;
+        manager.submit(&worker, operation).await
     }
 
-    pub(in crate::node) fn manager(&self) -> Result<Arc<Manager>, RequestError> {
+    /// If this node is changing to `role`, waits up to 20 s for the change to finish. Otherwise returns
+    /// immediately. [`propose`](Self::propose), [`trace`](Self::trace), [`read_barrier`](Self::read_barrier)
+    /// and [`leave`](Self::leave) already do this.
+    pub async fn wait_for_role(&self, role: NodeRole) {
+        wait_for_role_change(|| !self.is_changing_to(role)).await;
+    }
+
+    fn is_changing_to(&self, role: NodeRole) -> bool {
+        let Membership::Active(node) = self.membership() else {
+            return false;
+        };
+        let Some(assignment) = node.worker.assignment() else {
+            return false;
+        };
+
+        let has_role = node.manager.is_some() == (role == NodeRole::Manager);
+        assignment.desired_role == role && !has_role
+    }
+
+    pub(super) fn manager(&self) -> Result<Arc<Manager>, RequestError> {
+        Ok(self.manager_and_worker()?.0)
+    }
+
+    pub(super) fn manager_and_worker(&self) -> Result<(Arc<Manager>, Arc<Worker>), RequestError> {
         match self.membership() {
-            Membership::Active(node) => node.manager.clone().ok_or_else(not_a_manager),
+            Membership::Active(node) => {
+                let manager = node.manager.clone().ok_or_else(not_a_manager)?;
+                Ok((manager, Arc::clone(&node.worker)))
+            }
             stopped @ (Membership::Locked | Membership::Closed(_)) => Err(stopped.why_not_active()),
             Membership::Inactive
             | Membership::Pending(_)
@@ -65,13 +79,4 @@ impl RawNode {
             | Membership::Failed(_) => Err(no_swarm()),
         }
     }
-}
-
-/// Makes the error non-retryable if our manager has stopped. Peers can try another manager, but local callers
-/// cannot.
-fn permanent_if_stopped(manager: &Manager, mut error: RequestError) -> RequestError {
-    if error.kind == RequestErrorKind::Unavailable && manager.failure().is_some() {
-        error.kind = RequestErrorKind::NodeFailed;
-    }
-    error
 }

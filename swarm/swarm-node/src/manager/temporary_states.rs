@@ -8,13 +8,13 @@ use std::{
     time::Duration,
 };
 
-use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole};
+use swarm_state::{
+    NodeId, Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole,
+};
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    manager::{Manager, MemberContext},
-    node::{Membership, RawNode},
-};
+use super::{Manager, MemberContext, autolock};
+use crate::worker::Worker;
 
 /// The state of a manager, as this manager sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -31,44 +31,41 @@ const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-impl RawNode {
-    /// If this node is changing to `role`, waits up to 20 s for the change to finish. Otherwise returns
-    /// immediately. [`propose`](Self::propose), [`trace`](Self::trace), [`read_barrier`](Self::read_barrier)
-    /// and [`leave`](Self::leave) already do this.
-    pub async fn wait_for_role(&self, role: NodeRole) {
-        wait_until(ROLE_CHANGE_TIMEOUT, || !self.is_changing_to(role)).await;
+impl Manager {
+    /// Commits an operation of this node's own caller, once the swarm is ready for it.
+    pub(crate) async fn submit(
+        &self,
+        worker: &Worker,
+        operation: Operation,
+    ) -> Result<Reply, RequestError> {
+        self.wait_for_temporary_states(worker, &operation).await?;
+
+        let unlock_key = autolock::unlock_key(self);
+        let reply = self
+            .propose(operation)
+            .await
+            .map_err(|error| permanent_if_stopped(self, error))?;
+        autolock::wait_until_saved(self, unlock_key).await;
+        Ok(reply)
     }
 
-    fn is_changing_to(&self, role: NodeRole) -> bool {
-        let Membership::Active(node) = self.membership() else {
-            return false;
-        };
-        let Some(assignment) = node.worker.assignment() else {
-            return false;
-        };
-
-        let has_role = node.manager.is_some() == (role == NodeRole::Manager);
-        assignment.desired_role == role && !has_role
+    /// Waits until this manager has applied everything that was confirmed before the call.
+    pub(crate) async fn catch_up(&self) -> Result<(), RequestError> {
+        self.read_barrier()
+            .await
+            .map_err(|error| permanent_if_stopped(self, error))
     }
 
-    /// Returns the health of each manager, or an empty map on a worker.
-    #[must_use]
-    pub fn managers(&self) -> BTreeMap<NodeId, ManagerHealth> {
-        let Some(node) = self.active() else {
-            return BTreeMap::new();
-        };
-        let Some(manager) = &node.manager else {
-            return BTreeMap::new();
-        };
-
-        let gossip = node.worker.gossip();
+    /// Returns the health of each manager.
+    pub(crate) fn managers(&self, worker: &Worker) -> BTreeMap<NodeId, ManagerHealth> {
+        let gossip = worker.gossip();
         let members = gossip.map(|gossip| gossip.members()).unwrap_or_default();
         let up: BTreeSet<&str> = members
             .iter()
             .filter(|member| member.state.is_up())
             .map(|member| member.name.as_str())
             .collect();
-        let status = manager.raft.status().borrow().clone();
+        let status = self.raft.status().borrow().clone();
         let is_leader = status.leader == Some(status.id);
 
         let mut managers = BTreeMap::new();
@@ -92,19 +89,19 @@ impl RawNode {
     }
 
     /// Waits for any role change that `operation` depends on, and rejects a demotion that would break the quorum.
-    pub(in crate::node) async fn wait_for_temporary_states(
+    async fn wait_for_temporary_states(
         &self,
-        manager: &Manager,
+        worker: &Worker,
         operation: &Operation,
     ) -> Result<(), RequestError> {
         wait_until(ROLE_CHANGE_TIMEOUT, || {
-            !manager.read(|state| state.awaits_role_change(operation))
+            !self.read(|state| state.awaits_role_change(operation))
         })
         .await;
 
-        if let Some(node) = manager.read(|state| demoted_node(state, operation))
+        if let Some(node) = self.read(|state| demoted_node(state, operation))
             && !wait_until(REACHABILITY_TIMEOUT, || {
-                has_quorum_without(&self.voters(manager), node)
+                has_quorum_without(&self.voting_managers(worker), node)
             })
             .await
         {
@@ -118,8 +115,8 @@ impl RawNode {
     }
 
     /// Returns the managers that count towards the quorum, which excludes any that are still joining.
-    fn voters(&self, manager: &Manager) -> BTreeMap<NodeId, ManagerHealth> {
-        let status = manager.raft.status().borrow().clone();
+    fn voting_managers(&self, worker: &Worker) -> BTreeMap<NodeId, ManagerHealth> {
+        let status = self.raft.status().borrow().clone();
         let voters: Vec<NodeId> = status
             .voters
             .iter()
@@ -127,7 +124,7 @@ impl RawNode {
             .map(|member| member.node)
             .collect();
 
-        let mut managers = self.managers();
+        let mut managers = self.managers(worker);
         managers.retain(|node, _| voters.contains(node));
         managers
     }
@@ -164,6 +161,20 @@ async fn wait_until(limit: Duration, is_met: impl Fn() -> bool) -> bool {
         }
     };
     timeout(limit, met).await.is_ok()
+}
+
+/// Waits until `is_done`, but no longer than a change of role should take.
+pub(crate) async fn wait_for_role_change(is_done: impl Fn() -> bool) {
+    wait_until(ROLE_CHANGE_TIMEOUT, is_done).await;
+}
+
+/// Makes the error non-retryable if our manager has stopped. Peers can try another manager, but local callers
+/// cannot.
+fn permanent_if_stopped(manager: &Manager, mut error: RequestError) -> RequestError {
+    if error.kind == RequestErrorKind::Unavailable && manager.failure().is_some() {
+        error.kind = RequestErrorKind::NodeFailed;
+    }
+    error
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! `docker swarm init`: creates a swarm with this node as its first manager.
+//! Starts the first manager of a new swarm, and writes the swarm's keys and settings into its log.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use overlay_raft::tokio::Start;
 use swarm_state::{
@@ -10,74 +10,24 @@ use swarm_state::{
 };
 
 use super::{
-    DEFAULT_SUBNET_SIZE,
+    DEFAULT_SUBNET_SIZE, Manager, MemberContext,
     raft_group::{self, RaftMember},
 };
 use crate::{
     clock,
     config::{InitRequest, NodeConfig},
-    manager::{Manager, MemberContext},
-    node::{
-        RawNode,
-        active::ActiveNode,
-        advertise,
-        errors::{internal, invalid_argument},
-        launch::{Launch, parse_availability, read_networks},
-        state_file::{StateFile, delete_incomplete, delete_membership},
-    },
+    credentials::Credentials,
+    errors::{internal, invalid_argument},
+    launch::{Launch, read_networks},
     security::{CertRole, JoinToken, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity},
-    untrusted_text::check_hostname,
+    state_file::StateFile,
 };
 
 /// The standard VXLAN port (RFC 7348).
 const DEFAULT_DATA_PATH_PORT: u16 = 4789;
 
-impl RawNode {
-    /// Creates a swarm with this node as its first manager, or recovers one with
-    /// [`InitRequest::force_new_cluster`].
-    ///
-    /// # Errors
-    /// Fails with Docker's message if the node is already in a swarm or its addresses are unusable.
-    pub async fn init_with(&self, request: InitRequest) -> Result<NodeId, RequestError> {
-        self.enter_swarm(async move |node| node.init_now(&request).await)
-            .await
-    }
-
-    async fn init_now(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
-        // Outside a swarm, `force_new_cluster` is just an ordinary `init`.
-        match self.membership().check_not_in_swarm() {
-            Err(_) if request.force_new_cluster => return self.force_new_cluster(request).await,
-            checked => checked?,
-        }
-        check_hostname(&self.inner.config.hostname)?;
-
-        let active = init(&self.launch(), request).await?;
-        let id = active.node_id;
-        self.activate(active);
-        Ok(id)
-    }
-}
-
-/// Creates a swarm. On error, no membership is left on this host.
-async fn init(launch: &Launch, request: &InitRequest) -> Result<ActiveNode, RequestError> {
-    let config = &launch.config;
-    let mut state = advertise::resolve(request.into(), config.manager_port, None).await?;
-    state.swarm_networks.clone_from(&request.default_pools);
-    let availability = parse_availability(&request.availability)?;
-    check_data_path_port(config, request.data_path_port)?;
-    advertise::check_gossip_port(&state.addresses, config.gossip_port).await?;
-
-    // An interrupted attempt may have left a certificate or a Raft log, which the new swarm must not pick up.
-    delete_incomplete(&config.data_dir).await?;
-    let node = create_swarm(launch, request, state, availability).await;
-    if node.is_err() {
-        delete_membership(&config.data_dir).await;
-    }
-    node
-}
-
 /// Checks both `port`, which the kernel's VXLAN devices use, and `port + 1`, which the user-space data plane uses.
-fn check_data_path_port(config: &NodeConfig, port: u16) -> Result<(), RequestError> {
+pub(crate) fn check_data_path_port(config: &NodeConfig, port: u16) -> Result<(), RequestError> {
     let port = if port == 0 {
         DEFAULT_DATA_PATH_PORT
     } else {
@@ -94,12 +44,12 @@ fn check_data_path_port(config: &NodeConfig, port: u16) -> Result<(), RequestErr
     Ok(())
 }
 
-async fn create_swarm(
+pub(crate) async fn create_swarm(
     launch: &Launch,
     request: &InitRequest,
-    mut state: StateFile,
+    state: &mut StateFile,
     availability: Availability,
-) -> Result<ActiveNode, RequestError> {
+) -> Result<(Credentials, Arc<Manager>), RequestError> {
     let config = &launch.config;
     let networks = read_networks(state.worker_config(config)).await?;
 
@@ -109,7 +59,7 @@ async fn create_swarm(
     let (root, identity) = create_certificates(node, cluster_id, lifetime).map_err(internal)?;
     let credentials = state.credentials(config, identity).await?;
 
-    let member = RaftMember::new(&state)?;
+    let member = RaftMember::new(state)?;
     state.raft_id = Some(member.id.get());
     let context = MemberContext {
         node,
@@ -119,7 +69,7 @@ async fn create_swarm(
         context: context.to_bytes(),
     };
 
-    let listener = raft_group::listen(&credentials, &state).await?;
+    let listener = raft_group::listen(&credentials, state).await?;
     let manager = raft_group::start(launch, &credentials, listener, member, start, None)
         .await
         .map_err(internal)?;
@@ -140,7 +90,7 @@ async fn create_swarm(
         return Err(error);
     }
 
-    ActiveNode::start_new(launch, credentials, &state, Some(manager)).await
+    Ok((credentials, manager))
 }
 
 /// Writes the cluster and its first node into the new log.

@@ -7,10 +7,10 @@ use overlay_raft::{
 };
 use serde_json::{Value, json};
 
+use super::{MemberContext, snapshot_to_json};
 use crate::{
-    manager::{MemberContext, snapshot_to_json},
-    node::state_file::raft_dir,
     security::{DataKey, DataKeyError, UnlockKey, UnlockKeyError},
+    state_file::raft_dir,
 };
 
 /// Why the log cannot be read.

@@ -14,39 +14,29 @@ use std::path::Path;
 use overlay_raft::{Snapshot, SoleMember, StateMachine as _};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use swarm_io::files;
 use swarm_state::{NodeId, RequestError, Timestamp, object::Cluster};
 
-use super::{
-    force_new_cluster::{in_next_epoch, sole_member, with_addresses},
-    raft_group::open_log,
-};
+use super::{Manager, ReplicatedState, issue_certificate, raft_group::open_log};
 use crate::{
     clock,
-    config::InitRequest,
-    manager::{ReplicatedState, issue_certificate},
-    node::{
-        Membership, RawNode, advertise,
-        errors::{internal, invalid_argument},
-        state_file::{StateFile, VersionStamp, delete_incomplete, delete_membership, identity_dir},
-    },
+    errors::{internal, invalid_argument},
     security::{CertRole, NodeIdentity, NodeKey, store},
-    untrusted_text::check_hostname,
+    state_file::{StateFile, VersionStamp, identity_dir},
 };
 
 /// The first line of a backup.
 #[derive(Debug, Deserialize, Serialize)]
-struct Header {
+pub(crate) struct BackupHeader {
     format: u32,
     created_at: Timestamp,
-    node: NodeId,
+    pub(crate) node: NodeId,
     /// The contents of the node's `node.json`.
-    membership: StateFile,
+    pub(crate) membership: StateFile,
     /// The snapshot's digest, in hex.
     sha256: String,
 }
 
-/// The part of a [`Header`] that tells which version wrote it.
+/// The part of a [`BackupHeader`] that tells which version wrote it.
 #[derive(Deserialize)]
 struct HeaderStamp {
     membership: VersionStamp,
@@ -54,111 +44,30 @@ struct HeaderStamp {
 
 const FORMAT: u32 = 1;
 
-impl RawNode {
-    /// Creates a backup for [`restore`](Self::restore). It contains everything committed before the call,
-    /// including all secrets and the CA's private key.
-    ///
-    /// # Errors
-    /// This node is not a manager, or the managers have no quorum.
-    pub async fn backup(&self) -> Result<Vec<u8>, RequestError> {
-        self.read_barrier().await?;
-        let manager = self.manager()?;
+/// Returns a backup of everything that this manager has applied.
+pub(crate) async fn create(manager: &Manager, data_dir: &Path) -> Result<Vec<u8>, RequestError> {
+    let snapshot = manager.raft.snapshot().await.map_err(internal)?.to_bytes();
+    let header = BackupHeader {
+        format: FORMAT,
+        created_at: clock::now(),
+        node: manager.node,
+        membership: StateFile::load_existing(data_dir).await?,
+        sha256: sha256(&snapshot),
+    };
 
-        let snapshot = manager.raft.snapshot().await.map_err(internal)?.to_bytes();
-        let header = Header {
-            format: FORMAT,
-            created_at: clock::now(),
-            node: manager.node,
-            membership: StateFile::load_existing(&self.inner.config.data_dir).await?,
-            sha256: sha256(&snapshot),
-        };
+    let mut backup = serde_json::to_vec(&header).map_err(internal)?;
+    backup.push(b'\n');
+    backup.extend_from_slice(&snapshot);
 
-        let mut backup = serde_json::to_vec(&header).map_err(internal)?;
-        backup.push(b'\n');
-        backup.extend_from_slice(&snapshot);
-
-        tracing::info!(
-            bytes = backup.len(),
-            "exported a backup with all secrets and keys of the swarm"
-        );
-        Ok(backup)
-    }
-
-    /// Restores a swarm from a backup, with this node as its only manager.
-    ///
-    /// `advertise_addr` is a local address or interface. If it is empty, the node uses the address in the
-    /// backup, falling back to the host's only address.
-    ///
-    /// # Errors
-    /// This node is already in a swarm, the backup is corrupt, or the address is not on this host.
-    pub async fn restore(
-        &self,
-        backup: Vec<u8>,
-        advertise_addr: String,
-    ) -> Result<NodeId, RequestError> {
-        self.transition(async move |node| node.restore_now(&backup, advertise_addr).await)
-            .await
-    }
-
-    async fn restore_now(
-        &self,
-        backup: &[u8],
-        advertise_addr: String,
-    ) -> Result<NodeId, RequestError> {
-        self.membership().check_not_in_swarm()?;
-        check_hostname(&self.inner.config.hostname)?;
-
-        let (header, snapshot) = parse(backup)?;
-
-        let config = &self.inner.config;
-        let on_this_host = if advertise_addr.is_empty() {
-            advertise::on_this_host(&header.membership).await?
-        } else {
-            let request = InitRequest {
-                advertise_addr,
-                ..InitRequest::default()
-            };
-            with_addresses(config, header.membership, &request).await?
-        };
-
-        delete_incomplete(&config.data_dir).await?;
-        let state = in_next_epoch(config, on_this_host).await?;
-        let restored = self.start_restored(header.node, &state, snapshot).await;
-
-        // Roll back, so that a failed restore leaves the node outside any swarm.
-        if restored.is_err() {
-            if let Some(active) = self.active() {
-                active.remove().await;
-            }
-            delete_membership(&config.data_dir).await;
-            self.set_membership(Membership::Inactive);
-        }
-        restored
-    }
-
-    async fn start_restored(
-        &self,
-        node: NodeId,
-        state: &StateFile,
-        snapshot: Snapshot,
-    ) -> Result<NodeId, RequestError> {
-        let data_dir = &self.inner.config.data_dir;
-        let sole_member = sole_member(node, state)?;
-        files::with(data_dir, move |dir| {
-            store_log(dir, node, sole_member, snapshot)
-        })
-        .await?;
-
-        // Save the state file last, because it is what makes the node a member.
-        state.save(data_dir).await?;
-
-        self.resume().await;
-        self.lead_alone().await
-    }
+    tracing::info!(
+        bytes = backup.len(),
+        "exported a backup with all secrets and keys of the swarm"
+    );
+    Ok(backup)
 }
 
 /// Checks a backup before anything is changed.
-fn parse(backup: &[u8]) -> Result<(Header, Snapshot), RequestError> {
+pub(crate) fn parse(backup: &[u8]) -> Result<(BackupHeader, Snapshot), RequestError> {
     let end_of_line = backup
         .iter()
         .position(|byte| *byte == b'\n')
@@ -173,7 +82,7 @@ fn parse(backup: &[u8]) -> Result<(Header, Snapshot), RequestError> {
         )));
     }
 
-    let header: Header = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
+    let header: BackupHeader = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
 
     if header.format != FORMAT {
         let format = header.format;
@@ -206,7 +115,7 @@ fn not_a_backup() -> RequestError {
 }
 
 /// Writes the certificate and the Raft log of the restored manager. This blocks.
-fn store_log(
+pub(crate) fn store_log(
     data_dir: &Path,
     node: NodeId,
     sole_member: SoleMember,

@@ -1,25 +1,21 @@
 //! Changes the role of a running node. Its tasks keep running.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use swarm_io::files;
 use swarm_state::{
     Assignment, RequestError,
     worker::{ManagerState, RoleChange},
 };
 use tokio::time::{sleep, timeout};
 
-use super::raft_group;
+use super::{Manager, raft_group};
 use crate::{
     credentials::Credentials,
-    manager::Manager,
-    node::{
-        active::ActiveNode,
-        errors::{internal, unavailable},
-        launch::Launch,
-        state_file::{StateFile, raft_dir},
-    },
+    errors::{internal, unavailable},
+    launch::Launch,
     security::CertRole,
+    state_file::StateFile,
+    worker::Worker,
 };
 
 /// How often to recheck the role without a new assignment. Some causes, such as a lost Raft log, don't produce one.
@@ -28,16 +24,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns when the node can be promoted or demoted. A leader first hands over its leadership.
-pub(in crate::node) async fn wait_for_new_role(node: &ActiveNode) {
-    let mut assignments = node.assignments();
+pub(crate) async fn wait_for_new_role(worker: &Worker, manager: Option<&Manager>) {
+    let mut assignments = worker.watch_assignment();
     loop {
-        match pending_change(node) {
+        match pending_change(worker, manager) {
             Some(change @ (RoleChange::Promote | RoleChange::Demote)) => {
-                tracing::info!(node = %node.node_id, ?change, "changing the node's role");
+                let node = worker.credentials().identity.subject().node_id;
+                tracing::info!(%node, ?change, "changing the node's role");
                 return;
             }
             Some(RoleChange::TransferLeadership) => {
-                transfer_leadership(node).await;
+                transfer_leadership(manager).await;
                 sleep(TRANSFER_INTERVAL).await;
             }
             None => drop(timeout(CHECK_INTERVAL, assignments.changed()).await),
@@ -46,12 +43,11 @@ pub(in crate::node) async fn wait_for_new_role(node: &ActiveNode) {
 }
 
 /// Returns `None` if the node already has the desired role, or the managers have not prepared the change yet.
-fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
-    let assignment = node.worker.assignment()?;
-    let manager = node.manager.as_deref();
+fn pending_change(worker: &Worker, manager: Option<&Manager>) -> Option<RoleChange> {
+    let assignment = worker.assignment()?;
 
     // Ignore assignments from a replaced epoch.
-    if assignment.epoch < node.worker.credentials().epoch.epoch() {
+    if assignment.epoch < worker.credentials().epoch.epoch() {
         return None;
     }
 
@@ -67,32 +63,32 @@ fn manager_state(manager: &Manager, assignment: &Assignment) -> ManagerState {
     manager.state()
 }
 
-async fn transfer_leadership(node: &ActiveNode) {
-    if let Some(manager) = &node.manager
+async fn transfer_leadership(manager: Option<&Manager>) {
+    if let Some(manager) = manager
         && let Some(successor) = manager.reachable_successor()
     {
         manager.raft.transfer_leadership(successor).await;
     }
 }
 
-/// Promotes a worker or demotes a manager: stops the node and starts it in the other role.
-pub(in crate::node) async fn change_role(
+/// Promotes a worker or demotes a manager on disk, and returns what the node needs to start in its new role.
+pub(crate) async fn prepare_new_role(
     launch: &Launch,
-    node: &ActiveNode,
-) -> Result<ActiveNode, RequestError> {
+    worker: &Worker,
+    manager: Option<&Manager>,
+) -> Result<(Credentials, StateFile, Option<Arc<Manager>>), RequestError> {
     let data_dir = &launch.config.data_dir;
     let mut state = StateFile::load_existing(data_dir).await?;
 
     // The role is encoded in the certificate, so a new role needs a new one.
-    let (identity, peer) = node.worker.renew_certificate().await.map_err(internal)?;
-    let credentials = node
-        .worker
+    let (identity, peer) = worker.renew_certificate().await.map_err(internal)?;
+    let credentials = worker
         .credentials()
         .with_identity(identity)
         .map_err(internal)?;
-    confirm(node, &credentials, peer).await?;
+    confirm(worker, manager, &credentials, peer).await?;
 
-    if let Some(assignment) = node.worker.assignment() {
+    if let Some(assignment) = worker.assignment() {
         state.managers = assignment
             .managers
             .iter()
@@ -101,7 +97,7 @@ pub(in crate::node) async fn change_role(
     }
 
     // Keep running in the old role until the new one is on disk.
-    let is_promotion = node.manager.is_none();
+    let is_promotion = manager.is_none();
     let manager = if is_promotion {
         let joined = raft_group::join(launch, &credentials, peer, &mut state).await;
         if joined.is_err() {
@@ -117,23 +113,19 @@ pub(in crate::node) async fn change_role(
         None
     };
 
-    // A demoted manager must not keep its log, which contains the swarm's secrets. Stop Raft before deleting it.
-    node.stop().await;
-    if !is_promotion {
-        let _ = files::remove(&raft_dir(data_dir)).await;
-    }
-    ActiveNode::start(launch, credentials, &state, manager).await
+    Ok((credentials, state, manager))
 }
 
 /// Confirms the role change against the certificate that `peer` has just issued. The assignment that
 /// triggered it may be stale, and doesn't say whether the Raft group still needs our vote.
 async fn confirm(
-    node: &ActiveNode,
+    worker: &Worker,
+    manager: Option<&Manager>,
     renewed: &Credentials,
     peer: SocketAddr,
 ) -> Result<(), RequestError> {
-    let assignment = node.worker.assignment();
-    let manager = node.manager.as_deref().zip(assignment.as_deref());
+    let assignment = worker.assignment();
+    let manager = manager.zip(assignment.as_deref());
     let state = manager.map(|(manager, assignment)| manager_state(manager, assignment));
 
     let is_confirmed = match (state, renewed.identity.subject().role) {

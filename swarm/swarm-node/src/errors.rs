@@ -93,6 +93,21 @@ pub(super) fn cannot_start(reason: &RequestError) -> RequestError {
     ))
 }
 
+/// Explains a failure to bind one of the swarm's ports.
+pub(super) fn listen_error(what: &str, error: &std::io::Error) -> RequestError {
+    let problem = format!("listen on {what}: {error}");
+    if error.kind() != std::io::ErrorKind::AddrInUse {
+        return internal(problem);
+    }
+
+    let text = format!(
+        "{problem}; Docker's own swarm mode uses the same ports, and \
+         `docker -H unix:///run/docker.sock info` shows whether it is active on this host. Save its \
+         services and secrets before you end it"
+    );
+    internal(text).in_plain_words(problem)
+}
+
 pub(super) fn closed() -> RequestError {
     RequestError::new(RequestErrorKind::Closed, "the node has been shut down")
 }

@@ -1,29 +1,24 @@
 //! `docker swarm init --force-new-cluster`: recovers a swarm with this node as its only manager.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
-use overlay_raft::{MemberId, SoleMember};
 use swarm_io::files;
-use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
+use swarm_state::{NodeId, RequestError, RequestErrorKind};
 use tokio::time::timeout;
 
 use super::{
-    forced_options::{apply_options, check_options},
-    raft_group::open_log,
+    Membership, RawNode,
+    advertise::{self, AddressOptions},
 };
 use crate::{
-    clock,
     config::{InitRequest, NodeConfig},
-    epoch::KnownEpoch,
-    manager::{MemberContext, ReplicatedState},
-    node::{
-        Membership, RawNode,
-        advertise::{self, AddressOptions},
-        errors::{already_in_swarm, cannot_start, internal, locked, not_a_manager},
-        launch::ResumeError,
-        state_file::{StateFile, load_identity},
+    errors::{already_in_swarm, cannot_start, internal, locked, not_a_manager},
+    launch::ResumeError,
+    manager::{
+        forced_options::{apply_options, check_options},
+        sole_member::{in_next_epoch, rewrite_log, sole_member},
     },
-    security::DataKey,
+    state_file::{StateFile, load_identity},
 };
 
 /// Timeout for the only manager to become the leader.
@@ -32,7 +27,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 impl RawNode {
     /// Makes this node the only manager of its swarm. Its tasks keep running. After an error the
     /// node continues as before.
-    pub(in crate::node) async fn force_new_cluster(
+    pub(super) async fn force_new_cluster(
         &self,
         request: &InitRequest,
     ) -> Result<NodeId, RequestError> {
@@ -82,12 +77,13 @@ impl RawNode {
 
         rewritten?;
         let node = self.lead_alone().await?;
-        apply_options(self, node, request).await?;
+        let (manager, worker) = self.manager_and_worker()?;
+        apply_options(&manager, &worker, request).await?;
         Ok(node)
     }
 
     /// Waits until this node is the leader and has registered itself.
-    pub(in crate::node) async fn lead_alone(&self) -> Result<NodeId, RequestError> {
+    pub(super) async fn lead_alone(&self) -> Result<NodeId, RequestError> {
         match self.membership() {
             Membership::Active(node) => {
                 if let Some(manager) = &node.manager {
@@ -112,7 +108,7 @@ impl RawNode {
 }
 
 /// Applies the request's address options, if any, on top of the stored addresses.
-pub(in crate::node) async fn with_addresses(
+pub(super) async fn with_addresses(
     config: &NodeConfig,
     stored: StateFile,
     request: &InitRequest,
@@ -150,54 +146,4 @@ pub(in crate::node) async fn with_addresses(
         swarm_networks: stored.swarm_networks,
         ..advertise::resolve(options, config.manager_port, None).await?
     })
-}
-
-/// Moves `state` to a new epoch, newer than any that this node has seen.
-pub(in crate::node) async fn in_next_epoch(
-    config: &NodeConfig,
-    state: StateFile,
-) -> Result<StateFile, RequestError> {
-    let known = KnownEpoch::load(&config.data_dir, state.epoch)
-        .await
-        .map_err(internal)?;
-    Ok(StateFile {
-        epoch: known.epoch().next(clock::now(), state.manager_addr()),
-        // Disable clone detection: the operator has chosen this host, whatever runs at the old address.
-        moved_from: None,
-        ..state
-    })
-}
-
-/// Describes a Raft group with this node as its only member. Its first command removes the other managers
-/// from the cluster state.
-pub(in crate::node) fn sole_member(
-    node: NodeId,
-    state: &StateFile,
-) -> Result<SoleMember, RequestError> {
-    let addr = state.manager_addr().to_string();
-    let raft_id = state.raft_id.unwrap_or_default();
-    let operation = Operation::ForceNewCluster {
-        node,
-        raft_id,
-        addr: state.manager_addr(),
-        epoch: state.epoch,
-    };
-    let command = operation.at(clock::now());
-
-    Ok(SoleMember {
-        id: MemberId::new(raft_id).map_err(internal)?,
-        context: MemberContext { node, addr }.to_bytes(),
-        command: command.to_entry().map_err(internal)?.into(),
-    })
-}
-
-fn rewrite_log(
-    data_dir: &Path,
-    sole_member: SoleMember,
-    data_key: DataKey,
-) -> Result<(), RequestError> {
-    let (_, mut log) = open_log(data_dir, Some(data_key)).map_err(internal)?;
-    sole_member
-        .rewrite_log(&mut log, ReplicatedState::detached())
-        .map_err(internal)
 }

@@ -7,10 +7,10 @@ use swarm_diagnosis::findings::Finding;
 use swarm_state::spec::NodeState;
 use tokio::time::{sleep, timeout};
 
-use super::autolock;
+use super::{LeaderReply, Manager, autolock, renew_own_certificate};
 use crate::{
     config::NodeConfig,
-    manager::{LeaderReply, Manager, raft_health, renew_own_certificate},
+    manager::raft_health,
     rpc::control::{ControlReply, ControlRequest},
     security::{DataKey, NodeIdentity, NodeKey},
     worker::Worker,
@@ -18,7 +18,7 @@ use crate::{
 
 impl Manager {
     /// Does the manager's share of the node's background work.
-    pub(in crate::node) async fn serve(&self, config: &NodeConfig, worker: &Worker) {
+    pub(crate) async fn serve(&self, config: &NodeConfig, worker: &Worker) {
         tokio::join!(
             self.connect_gossip(worker),
             autolock::maintain(config, worker, self)
@@ -26,7 +26,7 @@ impl Manager {
     }
 
     /// Waits until this manager's copy of the state lists its own node as ready.
-    pub(in crate::node) async fn wait_until_registered(&self) {
+    pub(crate) async fn wait_until_registered(&self) {
         while !self.is_registered() {
             sleep(REGISTRATION_POLL_INTERVAL).await;
         }
@@ -42,7 +42,7 @@ impl Manager {
     /// If this manager is the leader, lets another one take over and waits for a session with it. The worker
     /// can then announce its restart to the new leader, which would otherwise not wait for this node to come
     /// back.
-    pub(in crate::node) async fn hand_over_leadership(&self, worker: &Worker) {
+    pub(crate) async fn hand_over_leadership(&self, worker: &Worker) {
         if !self.is_leader() {
             return;
         }
@@ -57,7 +57,7 @@ impl Manager {
     }
 
     /// Leaves the Raft group. The leader hands over its leadership first.
-    pub(in crate::node) async fn leave_group(&self) {
+    pub(crate) async fn leave_group(&self) {
         if self.is_replaced() {
             return;
         }
@@ -85,22 +85,20 @@ impl Manager {
     }
 
     /// Returns the number of managers that count towards the quorum.
-    pub(in crate::node) fn voters(&self) -> usize {
+    pub(crate) fn voters(&self) -> usize {
         self.raft.status().borrow().voters.len()
     }
 
-    pub(in crate::node) fn data_key(&self) -> DataKey {
+    pub(crate) fn data_key(&self) -> DataKey {
         self.data_key.clone()
     }
 
     /// Issues a certificate for this node without asking the leader.
-    pub(in crate::node) fn renew_own_identity(
-        &self,
-    ) -> Result<NodeIdentity, Box<dyn Error + Send + Sync>> {
+    pub(crate) fn renew_own_identity(&self) -> Result<NodeIdentity, Box<dyn Error + Send + Sync>> {
         Ok(renew_own_certificate(self, &NodeKey::generate()?)?)
     }
 
-    pub(in crate::node) fn add_findings(&self, config: &NodeConfig, findings: &mut Vec<Finding>) {
+    pub(crate) fn add_findings(&self, config: &NodeConfig, findings: &mut Vec<Finding>) {
         findings.extend(self.replacement());
 
         // Raft's view of a hung disk is more precise than the generic disk check, so it takes precedence.
@@ -118,7 +116,7 @@ impl Manager {
     }
 
     /// The findings of the whole swarm, which only the leader logs.
-    pub(in crate::node) fn findings_to_log(&self) -> Option<Vec<Finding>> {
+    pub(crate) fn findings_to_log(&self) -> Option<Vec<Finding>> {
         self.is_leader().then(|| self.swarm_findings())
     }
 

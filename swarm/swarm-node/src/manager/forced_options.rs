@@ -3,23 +3,21 @@
 
 use serde_json::Value;
 use swarm_state::{
-    NodeId, Operation, RequestError,
+    Operation, RequestError,
     object::Cluster,
     spec::{NodeSpec, SwarmSpec},
 };
 
-use super::DEFAULT_SUBNET_SIZE;
+use super::{DEFAULT_SUBNET_SIZE, Manager};
 use crate::{
     config::InitRequest,
-    node::{
-        RawNode,
-        errors::{internal, invalid_argument},
-        launch::parse_availability,
-    },
+    errors::{internal, invalid_argument},
+    launch::parse_availability,
+    worker::Worker,
 };
 
 /// Rejects options that cannot change in an existing swarm. `cluster` is `None` if the manager is not running.
-pub(in crate::node) fn check_options(
+pub(crate) fn check_options(
     request: &InitRequest,
     cluster: Option<&Cluster>,
 ) -> Result<(), RequestError> {
@@ -57,14 +55,14 @@ pub(in crate::node) fn check_options(
 }
 
 /// Applies the swarm and node settings. The node must already be the leader.
-pub(in crate::node) async fn apply_options(
-    node: &RawNode,
-    id: NodeId,
+pub(crate) async fn apply_options(
+    manager: &Manager,
+    worker: &Worker,
     request: &InitRequest,
 ) -> Result<(), RequestError> {
     let applied = async {
-        update_cluster(node, &request.spec).await?;
-        update_availability(node, id, &request.availability).await
+        update_cluster(manager, worker, &request.spec).await?;
+        update_availability(manager, worker, &request.availability).await
     };
 
     applied.await.map_err(|error| {
@@ -84,8 +82,12 @@ fn unchangeable(option: &str) -> RequestError {
     ))
 }
 
-async fn update_cluster(node: &RawNode, options: &SwarmSpec) -> Result<(), RequestError> {
-    let Some(cluster) = node.read(|state| state.cluster().cloned())? else {
+async fn update_cluster(
+    manager: &Manager,
+    worker: &Worker,
+    options: &SwarmSpec,
+) -> Result<(), RequestError> {
+    let Some(cluster) = manager.read(|state| state.cluster().cloned()) else {
         return Err(internal("the state contains no cluster"));
     };
     let spec = merge(&cluster.spec, options).map_err(internal)?;
@@ -98,15 +100,20 @@ async fn update_cluster(node: &RawNode, options: &SwarmSpec) -> Result<(), Reque
         spec: Box::new(spec),
         tokens: None,
     };
-    node.propose(update).await.map(drop)
+    manager.submit(worker, update).await.map(drop)
 }
 
-async fn update_availability(node: &RawNode, id: NodeId, option: &str) -> Result<(), RequestError> {
+async fn update_availability(
+    manager: &Manager,
+    worker: &Worker,
+    option: &str,
+) -> Result<(), RequestError> {
     if option.is_empty() {
         return Ok(());
     }
 
-    let Some(own) = node.read(|state| state.node(id).cloned())? else {
+    let id = manager.node;
+    let Some(own) = manager.read(|state| state.node(id).cloned()) else {
         return Err(internal("the state does not contain this node"));
     };
     let update = Operation::UpdateNode {
@@ -117,7 +124,7 @@ async fn update_availability(node: &RawNode, id: NodeId, option: &str) -> Result
             ..own.spec
         },
     };
-    node.propose(update).await.map(drop)
+    manager.submit(worker, update).await.map(drop)
 }
 
 /// Overlays the non-default values of `options` on `present`. Going through JSON covers fields that are added

@@ -1,0 +1,111 @@
+//! Replaces this folder when the `manager` feature is off. Such a node is always a worker: `Manager` is
+//! uninhabited, so an `Option<Manager>` can only be `None`.
+
+use std::{error::Error, future::pending, net::SocketAddr, path::Path, sync::Arc};
+
+use swarm_diagnosis::findings::Finding;
+use swarm_state::{Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole};
+
+use crate::{
+    config::NodeConfig,
+    credentials::Credentials,
+    launch::{Launch, ResumeError},
+    security::{DataKey, NodeIdentity},
+    state_file::StateFile,
+    worker::Worker,
+};
+
+#[derive(Debug)]
+pub(crate) enum Manager {}
+
+impl Manager {
+    pub(crate) async fn stop(&self) {}
+    pub(crate) async fn leave_group(&self) {}
+    pub(crate) async fn hand_over_leadership(&self, _: &Worker) {}
+    pub(crate) async fn wait_until_registered(&self) {}
+    pub(crate) async fn serve(&self, _: &NodeConfig, _: &Worker) {}
+    pub(crate) fn add_findings(&self, _: &NodeConfig, _: &mut Vec<Finding>) {}
+    pub(crate) fn set_credentials(&self, _: Credentials) {}
+
+    pub(crate) fn read<R>(&self, _: impl FnOnce(&State) -> R) -> R {
+        match *self {}
+    }
+
+    pub(crate) async fn catch_up(&self) -> Result<(), RequestError> {
+        match *self {}
+    }
+
+    pub(crate) async fn submit(&self, _: &Worker, _: Operation) -> Result<Reply, RequestError> {
+        match *self {}
+    }
+
+    pub(crate) fn voters(&self) -> usize {
+        match *self {}
+    }
+
+    pub(crate) fn data_key(&self) -> DataKey {
+        match *self {}
+    }
+
+    pub(crate) fn findings_to_log(&self) -> Option<Vec<Finding>> {
+        match *self {}
+    }
+
+    pub(crate) fn renew_own_identity(&self) -> Result<NodeIdentity, Box<dyn Error + Send + Sync>> {
+        match *self {}
+    }
+}
+
+pub(crate) async fn wait_for_role_change(_: impl Fn() -> bool) {}
+
+pub(crate) async fn open_data_key(_: &Path) -> Result<Option<DataKey>, ResumeError> {
+    Err(not_built().into())
+}
+
+pub(crate) async fn resume(
+    _: &Launch,
+    _: &Credentials,
+    _: &mut StateFile,
+    _: Option<DataKey>,
+) -> Result<Option<Arc<Manager>>, RequestError> {
+    Ok(None)
+}
+
+pub(crate) async fn join(
+    _: &Launch,
+    _: &Credentials,
+    _: SocketAddr,
+    _: &mut StateFile,
+) -> Result<Arc<Manager>, RequestError> {
+    Err(not_built())
+}
+
+/// Never returns. If the managers promote this node, it keeps working as a worker.
+pub(crate) async fn wait_for_new_role(worker: &Worker, _: Option<&Manager>) {
+    let mut assignments = worker.watch_assignment();
+    let promoted = assignments.wait_for(|assignment| {
+        assignment
+            .as_ref()
+            .is_some_and(|assignment| assignment.desired_role == NodeRole::Manager)
+    });
+    if promoted.await.is_ok() {
+        tracing::warn!(
+            "this node was promoted, but stays a worker: {}",
+            not_built()
+        );
+    }
+    pending().await
+}
+
+pub(crate) async fn prepare_new_role(
+    _: &Launch,
+    _: &Worker,
+    _: Option<&Manager>,
+) -> Result<(Credentials, StateFile, Option<Arc<Manager>>), RequestError> {
+    Err(not_built())
+}
+
+fn not_built() -> RequestError {
+    let text = "swarm-node was built without the feature `manager`";
+    RequestError::new(RequestErrorKind::FailedPrecondition, text)
+}

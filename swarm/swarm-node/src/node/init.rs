@@ -1,0 +1,61 @@
+//! Creates a swarm with this node as its first manager.
+
+use swarm_state::{NodeId, RequestError};
+
+use super::{RawNode, active::ActiveNode, advertise};
+use crate::{
+    config::InitRequest,
+    launch::{Launch, parse_availability},
+    manager::bootstrap::{check_data_path_port, create_swarm},
+    state_file::{delete_incomplete, delete_membership},
+    untrusted_text::check_hostname,
+};
+
+impl RawNode {
+    /// Creates a swarm with this node as its first manager, or recovers one with
+    /// [`InitRequest::force_new_cluster`].
+    ///
+    /// # Errors
+    /// Fails with Docker's message if the node is already in a swarm or its addresses are unusable.
+    pub async fn init_with(&self, request: InitRequest) -> Result<NodeId, RequestError> {
+        self.enter_swarm(async move |node| node.init_now(&request).await)
+            .await
+    }
+
+    async fn init_now(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
+        // Outside a swarm, `force_new_cluster` is just an ordinary `init`.
+        match self.membership().check_not_in_swarm() {
+            Err(_) if request.force_new_cluster => return self.force_new_cluster(request).await,
+            checked => checked?,
+        }
+        check_hostname(&self.inner.config.hostname)?;
+
+        let active = init(&self.launch(), request).await?;
+        let id = active.node_id;
+        self.activate(active);
+        Ok(id)
+    }
+}
+
+/// Creates a swarm. On error, no membership is left on this host.
+async fn init(launch: &Launch, request: &InitRequest) -> Result<ActiveNode, RequestError> {
+    let config = &launch.config;
+    let mut state = advertise::resolve(request.into(), config.manager_port, None).await?;
+    state.swarm_networks.clone_from(&request.default_pools);
+    let availability = parse_availability(&request.availability)?;
+    check_data_path_port(config, request.data_path_port)?;
+    advertise::check_gossip_port(&state.addresses, config.gossip_port).await?;
+
+    // An interrupted attempt may have left a certificate or a Raft log, which the new swarm must not pick up.
+    delete_incomplete(&config.data_dir).await?;
+    let started = async {
+        let (credentials, manager) =
+            create_swarm(launch, request, &mut state, availability).await?;
+        ActiveNode::start_new(launch, credentials, &state, Some(manager)).await
+    };
+    let node = started.await;
+    if node.is_err() {
+        delete_membership(&config.data_dir).await;
+    }
+    node
+}

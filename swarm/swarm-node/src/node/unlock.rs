@@ -1,0 +1,53 @@
+//! Resumes the membership of a locked node.
+
+use swarm_io::files;
+use swarm_state::{RequestError, RequestErrorKind};
+
+use super::{Membership, RawNode, lock};
+use crate::{
+    errors::{cannot_start, invalid_argument, not_in_swarm},
+    manager::unlock::unlock,
+    security::UnlockKey,
+};
+
+impl RawNode {
+    /// Unlocks a manager that has restarted with `--autolock` enabled, and resumes its membership.
+    ///
+    /// # Errors
+    /// Fails with Docker's message if the node is not locked or the key is wrong.
+    pub async fn unlock(&self, key: String) -> Result<(), RequestError> {
+        self.transition(async move |node| node.unlock_now(&key).await)
+            .await
+    }
+
+    async fn unlock_now(&self, key: &str) -> Result<(), RequestError> {
+        match self.membership() {
+            Membership::Locked => {}
+            Membership::Inactive | Membership::Closed(_) => return Err(not_in_swarm()),
+            Membership::Pending(_)
+            | Membership::Rejected(_)
+            | Membership::Active(_)
+            | Membership::Failed(_) => {
+                return Err(RequestError::new(
+                    RequestErrorKind::AlreadyExists,
+                    "swarm is not locked",
+                ));
+            }
+        }
+
+        let key = key
+            .parse::<UnlockKey>()
+            .map_err(|error| invalid_argument(error.to_string()))?;
+        let data_key = files::with(&self.inner.config.data_dir, move |data_dir| {
+            unlock(data_dir, &key)
+        });
+        let data_key = data_key.await?;
+        *lock(&self.inner.data_key) = Some(data_key);
+
+        self.resume_or_retry().await;
+        if let Membership::Failed(reason) = self.membership() {
+            return Err(cannot_start(&reason));
+        }
+        Ok(())
+    }
+}
