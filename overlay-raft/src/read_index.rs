@@ -1,5 +1,20 @@
+//! Linearizable reads (ReadIndex, section 6.4 of Ongaro's dissertation).
+//!
+//! The leader's engine sends a request's token with its heartbeats. Once a majority has echoed the
+//! token, it confirms that request and all earlier ones. It must therefore never see a token twice
+//! in a term: a late echo of the first would confirm reads that began after the echo was sent, when
+//! there may have been a new leader already.
+//!
+//! ```text
+//!   member, run id, request number │ attempt │ arrival
+//!   └────────────── ReadQueue ───────────────┘└ RemoteReads
+//! ```
+
+use raft::eraftpb::{Message, MessageType};
+
 use crate::Config;
 use crate::output::ProposalId;
+use crate::wire::MAX_REQUEST_CONTEXT_LEN;
 
 /// Batches linearizable reads. Before a read, the leader must confirm with a majority that it is
 /// still the leader. We keep one confirmation in flight, and reads that arrive meanwhile share the
@@ -10,6 +25,8 @@ pub(crate) struct ReadQueue {
     /// The confirmation in flight.
     request: Option<Request>,
     next_request: u64,
+    /// Counts requests and their retries.
+    attempts: u64,
     /// The last tick in which the leader was known.
     leader_known: u64,
     member: u64,
@@ -38,6 +55,7 @@ impl ReadQueue {
             waiting: Vec::new(),
             request: None,
             next_request: 1,
+            attempts: 0,
             leader_known: 0,
             member,
             run_id,
@@ -57,7 +75,8 @@ impl ReadQueue {
     }
 
     /// Batches the waiting reads into a request, or retries the current one, and returns its
-    /// context for the engine. A retry keeps its number so that a late response still matches.
+    /// token. A retry keeps its number, so that a late response still matches. That is safe because
+    /// no read joins a request after its first attempt.
     pub(crate) fn request(&mut self, now: u64) -> Vec<u8> {
         let request = self.request.get_or_insert_with(|| {
             let number = self.next_request;
@@ -71,15 +90,18 @@ impl ReadQueue {
         request.sent = now;
 
         let number = request.number;
-        self.context(number)
+        self.attempts += 1;
+        let mut token = self.token_prefix(number);
+        token.extend(self.attempts.to_be_bytes());
+        token
     }
 
-    /// Removes the request with this context, and returns its reads.
-    pub(crate) fn confirm(&mut self, context: &[u8]) -> Vec<ProposalId> {
+    /// Removes the request with this token, and returns its reads.
+    pub(crate) fn confirm(&mut self, token: &[u8]) -> Vec<ProposalId> {
         let is_answer = self
             .request
             .as_ref()
-            .is_some_and(|request| context == self.context(request.number));
+            .is_some_and(|request| token.starts_with(&self.token_prefix(request.number)));
         if is_answer && let Some(request) = self.request.take() {
             return request.reads.into_iter().map(|read| read.id).collect();
         }
@@ -113,10 +135,55 @@ impl ReadQueue {
         expired.into_iter().map(|read| read.id).collect()
     }
 
-    /// The token that identifies a request in the engine's messages.
-    fn context(&self, number: u64) -> Vec<u8> {
+    /// The part of the token that all attempts of a request share.
+    fn token_prefix(&self, number: u64) -> Vec<u8> {
         [self.member, self.run_id, number]
             .map(u64::to_be_bytes)
             .concat()
     }
 }
+
+/// Makes the tokens of other members unique while the leader's engine has them. The network may
+/// duplicate a request, and older versions retry with the same token.
+#[derive(Debug, Default)]
+pub(crate) struct RemoteReads {
+    /// This may start over after a restart, because a member never leads the same term again.
+    arrivals: u64,
+}
+
+impl RemoteReads {
+    /// Whether the heartbeats for this request would still be valid with its tag.
+    pub(crate) fn has_room_for_tag(request: &Message) -> bool {
+        request
+            .entries
+            .iter()
+            .all(|token| token.data.len() + TAG_LEN <= MAX_REQUEST_CONTEXT_LEN)
+    }
+
+    /// Appends a new number to the token, if the message is a read request.
+    pub(crate) fn tag_request(&mut self, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgReadIndex
+            && let Some(token) = message.entries.first_mut()
+        {
+            self.arrivals += 1;
+            token.data = [token.data.as_ref(), self.arrivals.to_be_bytes().as_slice()]
+                .concat()
+                .into();
+        }
+    }
+
+    /// Restores the requester's token, if the message is a read response. Older versions compare
+    /// all of it.
+    pub(crate) fn untag_response(message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgReadIndexResp
+            && let Some(token) = message.entries.first_mut()
+        {
+            debug_assert!(token.data.len() >= TAG_LEN, "the request had no tag");
+            token
+                .data
+                .truncate(token.data.len().saturating_sub(TAG_LEN));
+        }
+    }
+}
+
+const TAG_LEN: usize = size_of::<u64>();

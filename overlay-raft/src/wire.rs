@@ -443,7 +443,7 @@ const KIND_JOIN: u8 = 253;
 const KIND_RELAYED: u8 = 254;
 const KIND_REMOVED: u8 = 255;
 /// Limits the token with which the engine identifies a read or an election.
-const MAX_REQUEST_CONTEXT_LEN: usize = 64;
+pub(crate) const MAX_REQUEST_CONTEXT_LEN: usize = 64;
 
 /// Responses to append, vote, heartbeat, pre-vote and read messages.
 const RESPONSES: [u8; 5] = [2, 4, 7, 9, KIND_READ_RESPONSE];

@@ -36,7 +36,7 @@ use crate::log::{
 use crate::output::{
     Action, Event, Input, Output, PersistId, ProposalId, Role, Stats, Status, Transmit,
 };
-use crate::read_index::ReadQueue;
+use crate::read_index::{ReadQueue, RemoteReads};
 use crate::wire::{Proposal, encode_join};
 use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 
@@ -89,6 +89,7 @@ pub struct Consensus {
     pub(crate) outbox: Outbox,
     pub(crate) inbox: Inbox,
     pub(crate) reads: ReadQueue,
+    remote_reads: RemoteReads,
     /// The metadata of a snapshot that the caller is still serialising.
     pub(crate) pending_snapshot: Option<Snapshot>,
     /// No snapshot is taken before this index, because the last one was too large.
@@ -187,6 +188,7 @@ impl Consensus {
             timer: ElectionTimer::new(seed, config.election_ticks),
             next_tick: now + config.tick,
             reads: ReadQueue::new(config.id.get(), seed),
+            remote_reads: RemoteReads::default(),
             outbox: Outbox::new(mix(seed ^ mix(config.id.get()))),
             inbox: Inbox::default(),
             config,

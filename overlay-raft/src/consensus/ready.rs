@@ -7,6 +7,7 @@ use super::{Consensus, PendingWrite};
 use crate::convert::{decode_snapshot, entry_from_engine, hard_state_from_engine};
 use crate::log::{Entry, MemberChange, Payload, Snapshot};
 use crate::output::{Action, Event, Output, Persist, PersistId, ProposalId};
+use crate::read_index::RemoteReads;
 use crate::wire::{Header, encode, traffic_of};
 use crate::{MemberId, ProposeError};
 
@@ -102,8 +103,8 @@ impl Consensus {
         };
 
         if can_read && self.reads.needs_request(self.ticks, &self.config) {
-            let context = self.reads.request(self.ticks);
-            self.engine.read_index(context);
+            let token = self.reads.request(self.ticks);
+            self.engine.read_index(token);
         }
     }
 
@@ -380,7 +381,9 @@ impl Consensus {
     }
 
     pub(crate) fn transmit(&mut self, messages: Vec<Message>) {
-        for message in messages {
+        for mut message in messages {
+            RemoteReads::untag_response(&mut message);
+
             let Some(to) = MemberId::from_engine(message.to) else {
                 continue;
             };

@@ -6,6 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 use crate::output::{Output, Transmit};
+use crate::read_index::RemoteReads;
 use crate::wire::{Content, Delays, Frame, Traffic, decode, encode_removed, traffic_of};
 use crate::{InputError, MemberId};
 
@@ -145,6 +146,7 @@ impl Consensus {
         }
 
         self.skip_committed_entries(&mut message);
+        self.remote_reads.tag_request(&mut message);
         self.engine
             .step(message)
             .map_err(|_| InputError::UnknownSender { from })
@@ -270,7 +272,7 @@ impl Consensus {
                     || (message.index <= last_index && message.reject_hint <= last_index)
             }
             MessageType::MsgTimeoutNow => is_current && engine.leader_id == message.from,
-            MessageType::MsgReadIndex => self.is_leader(),
+            MessageType::MsgReadIndex => self.is_leader() && RemoteReads::has_room_for_tag(message),
             MessageType::MsgReadIndexResp => is_current && engine.leader_id == message.from,
             MessageType::MsgSnapshot => {
                 let members = message.get_snapshot().get_metadata().get_conf_state();

@@ -66,6 +66,36 @@ fn a_response_from_before_a_restart_confirms_no_read() {
     cluster.assert_late_read_waits_for_the_write();
 }
 
+/// Older versions have tokens of 24 bytes, and accept a response only with exactly that token.
+#[test]
+fn the_leader_returns_a_token_unchanged_or_rejects_it() {
+    for (len, is_answered) in [(0, true), (24, true), (56, true), (57, false)] {
+        let mut cluster = Cluster::new();
+        cluster.input(
+            1,
+            Input::Read {
+                id: ProposalId(100),
+            },
+        );
+        let request = cluster.links[1][0].pop_back().unwrap();
+
+        // A message ends with the token and its length, an empty snapshot, and two delays.
+        let tail = [vec![0, 0, 0, len], vec![7; len.into()], vec![0; 8]].concat();
+        let head = &request[..request.len() - (4 + 32 + 8)];
+        cluster.input(0, Input::Message([head, &tail].concat().into()));
+        assert_eq!(cluster.members[0].stats().rejected == 0, is_answered);
+        cluster.deliver(0, 1);
+        cluster.deliver(1, 0);
+
+        let response = cluster.links[0][1].pop_back();
+        assert_eq!(
+            response.is_some_and(|response| response.ends_with(&tail)),
+            is_answered,
+            "{len} bytes"
+        );
+    }
+}
+
 struct Cluster {
     now: Instant,
     members: Vec<Consensus>,
