@@ -9,8 +9,14 @@ use crate::log::{
 use crate::{DecodeError, MemberId};
 
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.put_u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+    put_len(out, bytes.len());
     out.put_slice(bytes);
+}
+
+fn put_len(out: &mut Vec<u8>, len: usize) {
+    let len = u32::try_from(len);
+    debug_assert!(len.is_ok(), "lengths are limited before they are encoded");
+    out.put_u32(len.unwrap_or(u32::MAX));
 }
 
 pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
@@ -61,14 +67,14 @@ pub(crate) fn put_snapshot_header(out: &mut Vec<u8>, snapshot: &Snapshot) {
 
 pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Members) {
     out.put_u64(membership.cluster);
-    out.put_u32(u32::try_from(membership.members.len()).unwrap_or(u32::MAX));
+    put_len(out, membership.members.len());
     for (id, context) in &membership.members {
         out.put_u64(id.get());
         out.put_u8(u8::from(membership.learners.contains(id)));
         put_bytes(out, context);
     }
 
-    out.put_u32(u32::try_from(membership.removed.len()).unwrap_or(u32::MAX));
+    put_len(out, membership.removed.len());
     for id in &membership.removed {
         out.put_u64(id.get());
     }

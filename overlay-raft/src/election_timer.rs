@@ -66,7 +66,7 @@ impl ElectionTimer {
     fn choose_timeout(&mut self) {
         self.count += 1;
         let offset = mix(self.seed ^ mix(self.count)) % u64::from(self.min_ticks.max(1));
-        self.timeout = self.min_ticks + u32::try_from(offset).unwrap_or(0);
+        self.timeout = self.min_ticks + u32::try_from(offset).expect("it is below a u32");
     }
 }
 

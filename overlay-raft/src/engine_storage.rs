@@ -162,6 +162,14 @@ impl EngineStorage {
             self.entries.pop_front();
         }
 
+        debug_assert_eq!(
+            self.bytes,
+            self.entries
+                .iter()
+                .map(|entry| entry.data.len())
+                .sum::<usize>(),
+            "the size of the log is miscounted"
+        );
         self.base.index + 1
     }
 
@@ -191,6 +199,8 @@ impl EngineStorage {
     }
 
     fn push(&mut self, entry: eraftpb::Entry) {
+        debug_assert_eq!(entry.index, self.last_index() + 1, "the log has a gap");
+
         self.bytes += entry.data.len();
         self.entries.push_back(entry);
     }

@@ -5,7 +5,7 @@ use raft::{GetEntriesContext, INVALID_ID, Ready};
 
 use super::{Consensus, PendingWrite};
 use crate::convert::{decode_snapshot, entry_from_engine, hard_state_from_engine};
-use crate::log::{Entry, MemberChange, Payload, Snapshot};
+use crate::log::{Entry, HardState, MemberChange, Payload, Snapshot};
 use crate::output::{Action, Event, Output, Persist, PersistId, ProposalId};
 use crate::read_index::RemoteReads;
 use crate::wire::{Header, encode, traffic_of};
@@ -60,6 +60,11 @@ impl Consensus {
     /// Stores a local snapshot and discards the entries it covers, keeping a tail for slow
     /// followers.
     pub(crate) fn compact(&mut self, snapshot: Snapshot) {
+        debug_assert!(
+            snapshot.index <= self.applied,
+            "a snapshot covers entries that are not applied"
+        );
+
         // The engine does not know about entries that `apply_before_write` applied, and still needs
         // them.
         let deletable = snapshot.index.min(self.engine.raft.raft_log.applied);
@@ -134,6 +139,11 @@ impl Consensus {
         let mut must_persist = false;
         if let Some(hard_state) = ready.hs() {
             let hard_state = hard_state_from_engine(hard_state);
+            debug_assert!(
+                may_follow(&self.hard_state, &hard_state),
+                "{hard_state:?} revokes {:?}",
+                self.hard_state
+            );
             must_persist =
                 hard_state.term != self.hard_state.term || hard_state.vote != self.hard_state.vote;
             self.hard_state = hard_state;
@@ -145,6 +155,11 @@ impl Consensus {
             snapshot if snapshot.is_empty() => None,
             snapshot => decode_snapshot(snapshot.data.clone()).ok(),
         };
+        debug_assert_eq!(
+            restore.is_none(),
+            ready.snapshot().is_empty(),
+            "snapshots are validated on arrival"
+        );
         if let Some(snapshot) = &restore {
             self.engine.mut_store().replace(snapshot.clone());
         }
@@ -190,14 +205,19 @@ impl Consensus {
             .iter()
             .map(|entry| entry.data.len() + size_of::<Entry>())
             .sum();
-        let entries = entries
+        let converted: Vec<Entry> = entries
             .iter()
             .filter_map(|entry| entry_from_engine(entry).ok())
             .collect();
+        debug_assert_eq!(
+            converted.len(),
+            entries.len(),
+            "entries are validated on arrival"
+        );
 
         // A snapshot from the leader replaces the entire stored log.
         let first_index = if restore.is_some() { u64::MAX } else { 0 };
-        let id = self.persist(restore.clone(), first_index, entries);
+        let id = self.persist(restore.clone(), first_index, converted);
         self.pending_writes.push_back(PendingWrite {
             id,
             ready: Some(number),
@@ -256,6 +276,11 @@ impl Consensus {
     }
 
     fn restore(&mut self, snapshot: Snapshot) {
+        debug_assert!(
+            snapshot.index >= self.applied,
+            "a snapshot undoes applied entries"
+        );
+
         self.engine.advance_apply_to(snapshot.index);
         self.applied = snapshot.index;
         self.applied_bytes = 0;
@@ -276,8 +301,14 @@ impl Consensus {
                 continue; // `apply_before_write` has already applied it
             }
 
-            // This cannot fail, because entries were validated on arrival.
+            debug_assert_eq!(entry.index, self.applied + 1, "an entry is skipped");
+            debug_assert!(
+                entry.index <= self.engine.raft.raft_log.committed,
+                "an uncommitted entry is applied"
+            );
+
             let Ok(entry) = entry_from_engine(entry) else {
+                debug_assert!(false, "entries are validated on arrival");
                 continue;
             };
             self.applied = entry.index;
@@ -485,6 +516,12 @@ impl PendingWrite {
             }
         }
     }
+}
+
+/// Whether the term and the commit index do not go back, and a vote stands for its whole term.
+fn may_follow(old: &HardState, new: &HardState) -> bool {
+    let keeps_vote = new.term > old.term || old.vote.is_none() || new.vote == old.vote;
+    new.term >= old.term && new.commit >= old.commit && keeps_vote
 }
 
 /// Whether a follower's message stays true even if a crash loses the pending writes. A heartbeat
