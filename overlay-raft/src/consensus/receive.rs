@@ -264,6 +264,8 @@ impl Consensus {
         let is_current = message.term == engine.term;
 
         match message.get_msg_type() {
+            // The engine gives a missing entry the term 0, so it would take this for a match.
+            MessageType::MsgAppend if message.log_term == 0 && message.index > last_index => false,
             // There is only one leader in a term.
             MessageType::MsgAppend => !is_current || engine.state != StateRole::Leader,
             MessageType::MsgAppendResponse => {

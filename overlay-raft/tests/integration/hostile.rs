@@ -124,3 +124,22 @@ fn a_commit_index_after_the_end_of_the_log_means_that_entries_were_lost() {
     assert_eq!(result, Err(InputError::LogLost));
     assert_eq!(pair.members[1].status().role, Role::LogLost);
 }
+
+#[test]
+fn an_append_after_a_missing_entry_of_term_zero_is_rejected() {
+    let mut pair = Pair::new(5);
+    pair.run(30);
+
+    // A heartbeat has no entries and a log term of 0. Make it an append far beyond the log.
+    let heartbeat = pair
+        .messages
+        .iter()
+        .rfind(|message| message[1] == 6 && message[9] == 2);
+    let mut bytes = heartbeat.unwrap().to_vec();
+    bytes[1] = 1;
+    bytes[42..50].copy_from_slice(&1_000u64.to_be_bytes()); // the previous index
+    bytes[50..58].copy_from_slice(&1_000u64.to_be_bytes()); // the commit index
+
+    let result = pair.members[1].handle_input(pair.now, Input::Message(bytes.into()));
+    assert_eq!(result, Err(InputError::Implausible { from: id(1) }));
+}
