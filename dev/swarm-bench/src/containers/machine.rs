@@ -191,8 +191,7 @@ fn clean_command(program: &str) -> Command {
     command
 }
 
-const BOOT: &str = include_str!("../../../../swarm-bin/tests/integration/machine/boot.sh");
-const CONFIGURE: &str =
-    include_str!("../../../../swarm-bin/tests/integration/machine/configure.sh");
+const BOOT: &str = include_str!("../../../../dev/test-cluster/src/subprocess/boot.sh");
+const CONFIGURE: &str = include_str!("../../../../dev/test-cluster/src/subprocess/configure.sh");
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);

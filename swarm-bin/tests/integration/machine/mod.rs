@@ -81,7 +81,11 @@ impl Site {
         };
 
         machine.boot();
-        machine.run(include_str!("configure.sh")).expect_success();
+        machine
+            .run(include_str!(
+                "../../../../dev/test-cluster/src/subprocess/configure.sh"
+            ))
+            .expect_success();
         machine
     }
 }
@@ -201,7 +205,10 @@ impl Machine {
         let layers: Vec<&str> = self.layers.iter().flat_map(|dir| dir.to_str()).collect();
         let mut shell = clean_command("sh");
         shell
-            .args(["-c", include_str!("boot.sh")])
+            .args([
+                "-c",
+                include_str!("../../../../dev/test-cluster/src/subprocess/boot.sh"),
+            ])
             .env("DISK", self.disk())
             .env("LAYERS", layers.join(" "))
             .env("SWARM_BIN", env!("CARGO_BIN_EXE_swarm-bin"))

@@ -32,10 +32,9 @@ use swarm_state::{
     object::{Task, TaskState},
 };
 use tempfile::TempDir;
+use test_cluster::timeline;
 use test_harness::{scaled, wait_for, wait_until};
 use tokio::runtime::Runtime;
-
-use crate::timeline;
 
 /// Time for anything that should happen soon.
 pub const TIMEOUT: Duration = Duration::from_secs(10);

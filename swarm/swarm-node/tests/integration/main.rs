@@ -40,7 +40,6 @@ mod security;
 mod services;
 mod specs;
 mod task_options;
-mod timeline;
 
 fn main() -> std::process::ExitCode {
     swarm_node::runtime::run_helper_process();

@@ -1,4 +1,10 @@
 //! The log events of all nodes. A failed scenario prints them in the order of time.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "a part of tests"
+)]
 
 use std::{
     cell::RefCell,

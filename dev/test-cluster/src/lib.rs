@@ -1,0 +1,4 @@
+//! Shared parts of test clusters.
+#![forbid(unsafe_code)]
+
+pub mod timeline;
