@@ -45,6 +45,8 @@ mount -t sysfs sysfs /sys
 unshare --cgroup mount -t cgroup2 cgroup2 /sys/fs/cgroup
 mount -o remount,bind,ro /sys/fs/cgroup
 
+echo booted
+
 # The kernel reaps the children of a process that ignores SIGCHLD.
 touch /run/machine-booted
 exec env --ignore-signal=CHLD sleep infinity
