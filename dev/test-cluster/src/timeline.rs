@@ -47,7 +47,7 @@ pub fn start() {
 }
 
 /// Attributes the events of this thread to a node.
-pub fn enter_node(name: &str) {
+pub(crate) fn enter_node(name: &str) {
     NODE.with_borrow_mut(|node| name.clone_into(node));
 }
 

@@ -4,7 +4,8 @@
 use std::{
     io,
     net::IpAddr,
-    path::{Path, PathBuf},
+    ops::Deref,
+    path::PathBuf,
     process::{Command, Output},
     sync::{
         Arc,
@@ -13,10 +14,6 @@ use std::{
     time::Duration,
 };
 
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
 use overlay_lab::Lab;
 use overlay_linux::{
     conntrack::Conntrack,
@@ -24,17 +21,15 @@ use overlay_linux::{
     netns::NetNs,
 };
 use swarm_node::{
-    runtime::{ProcessRuntime, Stream, remove_task_files},
+    runtime::Stream,
     unstable::{InitRequest, JoinRequest, LogOptions, NodeConfig, RawNode},
 };
 use swarm_state::{
     NetworkId, Operation, ServiceId, State, TaskId,
     object::{Task, TaskState},
 };
-use tempfile::TempDir;
-use test_cluster::timeline;
-use test_harness::{scaled, wait_for, wait_until};
-use tokio::runtime::Runtime;
+use test_cluster::{InProcessNode, timeline};
+use test_harness::{wait_for, wait_until};
 
 /// Time for anything that should happen soon.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,16 +38,12 @@ pub const CLIENT6: &str = "fd99::10";
 
 /// A node of the cluster.
 pub struct TestNode {
+    daemon: InProcessNode,
     pub handle: RawNode,
-    pub netns: Arc<NetNs>,
     pub addr: IpAddr,
     pub addr6: IpAddr,
-    pub name: String,
     /// Whether the daemon gets a task runtime at its next start.
     pub runs_tasks: bool,
-    /// `None` while the daemon does not run.
-    runtime: Option<Runtime>,
-    pub dir: TempDir,
 }
 
 /// The nodes, a client outside of the swarm, and the lab that connects them.
@@ -104,19 +95,13 @@ impl Cluster {
             })
             .collect();
         let nodes = namespaces.into_iter().enumerate().map(|(i, netns)| {
-            let dir = tempfile::tempdir().unwrap();
-            let name = node_name(i);
-            let (runtime, handle) = start_daemon(&netns, dir.path(), &name, true);
-            let (addr, addr6) = (ipv4(i).parse().unwrap(), ipv6(i).parse().unwrap());
+            let daemon = InProcessNode::new(&node_name(i), &netns);
             TestNode {
-                handle,
-                netns,
-                addr,
-                addr6,
-                name,
+                handle: start_daemon(&daemon, true),
+                daemon,
+                addr: ipv4(i).parse().unwrap(),
+                addr6: ipv6(i).parse().unwrap(),
                 runs_tasks: true,
-                runtime: Some(runtime),
-                dir,
             }
         });
         Self {
@@ -127,13 +112,8 @@ impl Cluster {
     }
 
     /// Runs a future in the runtime of a node.
-    pub fn run<T: Send + 'static>(
-        &self,
-        node: usize,
-        future: impl Future<Output = T> + Send + 'static,
-    ) -> T {
-        let runtime = self.nodes[node].runtime.as_ref().unwrap();
-        runtime.block_on(async { runtime.spawn(future).await.unwrap() })
+    pub fn run<T: Send>(&self, node: usize, future: impl Future<Output = T> + Send) -> T {
+        self.nodes[node].run(future)
     }
 
     pub fn init(&self) {
@@ -190,7 +170,7 @@ impl Cluster {
 
     /// The output of a command in a node's namespace. Panics if the command fails.
     pub fn output(&self, node: usize, command: &str) -> String {
-        let output = self.nodes[node].run(command).unwrap();
+        let output = self.nodes[node].output(command).unwrap();
         assert!(output.status.success(), "{command}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
@@ -330,10 +310,7 @@ impl Cluster {
     /// Disconnects a node, stops its daemon without notice, and kills its tasks.
     pub fn power_off(&mut self, node: usize) {
         self.lab.remove_host(&node_name(node)).unwrap();
-        if let Some(runtime) = self.nodes[node].runtime.take() {
-            runtime.shutdown_background();
-        }
-        self.kill_tasks(node);
+        self.nodes[node].daemon.power_off();
     }
 
     /// Stops a daemon like SIGTERM. Its tasks keep running.
@@ -345,51 +322,37 @@ impl Cluster {
 
     /// Stops a daemon like SIGKILL. Its tasks keep running.
     pub fn crash_daemon(&mut self, node: usize) {
-        if let Some(runtime) = self.nodes[node].runtime.take() {
-            // A write that is still running could overwrite one of the next daemon.
-            runtime.shutdown_timeout(scaled(TIMEOUT));
-        }
+        self.nodes[node].daemon.crash();
     }
 
     /// Starts a stopped daemon with the same data directory.
     pub fn restart_daemon(&mut self, node: usize) {
         let node = &mut self.nodes[node];
         // The handle of a crashed daemon still has the lock of the data directory.
-        node.handle = start_daemon(
-            &node.netns,
-            tempfile::tempdir().unwrap().path(),
-            &node.name,
-            node.runs_tasks,
-        )
-        .1;
-        let (runtime, handle) =
-            start_daemon(&node.netns, node.dir.path(), &node.name, node.runs_tasks);
-        (node.runtime, node.handle) = (Some(runtime), handle);
+        let mut placeholder = InProcessNode::new(&node.name, &node.netns);
+        node.handle = start_daemon(&placeholder, false);
+        placeholder.crash();
+
+        node.daemon.restart();
+        node.handle = start_daemon(&node.daemon, node.runs_tasks);
     }
 
     pub fn kill_tasks(&self, node: usize) {
-        for shim in self.shims(node) {
-            let _ = kill(Pid::from_raw(shim), Signal::SIGKILL);
-        }
+        self.nodes[node].kill_tasks();
     }
 
     /// Whether a task runs on a node, or did.
     pub fn has_task(&self, node: usize, task: TaskId) -> bool {
-        self.nodes[node].task_dir(task.as_str()).exists()
+        self.nodes[node].has_task(task.as_str())
     }
 
     pub fn kill_task(&self, node: usize, task: TaskId) {
-        let shim = shim_pid(&self.nodes[node].task_dir(task.as_str())).unwrap();
-        kill(Pid::from_raw(shim), Signal::SIGKILL).unwrap();
+        self.nodes[node].kill_task(task.as_str());
     }
 
     /// Process ids of the shims of a node's tasks.
     pub fn shims(&self, node: usize) -> Vec<i32> {
-        let tasks = std::fs::read_dir(self.nodes[node].task_dir(""))
-            .into_iter()
-            .flatten()
-            .flatten();
-        tasks.filter_map(|task| shim_pid(&task.path())).collect()
+        self.nodes[node].shims()
     }
 
     /// The output of a task, as a manager gets it: stdout and stderr.
@@ -439,7 +402,7 @@ impl Cluster {
     /// running manager sees them.
     fn audit(&self) -> Vec<String> {
         let mut findings = timeline::unexpected_returns();
-        for node in self.nodes.iter().filter(|node| node.runtime.is_some()) {
+        for node in self.nodes.iter().filter(|node| node.is_running()) {
             let name = &node.name;
             match node.handle.read(State::audit) {
                 Ok(conflicts) => findings.extend(
@@ -457,12 +420,16 @@ impl Cluster {
     }
 }
 
-impl TestNode {
-    fn task_dir(&self, task: &str) -> PathBuf {
-        self.dir.path().join("tasks").join(task)
-    }
+impl Deref for TestNode {
+    type Target = InProcessNode;
 
-    fn run(&self, line: &str) -> io::Result<Output> {
+    fn deref(&self) -> &InProcessNode {
+        &self.daemon
+    }
+}
+
+impl TestNode {
+    fn output(&self, line: &str) -> io::Result<Output> {
         let mut words = line.split(' ');
         let mut command = Command::new(words.next().unwrap());
         self.netns.run(|| command.args(words).output())?
@@ -493,7 +460,7 @@ impl TestNode {
             "ip neigh",
             "bridge fdb",
         ] {
-            if let Ok(output) = self.run(command) {
+            if let Ok(output) = self.output(command) {
                 let text = String::from_utf8_lossy(&output.stdout);
                 println!("{}: {command}\n{text}", self.name);
             }
@@ -503,19 +470,12 @@ impl TestNode {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let is_failed = std::thread::panicking();
-        if is_failed {
+        if std::thread::panicking() {
             self.nodes.iter().for_each(TestNode::print);
-            timeline::print();
+            return timeline::print();
         }
-        let findings = if is_failed { Vec::new() } else { self.audit() };
-        for node in 0..self.nodes.len() {
-            if let Some(runtime) = self.nodes[node].runtime.take() {
-                runtime.shutdown_background();
-            }
-            self.kill_tasks(node);
-            remove_task_files(self.nodes[node].dir.path());
-        }
+
+        let findings = self.audit();
         assert!(
             findings.is_empty(),
             "the audit after the scenario found: {findings:#?}"
@@ -562,38 +522,13 @@ fn has_ipv6(netns: &NetNs) -> bool {
     disabled.unwrap().is_ok_and(|value| value.trim() == "0")
 }
 
-fn start_daemon(
-    netns: &Arc<NetNs>,
-    dir: &Path,
-    name: &str,
-    runs_tasks: bool,
-) -> (Runtime, RawNode) {
-    let (thread_netns, thread_name) = (Arc::clone(netns), name.to_owned());
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .on_thread_start(move || {
-            thread_netns.enter().unwrap();
-            timeline::enter_node(&thread_name);
-        })
-        .build()
-        .unwrap();
+fn start_daemon(daemon: &InProcessNode, runs_tasks: bool) -> RawNode {
     let config = NodeConfig {
-        hostname: name.into(),
-        runtime: runs_tasks.then(|| Arc::new(ProcessRuntime::new(dir.join("tasks"))) as _),
-        ..NodeConfig::new(dir)
+        hostname: daemon.name.clone(),
+        runtime: runs_tasks.then(|| daemon.task_runtime()),
+        ..NodeConfig::new(daemon.dir.path())
     };
-    let node = runtime
-        .block_on(async { runtime.spawn(RawNode::start(config)).await.unwrap() })
-        .unwrap();
-    (runtime, node)
-}
-
-/// The process id of a task's shim; `None` if the task was not started.
-fn shim_pid(task_dir: &Path) -> Option<i32> {
-    let text = std::fs::read(task_dir.join("processes.json")).ok()?;
-    let processes: serde_json::Value = serde_json::from_slice(&text).ok()?;
-    i32::try_from(processes["shim"].as_i64()?).ok()
+    daemon.run(RawNode::start(config)).unwrap()
 }
 
 pub fn unique() -> [u8; 16] {
