@@ -10,8 +10,9 @@ use swarm_node::runtime::{
 };
 use swarm_node::unstable::{InitRequest, LogOptions, NodeConfig, RawNode};
 use swarm_state::{Operation, ServiceId, State, TaskId, object::TaskState};
+use test_cluster::InProcessNode;
 use test_harness::scaled;
-use tokio::{runtime::Runtime, time::timeout};
+use tokio::time::timeout;
 
 use crate::cluster::TIMEOUT;
 
@@ -21,8 +22,8 @@ fn the_lines_of_an_own_runtime_arrive_through_the_node() {
     let host = lab
         .add_host("node", &["192.0.2.1/24".parse().unwrap()])
         .unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let mut config = NodeConfig::new(dir.path());
+    let daemon = InProcessNode::new(host.name(), host.netns());
+    let mut config = NodeConfig::new(daemon.dir.path());
     config.runtime = Some(Arc::new(ScriptedRuntime));
 
     let scenario = async {
@@ -55,9 +56,7 @@ fn the_lines_of_an_own_runtime_arrive_through_the_node() {
     };
 
     let limited = async { timeout(scaled(3 * TIMEOUT), scenario).await };
-    host.run(|| Runtime::new().unwrap().block_on(limited))
-        .unwrap()
-        .unwrap();
+    daemon.run(limited).unwrap();
 }
 
 async fn start_task(node: &RawNode) -> TaskId {

@@ -127,7 +127,7 @@ struct Usage {
 impl Usage {
     fn when_idle(machine: &Machine) -> Self {
         wait_until("no task is left", TIMEOUT, || {
-            machine.tokio.metrics().num_alive_tasks() == 0
+            machine.program.tokio().metrics().num_alive_tasks() == 0
         });
         let heap_bytes = heap::bytes_in_use();
 

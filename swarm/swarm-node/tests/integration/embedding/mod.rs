@@ -12,38 +12,32 @@ use overlay_linux::netns::NetNs;
 use swarm_node::{
     AttachOptions, Builder, ClusterOptions, NetworkOptions, Node, Role, ServiceOptions,
 };
-use tempfile::TempDir;
-use tokio::runtime::{self, Runtime};
+use test_cluster::InProcessNode;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The host 192.0.2.N, with the tokio runtime of an embedding program.
 struct Machine {
-    tokio: Runtime,
+    program: InProcessNode,
     host: Host,
-    dir: TempDir,
 }
 
 impl Machine {
     fn new(lab: &mut Lab, number: u8) -> Self {
         let addr = format!("192.0.2.{number}/24").parse().unwrap();
         let host = lab.add_host(&format!("host{number}"), &[addr]).unwrap();
-
-        let mut builder = runtime::Builder::new_multi_thread();
-        let build = || builder.worker_threads(2).enable_all().build();
         Self {
-            tokio: host.run(build).unwrap().unwrap(),
+            program: InProcessNode::new(host.name(), host.netns()),
             host,
-            dir: tempfile::tempdir().unwrap(),
         }
     }
 
     fn run<T: Send>(&self, future: impl Future<Output = T> + Send) -> T {
-        self.host.run(|| self.tokio.block_on(future)).unwrap()
+        self.program.run(future)
     }
 
     fn data_dir(&self) -> PathBuf {
-        self.dir.path().join("data")
+        self.program.dir.path().join("data")
     }
 
     fn builder(&self) -> Builder {
@@ -75,7 +69,7 @@ impl Machine {
 
     /// Creates a namespace, which lasts as long as the result.
     fn sandbox(&self, name: &str) -> Sandbox {
-        let path = self.dir.path().join(name);
+        let path = self.program.dir.path().join(name);
         NetNs::create().unwrap().pin(&path).unwrap();
         Sandbox {
             options: AttachOptions::namespace(name, &path, "app"),
