@@ -7,14 +7,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use overlay_lab::{Host, Lab};
-use swarm_node::runtime::ProcessRuntime;
 use swarm_node::unstable::NodeConfig;
-use tempfile::TempDir;
+use test_cluster::InProcessNode;
 use test_harness::{scaled, wait_until};
-use tokio::runtime::Runtime;
 
 /// Time for anything that should happen soon.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,9 +18,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// A node with its daemon.
 pub struct Node {
     socket: PathBuf,
-    runtime: Option<Runtime>,
-    dir: TempDir,
-    host: Host,
+    daemon: InProcessNode,
     /// The nodes are connected until it is dropped.
     _lab: Arc<Lab>,
 }
@@ -44,18 +38,15 @@ pub fn start_nodes() -> [Node; 3] {
     let hosts = ["master", "node01", "node02"]
         .map(|name| lab.add_host(name, &[addresses.next().unwrap()]).unwrap());
     let lab = Arc::new(lab);
-    hosts.map(|host| Node::start(host, Arc::clone(&lab)))
+    hosts.map(|host| Node::start(&host, Arc::clone(&lab)))
 }
 
 impl Node {
-    fn start(host: Host, lab: Arc<Lab>) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let socket = dir.path().join("docker.sock");
-        let mut node = Self {
-            socket,
-            runtime: None,
-            dir,
-            host,
+    fn start(host: &Host, lab: Arc<Lab>) -> Self {
+        let daemon = InProcessNode::new(host.name(), host.netns());
+        let node = Self {
+            socket: daemon.dir.path().join("docker.sock"),
+            daemon,
             _lab: lab,
         };
         node.start_daemon();
@@ -64,54 +55,38 @@ impl Node {
 
     /// Ends the daemon without notice, and starts it again. Its tasks continue.
     pub fn restart_daemon(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_timeout(scaled(TIMEOUT));
-        }
+        self.daemon.restart();
         std::fs::remove_file(&self.socket).unwrap();
         self.start_daemon();
     }
 
-    fn start_daemon(&mut self) {
-        let (host, dir) = (self.host.clone(), self.dir.path());
-        let hostname = host.name().to_owned();
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .on_thread_start(move || host.netns().enter().unwrap())
-            .build()
-            .unwrap();
+    fn start_daemon(&self) {
         let config = NodeConfig {
-            hostname,
-            runtime: Some(Arc::new(ProcessRuntime::new(
-                dir.join("data").join("tasks"),
-            ))),
-            ..NodeConfig::new(dir.join("data"))
+            hostname: self.daemon.name.clone(),
+            runtime: Some(self.daemon.task_runtime()),
+            ..NodeConfig::new(self.daemon.dir.path())
         };
-        let path = self.socket.clone();
-        let started = runtime.spawn(async move {
+        let socket = &self.socket;
+        self.daemon.run(async {
             let node = swarm_node::unstable::RawNode::start(config).await.unwrap();
-            let listener = tokio::net::UnixListener::bind(path).unwrap();
+            let listener = tokio::net::UnixListener::bind(socket).unwrap();
             tokio::spawn(swarm_docker::serve(node, listener, std::future::pending()));
         });
-        runtime.block_on(started).unwrap();
-        self.runtime = Some(runtime);
     }
 
     /// Runs a program in the node's network namespace. Panics if it fails.
     pub fn run_in_host(&self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                self.host.netns().enter().unwrap();
-                let status = Command::new(words[0]).args(&words[1..]).status();
-                assert!(status.unwrap().success(), "{line}");
-            });
-        });
+        let status = self
+            .daemon
+            .netns
+            .run(|| Command::new(words[0]).args(&words[1..]).status());
+        assert!(status.unwrap().unwrap().success(), "{line}");
     }
 
     /// A file in the node's data directory.
     pub fn data_file(&self, path: &str) -> String {
-        std::fs::read_to_string(self.dir.path().join("data").join(path)).unwrap()
+        std::fs::read_to_string(self.daemon.dir.path().join(path)).unwrap()
     }
 
     /// Runs `docker` with arguments that are separated by spaces. A tilde stands for a space in an
@@ -194,31 +169,6 @@ impl Node {
             println!("docker {line}: {output}");
             output == expected
         });
-    }
-}
-
-impl Drop for Node {
-    /// Ends the daemon without a shutdown, as in a power failure, and kills its tasks.
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-        let Ok(tasks) = std::fs::read_dir(self.dir.path().join("data/tasks")) else {
-            return;
-        };
-        for task in tasks.flatten() {
-            let Ok(text) = std::fs::read(task.path().join("processes.json")) else {
-                continue;
-            };
-            let processes: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-            let shim = processes["shim"]
-                .as_i64()
-                .and_then(|pid| i32::try_from(pid).ok());
-            if let Some(shim) = shim.filter(|pid| *pid > 1) {
-                let _ = kill(Pid::from_raw(shim), Signal::SIGKILL); // the kernel then kills the task
-            }
-        }
-        swarm_node::runtime::remove_task_files(&self.dir.path().join("data"));
     }
 }
 
