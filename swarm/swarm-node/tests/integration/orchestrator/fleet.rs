@@ -9,10 +9,11 @@ use std::{
     sync::Arc,
 };
 
-use overlay_lab::{Host, Lab, Process};
+use overlay_lab::{Host, Lab};
 use overlay_linux::netns::NetNs;
 use swarm_node::AttachmentStatus;
 use tempfile::TempDir;
+use test_cluster::{Isolation, SubprocessNode};
 use test_harness::{example, wait_for, wait_until};
 
 use super::TIMEOUT;
@@ -21,7 +22,7 @@ use super::TIMEOUT;
 pub struct Fleet {
     pub hosts: Vec<Host>,
     pub client: Host,
-    orchestrators: Vec<Process>,
+    nodes: Vec<SubprocessNode>,
     program: PathBuf,
     dir: TempDir,
     lost_host: Option<usize>,
@@ -39,17 +40,23 @@ impl Fleet {
     /// The hosts, on which nothing runs yet.
     pub fn new() -> Self {
         let mut lab = Lab::new().unwrap();
-        let hosts = [1, 2, 3].map(|number| add_host(&mut lab, number)).into();
-        let client = add_host(&mut lab, 99);
+        let client = lab
+            .add_host("client", &["192.0.2.99/24".parse().unwrap()])
+            .unwrap();
 
         // One unmount then removes the namespaces that are mounted in the directory.
         let dir = tempfile::tempdir().unwrap();
         overlay_linux::mount::tmpfs(dir.path(), 1 << 28).unwrap();
 
+        let nodes = Vec::from([1, 2, 3].map(|number| {
+            let name = format!("host{number}");
+            let addr = [192, 0, 2, number].into();
+            SubprocessNode::boot(&mut lab, dir.path(), &name, addr, Isolation::Network).unwrap()
+        }));
         let fleet = Self {
-            hosts,
+            hosts: nodes.iter().map(|node| node.host.clone()).collect(),
             client,
-            orchestrators: Vec::new(),
+            nodes,
             program: example("swarm-node", "orchestrator"),
             dir,
             lost_host: None,
@@ -65,7 +72,6 @@ impl Fleet {
     /// The test's threads are the servers and clients of the jobs, so their program only waits.
     fn install(&self, host: usize) {
         let dir = self.dir_of(host);
-        fs::create_dir(&dir).unwrap();
         symlink("../jobs", dir.join("jobs")).unwrap();
 
         for (name, script) in [
@@ -81,8 +87,7 @@ impl Fleet {
     pub fn start(&mut self) {
         for host in 0..self.hosts.len() {
             let _ = fs::remove_file(self.dir_of(host).join("status"));
-            let process = self.spawn(host);
-            self.orchestrators.push(process);
+            self.spawn(host);
         }
 
         for host in 0..self.hosts.len() {
@@ -92,7 +97,7 @@ impl Fleet {
         }
     }
 
-    fn spawn(&self, host: usize) -> Process {
+    fn spawn(&mut self, host: usize) {
         let mut command = Command::new(&self.program);
         command.current_dir(self.dir_of(host));
         if host > 0 {
@@ -101,12 +106,12 @@ impl Fleet {
             });
             command.arg(ticket);
         }
-        self.hosts[host].spawn(command).unwrap()
+        self.nodes[host].spawn_daemon(command).unwrap();
     }
 
     /// Ends all orchestrators with `SIGKILL`.
     pub fn kill(&mut self) {
-        self.orchestrators.clear();
+        self.nodes.iter_mut().for_each(SubprocessNode::kill_daemon);
         fs::remove_file(self.dir_of(0).join("ticket")).unwrap();
     }
 
@@ -145,16 +150,17 @@ impl Fleet {
     }
 
     fn dir_of(&self, host: usize) -> PathBuf {
-        self.dir.path().join(host.to_string())
+        self.nodes[host].dir.clone()
     }
 }
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        self.orchestrators.clear();
+        self.nodes.iter_mut().for_each(SubprocessNode::kill_daemon);
 
         for host in 0..self.hosts.len() {
             println!("status of host {host}: {:?}", self.read(host, "status"));
+            println!("{}", self.nodes[host].log());
 
             let mut stop = Command::new("sh");
             stop.args(["-c", "cat *.pid | xargs -r kill"]);
@@ -176,9 +182,4 @@ impl Job {
         let path = self.dir.join(format!("{}.netns", self.status.owner));
         Arc::new(NetNs::open(path).unwrap())
     }
-}
-
-fn add_host(lab: &mut Lab, number: u8) -> Host {
-    let address = format!("192.0.2.{number}/24").parse().unwrap();
-    lab.add_host(&format!("host{number}"), &[address]).unwrap()
 }
