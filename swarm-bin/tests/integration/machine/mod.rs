@@ -20,16 +20,14 @@ mod engine;
 use std::cell::{Cell, RefCell};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use overlay_lab::{Lab, Process};
+use overlay_lab::Lab;
 use tempfile::TempDir;
-use test_harness::{
-    assert_no_panic, require_program, runtime_layer, wait_for, wait_until, wait_until_stable,
-};
+use test_cluster::{Isolation, SubprocessNode};
+use test_harness::{assert_no_panic, require_program, runtime_layer, wait_for, wait_until_stable};
 
 use crate::common::{CommandOutput, assert_no_panics_in_demos, entries};
 
@@ -44,9 +42,7 @@ pub struct Site {
 pub struct Machine {
     pub name: String,
     pub addr: String,
-    layers: Vec<PathBuf>,
-    /// The first process; `None` only during a boot.
-    init: Option<Process>,
+    node: SubprocessNode,
     site: Rc<Site>,
 }
 
@@ -71,22 +67,24 @@ impl Site {
     /// machine has the address 192.168.99.1.
     pub fn add_machine(self: &Rc<Self>, name: &str, layers: &[&str]) -> Machine {
         self.machines.set(self.machines.get() + 1);
-        let layers = layers.iter().copied().chain(["base"]);
-        let mut machine = Machine {
-            name: name.to_owned(),
-            addr: format!("192.168.99.{}", self.machines.get()),
-            layers: layers.map(runtime_layer).collect(),
-            init: None,
-            site: Rc::clone(self),
+        let addr = [192, 168, 99, self.machines.get()].into();
+        let isolation = Isolation::Files {
+            layers: layers
+                .iter()
+                .copied()
+                .chain(["base"])
+                .map(runtime_layer)
+                .collect(),
+            swarm_bin: env!("CARGO_BIN_EXE_swarm-bin").into(),
         };
 
-        machine.boot();
-        machine
-            .run(include_str!(
-                "../../../../dev/test-cluster/src/subprocess/configure.sh"
-            ))
-            .expect_success();
-        machine
+        let mut lab = self.lab.borrow_mut();
+        Machine {
+            node: SubprocessNode::boot(&mut lab, self.disks.path(), name, addr, isolation).unwrap(),
+            name: name.to_owned(),
+            addr: addr.to_string(),
+            site: Rc::clone(self),
+        }
     }
 }
 
@@ -99,10 +97,7 @@ impl Drop for Site {
 impl Machine {
     /// Runs a shell script in `/root`. It ends at the first command that fails.
     pub fn run(&self, script: &str) -> CommandOutput {
-        let mut nsenter = clean_command("nsenter");
-        nsenter.args(["-t", &self.pid().to_string()]);
-        nsenter.args(["-m", "-n", "-u", "-i", "-p", "sh", "-e", "-c"]);
-        CommandOutput::run(nsenter.arg(format!("cd; {script}")))
+        CommandOutput::run(&mut self.node.shell(script))
     }
 
     /// Runs a script that must succeed. Returns its output without the last line break.
@@ -185,55 +180,19 @@ impl Machine {
 
     /// The path at which the test finds a file of the machine.
     pub fn path(&self, path: &str) -> PathBuf {
-        format!("/proc/{}/root{path}", self.pid()).into()
+        self.node.path(path)
     }
 
     /// Cuts the power and boots again: processes, `/run`, the kernel's network configuration and
     /// the boot ID are lost. Starts no daemon.
     pub fn reboot(&mut self) {
         println!("{}: reboot", self.name);
-        self.site.lab.borrow_mut().remove_host(&self.name).unwrap();
-        self.init = None;
-        self.boot();
-    }
-
-    fn boot(&mut self) {
-        let address = format!("{}/24", self.addr).parse().unwrap();
-        let mut lab = self.site.lab.borrow_mut();
-        let host = lab.add_host(&self.name, &[address]).unwrap();
-
-        let layers: Vec<&str> = self.layers.iter().flat_map(|dir| dir.to_str()).collect();
-        let mut shell = clean_command("sh");
-        shell
-            .args([
-                "-c",
-                include_str!("../../../../dev/test-cluster/src/subprocess/boot.sh"),
-            ])
-            .env("DISK", self.disk())
-            .env("LAYERS", layers.join(" "))
-            .env("SWARM_BIN", env!("CARGO_BIN_EXE_swarm-bin"))
-            .stdin(Stdio::null());
-        let mut init = host.spawn_isolated(shell).unwrap();
-
-        let booted = format!("/proc/{}/root/run/machine-booted", init.id());
-        wait_until("the machine boots", TIMEOUT, || {
-            assert_eq!(init.try_wait().unwrap(), None, "the boot has failed");
-            Path::new(&booted).exists()
-        });
-        self.init = Some(init);
-    }
-
-    fn pid(&self) -> u32 {
-        self.init.as_ref().unwrap().id()
-    }
-
-    fn disk(&self) -> PathBuf {
-        self.site.disks.path().join(&self.name)
+        self.node.reboot(&mut self.site.lab.borrow_mut()).unwrap();
     }
 
     /// The name and the content of each file in `/var/log`.
     fn logs(&self) -> impl Iterator<Item = (String, String)> {
-        entries(&self.disk().join("own/var/log")).map(|file| {
+        entries(&self.node.dir.join("own/var/log")).map(|file| {
             let name = format!("{}: {}", self.name, file.file_name().unwrap().display());
             let bytes = fs::read(&file).unwrap_or_default();
             (name, String::from_utf8_lossy(&bytes).into_owned())
@@ -254,7 +213,7 @@ impl Drop for Machine {
         for (name, log) in self.logs() {
             assert_no_panic(&name, &log);
         }
-        assert_no_panics_in_demos(&self.disk().join("own/var/tmp/user"));
+        assert_no_panics_in_demos(&self.node.dir.join("own/var/tmp/user"));
 
         let is_running =
             "test ! -e /run/daemon.started || test -e /proc/$(cat /run/daemon.started)";
@@ -264,16 +223,6 @@ impl Drop for Machine {
             self.name
         );
     }
-}
-
-/// A command with the environment of root after a login.
-fn clean_command(program: &str) -> Command {
-    let mut command = Command::new(program);
-    command
-        .env_clear()
-        .env("HOME", "/root")
-        .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin");
-    command
 }
 
 const TIMEOUT: Duration = Duration::from_secs(40);
