@@ -191,7 +191,8 @@ impl Testbed {
 
         let http = HttpClient::new("/", REQUEST_TIMEOUT);
         let nodes = [&swarm.manager, &swarm.worker];
-        let servers = nodes.map(|node| SocketAddr::new(node.host.addr(), PUBLISHED_PORT));
+        let servers =
+            nodes.map(|machine| SocketAddr::new(machine.node.host.addr(), PUBLISHED_PORT));
         for server in servers {
             wait_until("nginx answers", REQUEST_TIMEOUT, async || {
                 let answer = self.client.run(|| http.get(server).body);

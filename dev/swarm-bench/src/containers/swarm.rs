@@ -54,7 +54,7 @@ impl Swarm {
         let swarm = api.get("/swarm").await.map_err(api_error("swarm join"))?;
         let body = json!({
             "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1",
-            "RemoteAddrs": [format!("{}:2377", manager.host.addr())],
+            "RemoteAddrs": [format!("{}:2377", manager.node.host.addr())],
             "JoinToken": text(&swarm, "/JoinTokens/Worker"),
         });
         let joined = worker_api.post("/swarm/join", &body).await;

@@ -14,6 +14,7 @@ use swarm_client::cli::default_spec;
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::system_error::Context as _;
 use swarm_demo::{DemoError, Processes, wait_until};
+use test_cluster::SubprocessNode;
 
 use crate::error::BenchError;
 use crate::process::own_program;
@@ -186,6 +187,23 @@ impl ManagerHost {
             .map_or(0, |daemon| daemon.resident_kib);
         kib as f64 * 1024.0
     }
+}
+
+/// Waits until a daemon of the node answers.
+///
+/// # Errors
+///
+/// It does not answer in time. The error has the node's log.
+pub(crate) async fn wait_for_answer(
+    node: &SubprocessNode,
+    client: &Client,
+) -> Result<(), BenchError> {
+    wait_until("the daemon answers", START_TIMEOUT, async || {
+        let answer = client.get("/_ping").await;
+        answer.map_err(|error| format!("{error}\n{}", node.log()))
+    })
+    .await?;
+    Ok(())
 }
 
 /// Creates a swarm, or forces a new cluster from the state of a manager.

@@ -48,5 +48,4 @@ mount -o remount,bind,ro /sys/fs/cgroup
 echo booted
 
 # The kernel reaps the children of a process that ignores SIGCHLD.
-touch /run/machine-booted
 exec env --ignore-signal=CHLD sleep infinity
