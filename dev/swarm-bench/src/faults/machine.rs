@@ -4,24 +4,23 @@
 //! so it is released with the machine's first process, also if the benchmark is killed.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::net::{IpAddr, Ipv4Addr};
+use std::io::Write as _;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use ipnet::IpNet;
-use nix::sched::{CloneFlags, setns};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use overlay_lab::{Host, Lab, Process};
+use nix::sys::signal::Signal;
+use overlay_lab::{Host, Lab};
 use swarm_client::api::Client;
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::system_error::Context as _;
 use swarm_demo::{DemoError, wait_until};
+use test_cluster::{Isolation, SubprocessNode};
 
 use crate::error::BenchError;
-use crate::managers::host::{START_TIMEOUT, log_file, spawn};
+use crate::managers::host::START_TIMEOUT;
+use crate::process::BackgroundProcess;
 
 /// A machine, switched on or off.
 #[derive(Debug)]
@@ -30,19 +29,9 @@ pub(super) struct Machine {
     /// The address that it gets at its next start.
     pub(super) addr: Ipv4Addr,
     dir: PathBuf,
-    running: Option<Running>,
-}
-
-/// What a power cut takes away. The fields are dropped in this order: `init` cannot end before the
-/// daemon is reaped.
-#[derive(Debug)]
-struct Running {
     /// The `strace` that delays the daemon's fsync calls.
-    slow_disk: Option<Process>,
-    daemon: Option<Process>,
-    /// The kernel ends all processes of the machine with this one.
-    init: Process,
-    host: Host,
+    slow_disk: Option<BackgroundProcess>,
+    running: Option<SubprocessNode>,
 }
 
 impl Machine {
@@ -81,17 +70,13 @@ impl Machine {
             name: name.to_owned(),
             addr,
             dir,
+            slow_disk: None,
             running: None,
         })
     }
 
     /// Boots the machine with a new network namespace. Its daemon may not answer yet.
     pub(super) async fn power_on(&mut self, lab: &mut Lab) -> Result<(), BenchError> {
-        let address = IpNet::new_assert(IpAddr::V4(self.addr), PREFIX_LEN);
-        let host = lab
-            .add_host(&self.name, &[address])
-            .map_err(DemoError::from)?;
-
         // `mount` would reuse the loop device, and so the file system that was shut down.
         wait_until("the disk is released", START_TIMEOUT, async || {
             match run(Command::new("losetup")
@@ -105,20 +90,11 @@ impl Machine {
         })
         .await?;
 
-        // As process 1, the shell collects the ends of tasks whose daemon was killed.
-        let mut init = Command::new("sh");
-        init.args(["-c", "sleep infinity & wait"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null());
-        let init = host.spawn_isolated(init).context("start a machine")?;
-        self.running = Some(Running {
-            daemon: None,
-            slow_disk: None,
-            init,
-            host,
-        });
+        let parent = self.dir.parent().unwrap_or(&self.dir);
+        let node = SubprocessNode::boot(lab, parent, &self.name, self.addr, Isolation::Processes);
+        self.running = Some(node.context("start a machine")?);
 
-        let mut mount = self.command("mount")?;
+        let mut mount = self.running()?.command("mount");
         mount.args(["-o", "loop"]).arg(self.image());
         run(mount.arg(self.dir.join(MOUNT_POINT)))?;
         self.start_daemon()
@@ -133,6 +109,7 @@ impl Machine {
         run(Command::new("xfs_io")
             .args(["-x", "-c", "shutdown"])
             .arg(self.mounted_disk()?))?;
+        self.slow_disk = None;
         self.running = None;
         Ok(())
     }
@@ -140,47 +117,31 @@ impl Machine {
     /// Starts the daemon. It may not answer yet.
     pub(super) fn start_daemon(&mut self) -> Result<(), BenchError> {
         let program = std::env::current_exe().context("find this program")?;
-        let socket = format!("unix://{}", self.socket().display());
-        let mut command = self.command(program)?;
-        command.args(["daemon", "--hostname", &self.name, "--host", &socket]);
-        command
-            .arg("--data-dir")
-            .arg(self.dir.join(MOUNT_POINT).join("data"));
-
-        let log = log_file(&self.dir)?;
-        let stdout = log.try_clone().context("open a log file")?;
-        command.stdin(Stdio::null()).stdout(stdout).stderr(log);
-
-        // `nsenter --pid` would stay between this process and the daemon.
-        let running = self.running_mut()?;
-        let processes = File::open(format!("/proc/{}/ns/pid", running.init.id()))
-            .context("open a PID namespace")?;
-        let daemon = running.host.run(|| {
-            setns(processes, CloneFlags::CLONE_NEWPID)?;
-            command.spawn()
-        });
-        running.daemon = Some(daemon.flatten().context("start a daemon")?.into());
-        Ok(())
+        let node = self.running_mut()?;
+        let command = node.daemon_command(program, &format!("{MOUNT_POINT}/data"));
+        Ok(node.spawn_daemon(command).context("start a daemon")?)
     }
 
     /// Kills the daemon with SIGKILL. Its tasks keep running.
     pub(super) fn kill_daemon(&mut self) -> Result<(), BenchError> {
-        self.running_mut()?.daemon = None;
+        self.running_mut()?.kill_daemon();
         Ok(())
     }
 
     pub(super) fn signal_daemon(&self, signal: Signal) -> Result<(), BenchError> {
-        let sent = kill(self.daemon_pid()?, signal).map_err(io::Error::from);
+        let sent = self.running()?.signal_daemon(signal);
         Ok(sent.context("send a signal")?)
     }
 
     /// Delays each fsync of the daemon by this time; `None` ends that.
     pub(super) fn delay_fsync(&mut self, delay: Option<Duration>) -> Result<(), BenchError> {
-        self.running_mut()?.slow_disk = None;
+        self.slow_disk = None;
         let Some(delay) = delay else {
             return Ok(());
         };
 
+        let node = self.running()?;
+        let daemon = node.daemon_pid().context("find the daemon")?;
         let inject = format!("inject=fsync,fdatasync:delay_enter={}ms", delay.as_millis());
         let mut strace = Command::new("strace");
         strace.args([
@@ -191,10 +152,10 @@ impl Machine {
             "-e",
             "trace=fsync,fdatasync",
         ]);
-        strace.args(["-e", &inject, "-p", &self.daemon_pid()?.to_string()]);
+        strace.args(["-e", &inject, "-p", &daemon.to_string()]);
 
-        let strace = spawn(self.host()?, strace, &self.dir)?;
-        self.running_mut()?.slow_disk = Some(strace);
+        let strace = BackgroundProcess::start(node.host.netns(), strace, &node.log_path())?;
+        self.slow_disk = Some(strace);
         Ok(())
     }
 
@@ -230,27 +191,9 @@ impl Machine {
         log.lines().skip(skipped).collect::<Vec<_>>().join("\n")
     }
 
-    /// A command that runs with the network, the mounts and the host name of the machine.
-    fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Result<Command, BenchError> {
-        let init = self.running()?.init.id().to_string();
-        let mut command = Command::new("nsenter");
-        command.args(["--target", &init, "--net", "--mount", "--uts", "--ipc"]);
-        command.arg(program);
-        Ok(command)
-    }
-
-    fn daemon_pid(&self) -> Result<Pid, BenchError> {
-        match &self.running()?.daemon {
-            Some(daemon) => Ok(Pid::from_raw(daemon.id().cast_signed())),
-            None => Err(BenchError::program(&self.name, "the daemon does not run")),
-        }
-    }
-
     /// The root of the disk, as processes outside of the machine reach it.
     fn mounted_disk(&self) -> Result<PathBuf, BenchError> {
-        let init = self.running()?.init.id();
-        let mount_point = self.dir.join(MOUNT_POINT);
-        Ok(format!("/proc/{init}/root{}", mount_point.display()).into())
+        Ok(self.running()?.path(self.dir.join(MOUNT_POINT)))
     }
 
     fn image(&self) -> PathBuf {
@@ -261,11 +204,11 @@ impl Machine {
         self.dir.join("docker.sock")
     }
 
-    fn running(&self) -> Result<&Running, BenchError> {
+    fn running(&self) -> Result<&SubprocessNode, BenchError> {
         self.running.as_ref().ok_or_else(|| is_off(&self.name))
     }
 
-    fn running_mut(&mut self) -> Result<&mut Running, BenchError> {
+    fn running_mut(&mut self) -> Result<&mut SubprocessNode, BenchError> {
         self.running.as_mut().ok_or_else(|| is_off(&self.name))
     }
 }
