@@ -51,7 +51,7 @@ pub(super) async fn measure(dir: &Path, count: u32) -> Result<Vec<Row>, BenchErr
         if is_silent {
             lab.disconnect(&leader.name).map_err(DemoError::from)?;
         }
-        leader.kill();
+        leader.kill_daemon();
         first_write(other, number).await?;
         let time = begin.elapsed().as_secs_f64() * 1e3;
         if is_silent { &mut silent } else { &mut killed }.push(time);

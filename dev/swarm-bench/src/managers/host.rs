@@ -1,20 +1,19 @@
-//! Hosts with a manager or with etcd.
+//! Hosts with a daemon, and what it costs them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
 use std::time::Duration;
 
-use overlay_lab::{Host, Lab, Process};
-use overlay_linux::process::{PidFd, Signal};
+use overlay_lab::Lab;
 use serde_json::json;
 use swarm_client::api::{ApiError, Client, text};
 use swarm_client::cli::default_spec;
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::system_error::Context as _;
 use swarm_demo::{DemoError, Processes, wait_until};
-use test_cluster::SubprocessNode;
+use test_cluster::{Isolation, SubprocessNode};
 
 use crate::error::BenchError;
 use crate::process::own_program;
@@ -22,88 +21,49 @@ use crate::process::own_program;
 /// A host with a daemon.
 #[derive(Debug)]
 pub(crate) struct ManagerHost {
-    pub(crate) name: String,
-    pub(crate) host: Host,
-    pub(crate) dir: PathBuf,
-    daemon: Option<Process>,
+    node: SubprocessNode,
+}
+
+impl Deref for ManagerHost {
+    type Target = SubprocessNode;
+
+    fn deref(&self) -> &SubprocessNode {
+        &self.node
+    }
+}
+
+impl DerefMut for ManagerHost {
+    fn deref_mut(&mut self) -> &mut SubprocessNode {
+        &mut self.node
+    }
 }
 
 impl ManagerHost {
-    /// The name of a host, and of its directory.
-    pub(crate) fn name_of(number: u8) -> String {
-        format!("manager{number}")
-    }
-
     /// Adds a host with the address 192.168.99.`number` and starts its daemon.
     ///
     /// # Errors
     ///
     /// The kernel refused a namespace or a link, or the daemon does not answer.
     pub(crate) async fn start(lab: &mut Lab, dir: &Path, number: u8) -> Result<Self, BenchError> {
-        let name = Self::name_of(number);
-        let address = format!("192.168.99.{number}/24")
-            .parse()
-            .map_err(|error| BenchError::program(name.clone(), error))?;
-        let host = lab.add_host(&name, &[address]).map_err(DemoError::from)?;
-        let mut manager = Self {
-            host,
-            dir: dir.join(&name),
-            name,
-            daemon: None,
-        };
-        fs::create_dir_all(&manager.dir).context("create a directory")?;
+        let name = format!("manager{number}");
+        let addr = [192, 168, 99, number].into();
+        let node = SubprocessNode::boot(lab, dir, &name, addr, Isolation::Network)
+            .context("add a host")?;
+
+        let mut manager = Self { node };
         manager.start_daemon()?;
-        let client = manager.client();
-        wait_until("the daemon answers", START_TIMEOUT, async || {
-            client
-                .get("/_ping")
-                .await
-                .map(drop)
-                .map_err(|error| error.to_string())
-        })
-        .await?;
+        wait_for_answer(&manager, &manager.client()).await?;
         Ok(manager)
     }
 
-    /// Starts the daemon after [`kill`](Self::kill). It may not answer yet.
+    /// Starts the daemon. It may not answer yet.
     ///
     /// # Errors
     ///
     /// The process did not start.
     pub(crate) fn start_daemon(&mut self) -> Result<(), BenchError> {
-        let mut command = own_program();
-        let socket = format!("unix://{}", self.socket().display());
-        command.args([
-            "daemon",
-            "--hostname",
-            &self.name,
-            "--host",
-            &socket,
-            "--data-dir",
-        ]);
-        command.arg(self.dir.join("data"));
-        self.daemon = Some(spawn(&self.host, command, &self.dir)?);
-        Ok(())
-    }
-
-    /// Ends the daemon with SIGTERM, and waits for that.
-    ///
-    /// # Errors
-    ///
-    /// The signal was not sent.
-    pub(crate) fn terminate(&mut self) -> Result<(), BenchError> {
-        if let Some(mut daemon) = self.daemon.take() {
-            let process = PidFd::open(daemon.id());
-            let sent = process.and_then(|process| process.kill(Signal::SIGTERM));
-            sent.context("send a signal")?;
-            daemon.wait().context("wait for a daemon")?;
-        }
-        Ok(())
-    }
-
-    /// Kills the daemon with SIGKILL.
-    pub(crate) fn kill(&mut self) {
-        self.daemon = None;
+        let command = self.daemon_command(own_program().get_program(), "data");
+        Ok(self.spawn_daemon(command).context("start a daemon")?)
     }
 
     /// Creates a swarm.
@@ -131,10 +91,6 @@ impl ManagerHost {
     /// A request failed.
     pub(crate) async fn join_swarm_as(&self, first: &Self, role: &str) -> Result<(), BenchError> {
         join_swarm(&self.client(), &first.client(), first.host.addr(), role).await
-    }
-
-    pub(crate) fn socket(&self) -> PathBuf {
-        self.dir.join("docker.sock")
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -173,13 +129,13 @@ impl ManagerHost {
     }
 
     fn read_proc(&self, file: &str) -> String {
-        let pid = self.daemon.as_ref().map_or(0, |daemon| daemon.id());
+        let pid = self.daemon_pid().unwrap_or(0);
         fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
     }
 
     /// Resident memory of the daemon in bytes.
     pub(crate) fn memory(&self) -> f64 {
-        let pid = self.daemon.as_ref().map_or(0, |daemon| daemon.id());
+        let pid = self.daemon_pid().unwrap_or(0);
         let processes = Processes::read();
         let kib = processes
             .tree(pid)
@@ -249,31 +205,6 @@ pub(crate) async fn join_swarm(
         .await
         .map_err(api_error("swarm join"))?;
     Ok(())
-}
-
-/// Starts a program on a host. Its output is appended to the file `log` in `dir`.
-///
-/// # Errors
-///
-/// The process did not start.
-pub(crate) fn spawn(host: &Host, mut command: Command, dir: &Path) -> Result<Process, BenchError> {
-    let log = log_file(dir)?;
-    let stdout = log.try_clone().context("open a log file")?;
-    command.stdin(Stdio::null()).stdout(stdout).stderr(log);
-    Ok(host.spawn(command).context("start a process")?)
-}
-
-/// Opens the file `log` in `dir` for appending.
-///
-/// # Errors
-///
-/// The file cannot be created.
-pub(crate) fn log_file(dir: &Path) -> Result<File, BenchError> {
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join("log"));
-    Ok(log.context("open a log file")?)
 }
 
 /// Adds the step to the error of a request.

@@ -39,7 +39,7 @@ pub(super) async fn measure(dir: &Path, services: u32) -> Result<Vec<Row>, Bench
     ));
     let mut restarts = Vec::new();
     for number in 0..RESTARTS {
-        manager.kill();
+        manager.kill_daemon();
         let begin = clock::now();
         manager.start_daemon()?;
         let request = post(

@@ -1,18 +1,18 @@
 //! Writes per second, compared with etcd.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use overlay_lab::{Host, Lab, Process};
+use overlay_lab::Lab;
 use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
+use test_cluster::{Isolation, SubprocessNode};
 
 use super::ManagersArgs;
-use super::host::{ManagerHost, START_TIMEOUT, spawn};
+use super::host::{ManagerHost, START_TIMEOUT};
 use super::load::{Connection, Load, post};
 use crate::error::BenchError;
 use crate::measure::format_number;
@@ -140,19 +140,18 @@ impl Side {
 #[derive(Debug)]
 struct Etcd {
     socket: PathBuf,
-    _process: Process,
-    _host: Host,
+    _node: SubprocessNode,
 }
 
 impl Etcd {
     async fn start(lab: &mut Lab, dir: &Path, program: Option<&Path>) -> Result<Self, BenchError> {
         let program = program.map_or_else(|| ETCD.find(), |program| Ok(program.to_owned()))?;
-        let dir = dir.join("etcd");
-        fs::create_dir_all(&dir).context("create a directory")?;
-        let host = lab.add_host("etcd", &[]).map_err(DemoError::from)?;
+        let addr = [192, 168, 99, 2].into();
+        let mut node = SubprocessNode::boot(lab, dir, "etcd", addr, Isolation::Network)
+            .context("add a host")?;
         let mut command = Command::new(program);
         // etcd creates the socket `localhost:1` in its working directory.
-        command.current_dir(&dir).args([
+        command.current_dir(&node.dir).args([
             "--data-dir",
             "data",
             "--listen-client-urls",
@@ -165,10 +164,10 @@ impl Etcd {
             "error",
         ]);
         command.args(["--quota-backend-bytes", "8589934592"]);
+        node.spawn_daemon(command).context("start etcd")?;
         let etcd = Self {
-            socket: dir.join("localhost:1"),
-            _process: spawn(&host, command, &dir)?,
-            _host: host,
+            socket: node.dir.join("localhost:1"),
+            _node: node,
         };
         wait_until("etcd answers", START_TIMEOUT, async || {
             let answer = async {

@@ -225,8 +225,10 @@ impl Swarm {
     async fn restart_all(&mut self) -> Result<Option<Row>, BenchError> {
         let sessions = self.workers.iter().map(count_sessions).collect::<Vec<_>>();
         let start = clock::now();
-        self.manager.kill();
-        self.workers.iter_mut().for_each(ManagerHost::kill);
+        self.manager.kill_daemon();
+        for worker in &mut self.workers {
+            worker.kill_daemon();
+        }
         self.manager.start_daemon()?;
         self.workers
             .iter_mut()

@@ -121,8 +121,8 @@ impl RestartArgs {
         for round in 1..=self.rounds {
             sleep(LOAD_BEFORE).await;
             match ending {
-                Ending::Term => worker.terminate()?,
-                Ending::Kill => worker.kill(),
+                Ending::Term => worker.terminate_daemon().context("stop a daemon")?,
+                Ending::Kill => worker.kill_daemon(),
             }
             sleep(Duration::from_secs(self.down.into())).await;
             worker.start_daemon()?;
