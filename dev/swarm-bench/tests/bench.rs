@@ -19,7 +19,7 @@ fn main() -> ExitCode {
     test_harness::main()
 }
 
-#[test(root, programs("ethtool"))]
+#[test(slow, root, programs("ethtool"))]
 fn each_data_plane_gets_its_rows() {
     let report = report("dataplane --rounds 1 --seconds 0.2 --only raw,kernel_plane");
 
@@ -48,7 +48,7 @@ fn each_data_plane_gets_its_rows() {
     assert_eq!(row(&ratios, "raw/tcp_bulk/vs_other")["unit"], "ratio");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_mesh_is_measured_with_a_whole_swarm() {
     let report = report("mesh --services 3 --changes 1 --rounds 1 --seconds 0.1 --monitoring 1");
 
@@ -66,7 +66,7 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
     }
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn a_growing_swarm_is_measured() {
     let report = report("nodes --nodes 14 --idle 1 --flows 0");
 
@@ -80,7 +80,7 @@ fn a_growing_swarm_is_measured() {
     assert!(row(&churn, "worker/memory/end")["min"].as_f64().unwrap() > 0.0);
 }
 
-#[test(root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
+#[test(slow, root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
 fn no_acknowledged_write_is_lost_in_a_fault() {
     let report = report("faults --count 13");
 
@@ -93,7 +93,7 @@ fn no_acknowledged_write_is_lost_in_a_fault() {
     assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
 }
 
-#[test(root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
+#[test(slow, root, programs("mkfs.ext4", "nsenter", "strace", "xfs_io"))]
 fn a_trial_that_fails_is_counted_and_the_next_one_runs() {
     // With this `cp`, the clone has no disk.
     let [temp, programs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -120,7 +120,7 @@ fn a_trial_that_fails_is_counted_and_the_next_one_runs() {
 
 /// After SIGKILL a single datagram can be lost: the one that the daemon was forwarding.
 /// Alone, because the next daemon must answer before a request times out.
-#[test(root, alone)]
+#[test(slow, root, alone)]
 fn no_request_fails_while_a_daemon_is_replaced() {
     let report = report("restart --rounds 1");
 
@@ -137,7 +137,7 @@ fn no_request_fails_while_a_daemon_is_replaced() {
     );
 }
 
-#[test(root, programs("iptables"))]
+#[test(slow, root, programs("iptables"))]
 fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
     let reference = runtime_layer("base").join("usr/lib/cni");
     let report = report(&format!(
@@ -155,7 +155,7 @@ fn the_cni_plugin_is_measured_beside_the_reference_plugins() {
     assert_eq!(row(&report, "attach/memory")["must"], 100.0);
 }
 
-#[test(root, programs("nsenter"))]
+#[test(slow, root, programs("nsenter"))]
 fn containers_are_measured_beside_dockers_swarm_mode() {
     for layer in ["base", "docker", "images"] {
         runtime_layer(layer);
@@ -175,7 +175,7 @@ fn containers_are_measured_beside_dockers_swarm_mode() {
     assert_eq!(row(&report, "update/failed")["max"], 0.0, "{report}");
 }
 
-#[test(root, programs("ethtool"))]
+#[test(slow, root, programs("ethtool"))]
 fn an_interrupt_ends_everything() {
     let temp = tempfile::tempdir().unwrap();
     let line = "dataplane --rounds 900 --seconds 0.2 --only kernel_plane,user_plane --tests tcp_rr";

@@ -10,7 +10,7 @@ use crate::common::{Cluster, User};
 const TIMEOUT: Duration = Duration::from_secs(20);
 const HELLO: &str = "huyinghuan/helloworld:latest";
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn a_full_network_refuses_services_until_it_has_free_addresses() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("manager");
@@ -175,7 +175,7 @@ fn wait_for_tasks(cluster: &Cluster, count: usize) {
     });
 }
 
-#[test(programs("docker", "nsenter", "ip"))]
+#[test(slow, programs("docker", "nsenter", "ip"))]
 fn new_subnets_do_not_overlap_with_routes_of_the_hosts() {
     let cluster = Cluster::start(User::current(), 2);
     let ip = |args: &str| {
@@ -242,7 +242,7 @@ fn new_subnets_do_not_overlap_with_routes_of_the_hosts() {
     assert!(worker.expect_error().contains("not a swarm manager"));
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn conflicts_with_the_host_can_be_avoided_and_are_reported() {
     let cluster = Cluster::start(User::current(), 2);
     let create =

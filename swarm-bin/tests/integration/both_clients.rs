@@ -41,7 +41,7 @@ const SCRIPT: &str = "
     service rm s
 ";
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn both_clients_have_the_same_effects_and_print_the_same_tables() {
     let cluster = Cluster::start(User::current(), 2);
     let init = "swarm init --advertise-addr eth1";

@@ -14,7 +14,7 @@ use crate::common::{Cluster, CommandOutput, User, UserSession, failed_requests};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn services_are_updated_scaled_read_and_removed() {
     let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("worker");
@@ -199,7 +199,7 @@ fn request_web(cluster: &Cluster) -> CommandOutput {
     cluster.curl(cluster.client_pid, &url)
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn a_stack_is_deployed_changed_and_removed() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");
@@ -272,7 +272,7 @@ networks:
     });
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn commands_of_swarm_bin_work_and_print_like_docker() {
     let cluster = Cluster::start(User::current(), 2);
 
@@ -512,7 +512,7 @@ fn a_daemon_that_cannot_work_does_not_start() {
     assert!(!dir.exists());
 }
 
-#[test(root, programs("nsenter", "setpriv"))]
+#[test(slow, root, programs("nsenter", "setpriv"))]
 fn root_cannot_start_a_daemon_without_capabilities_or_with_the_directory_of_another() {
     let cluster = Cluster::start(User::Root, 2);
     let (session, data) = (cluster.session(), cluster.data_dir(0));

@@ -11,7 +11,7 @@ use crate::common::{
     is_running, namespaces,
 };
 
-#[test(root, alone)]
+#[test(slow, root, alone)]
 fn every_step_of_the_demo_succeeds_as_root() {
     every_step_succeeds(User::Root);
 }
@@ -21,17 +21,17 @@ fn every_step_of_the_demo_succeeds_as_an_ordinary_user() {
     every_step_succeeds(User::Ordinary);
 }
 
-#[test(root, alone, programs("nsenter", "curl"))]
+#[test(slow, root, alone, programs("nsenter", "curl"))]
 fn the_printed_commands_enter_and_stop_a_kept_demo_as_root() {
     printed_commands_work(User::Root);
 }
 
-#[test(alone, programs("nsenter", "curl"))]
+#[test(slow, alone, programs("nsenter", "curl"))]
 fn the_printed_commands_enter_and_stop_a_kept_demo_as_an_ordinary_user() {
     printed_commands_work(User::Ordinary);
 }
 
-#[test(programs("curl"))]
+#[test(slow, programs("curl"))]
 fn a_browser_reaches_the_service_while_a_node_is_killed() {
     let session = UserSession::start(User::current());
     let demo: Value = serde_json::from_str(
@@ -100,7 +100,7 @@ fn a_browser_reaches_the_service_while_a_node_is_killed() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn an_interrupted_demo_leaves_nothing_behind() {
     let session = UserSession::start(User::current());
     for (after, signal) in [(300, "INT"), (2500, "TERM")] {

@@ -17,7 +17,7 @@ networks:
   secret: { external: true }
 "#;
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn ports_in_a_plain_ingress_network_cause_a_warning_until_it_is_encrypted() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");

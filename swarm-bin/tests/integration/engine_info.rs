@@ -2,7 +2,7 @@
 
 use crate::machine::Site;
 
-#[test(root)]
+#[test(slow, root)]
 fn info_describes_the_engine_and_counts_the_containers_of_docker_ps() {
     let node = Site::new().add_machine("node", &["docker"]);
     node.start_engine();

@@ -12,7 +12,7 @@ use crate::common::{
 const TIMEOUT: Duration = Duration::from_secs(20);
 const HELLO: &str = "-p 8080:8080 huyinghuan/helloworld:latest";
 
-#[test(programs("docker"))]
+#[test(slow, programs("docker"))]
 fn all_managers_show_the_same_manager_status() {
     let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("manager");
@@ -29,12 +29,12 @@ fn all_managers_show_the_same_manager_status() {
     });
 }
 
-#[test(root, programs("docker", "nsenter", "curl"))]
+#[test(slow, root, programs("docker", "nsenter", "curl"))]
 fn a_restarted_daemon_adopts_running_tasks_as_root() {
     restarted_daemon_adopts_tasks(User::Root);
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn a_restarted_daemon_adopts_running_tasks_as_an_ordinary_user() {
     restarted_daemon_adopts_tasks(User::Ordinary);
 }
@@ -169,7 +169,7 @@ fn a_daemon_that_returns_late_ends_its_replaced_tasks(cluster: &Cluster, victim:
     );
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn restarted_daemons_keep_connections_and_tasks() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");
@@ -276,7 +276,7 @@ fn restart_with_sigterm(cluster: &Cluster, node: usize, programs: &BTreeSet<u32>
     );
 }
 
-#[test(alone, programs("docker", "nsenter", "curl"))]
+#[test(slow, alone, programs("docker", "nsenter", "curl"))]
 fn two_of_three_managers_elect_a_new_leader() {
     let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("manager");
@@ -383,7 +383,7 @@ fn has_new_leader(cluster: &Cluster, node: usize) -> bool {
     managers.contains("=Leader") && !managers.contains("master=Leader")
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn a_killed_task_is_replaced() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");

@@ -8,7 +8,7 @@ use crate::common::{Cluster, User, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn nodes_report_a_lost_leader_and_a_rejected_certificate() {
     let cluster = Cluster::start(User::current(), 3);
     let (manager, other_manager, worker) = (0, 1, 2);

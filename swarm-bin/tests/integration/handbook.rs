@@ -19,27 +19,27 @@ const HANDBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/handbook");
 const QUERIES: [&str; 6] = [" ls", " ps ", " inspect ", "curl ", " enter ", " doctor"];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn the_tutorial_of_the_routing_mesh_works_as_printed() {
     run_page(&Cluster::start(User::current(), 3), "tutorial-mesh.md");
 }
 
-#[test(programs("docker", "nsenter", "curl", "getent"))]
+#[test(slow, programs("docker", "nsenter", "curl", "getent"))]
 fn the_tutorial_of_stacks_works_as_printed() {
     run_page(&start_swarm(), "tutorial-stacks.md");
 }
 
-#[test(programs("docker", "nsenter", "curl", "ip"))]
+#[test(slow, programs("docker", "nsenter", "curl", "ip"))]
 fn the_page_about_networks_works_as_printed() {
     run_page(&start_swarm(), "networks.md");
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn the_page_about_policies_works_as_printed() {
     run_page(&start_swarm(), "policies.md");
 }
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn the_page_about_operations_works_as_printed() {
     let cluster = start_swarm();
     run_page(&cluster, "operations.md");

@@ -6,7 +6,7 @@ use test_harness::wait_until;
 
 use crate::common::{Cluster, User, failed_requests, kill_process};
 
-#[test(root, programs("docker", "nsenter", "curl", "python3"))]
+#[test(slow, root, programs("docker", "nsenter", "curl", "python3"))]
 fn a_program_that_listens_late_is_updated_scaled_and_moved_without_a_failed_request() {
     let cluster = Cluster::start(User::Root, 2);
     cluster.create_swarm("worker");
@@ -43,7 +43,7 @@ fn a_program_that_listens_late_is_updated_scaled_and_moved_without_a_failed_requ
     assert!(failed.is_empty(), "{failed:?}");
 }
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn ignored_options_and_missing_logs_are_errors() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");

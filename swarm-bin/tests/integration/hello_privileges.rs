@@ -9,13 +9,13 @@ use crate::common::{Cluster, User};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[test(root, programs("docker", "nsenter", "curl"))]
+#[test(slow, root, programs("docker", "nsenter", "curl"))]
 fn hello_runs_as_nobody_without_capabilities() {
     hello_is_confined(User::Root, "65534");
 }
 
 /// The only user in the demo's user namespace is root, which is the ordinary user outside.
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn hello_has_no_capabilities_in_a_rootless_demo() {
     hello_is_confined(User::Ordinary, "0");
 }

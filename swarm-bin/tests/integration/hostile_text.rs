@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// An escape sequence, a line break, a C1 control and a right-to-left override.
 const HOSTILE: &str = "x\x1b[2J\nFORGED\u{9b}\u{202e}";
 
-#[test(programs("docker"))]
+#[test(slow, programs("docker"))]
 fn commands_escape_the_text_of_specifications() {
     let cluster = start_swarm_with_hostile_service();
 
@@ -34,13 +34,13 @@ fn commands_escape_the_text_of_specifications() {
     assert_eq!(inspected[0]["Spec"]["Labels"]["note"], HOSTILE);
 }
 
-#[test(programs("docker"))]
+#[test(slow, programs("docker"))]
 fn task_errors_are_safe_for_the_docker_command() {
     let cluster = start_swarm_with_hostile_service();
     assert_harmless("docker service ps", &task_errors(&cluster));
 }
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn a_host_name_with_control_characters_does_not_enter_the_swarm() {
     let cluster = Cluster::start(User::current(), 3);
     cluster

@@ -13,7 +13,7 @@ use crate::common::{BackgroundCommand, Cluster, CommandOutput, User, is_running,
 const TIMEOUT: Duration = Duration::from_secs(20);
 const CTRL_C: &str = "\x03";
 
-#[test(programs("docker", "nsenter", "setsid"))]
+#[test(slow, programs("docker", "nsenter", "setsid"))]
 fn the_unlock_key_is_not_echoed() {
     let cluster = Cluster::start(User::current(), 2);
     let node = &cluster.nodes[0];

@@ -17,7 +17,7 @@ use crate::common::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONTRIB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../contrib");
 
-#[test(programs("docker", "nsenter", "curl", "prometheus", "promtool"))]
+#[test(slow, programs("docker", "nsenter", "curl", "prometheus", "promtool"))]
 fn prometheus_answers_the_dashboard_and_raises_alerts() {
     let cluster = Cluster::start(User::current(), 3);
     let _daemons = [0, 1, 2].map(|node| restart_with_metrics(&cluster, node));
@@ -75,7 +75,7 @@ fn prometheus_answers_the_dashboard_and_raises_alerts() {
     cluster.docker(0, "swarm leave --force").expect_success();
 }
 
-#[test(programs("docker", "nsenter", "curl", "busybox"))]
+#[test(slow, programs("docker", "nsenter", "curl", "busybox"))]
 fn counters_outlive_tasks_and_do_not_jump_after_a_restart() {
     let cluster = Cluster::start(User::current(), 2);
     let daemon = restart_with_metrics(&cluster, 0);
@@ -124,7 +124,7 @@ fn counters_outlive_tasks_and_do_not_jump_after_a_restart() {
     assert_eq!(sample(&cluster, connections), Some(3.0));
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn the_port_is_closed_by_default_and_has_nothing_but_metrics() {
     let cluster = Cluster::start(User::current(), 2);
     let status = |path: &str| {

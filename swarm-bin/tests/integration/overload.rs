@@ -2,7 +2,7 @@
 
 use crate::machine::Site;
 
-#[test(root)]
+#[test(slow, root)]
 fn a_join_waits_for_a_manager_that_does_not_answer_for_a_while() {
     let site = Site::new();
     let [manager, worker] = ["host1", "host2"].map(|name| site.add_machine(name, &[]));

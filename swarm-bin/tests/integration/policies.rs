@@ -10,7 +10,7 @@ use crate::common::{Cluster, User};
 /// the server's node already knows the sender.
 const FIRST_PACKET: &str = "exec 3<>/dev/udp/10.5.0.50/9; echo >&3; timeout 20 cat <&3 2>&1; echo finished; exec sleep 600";
 
-#[test(programs("bash", "docker", "nsenter"))]
+#[test(slow, programs("bash", "docker", "nsenter"))]
 fn the_first_packet_of_a_new_client_is_never_dropped() {
     let cluster = start();
 

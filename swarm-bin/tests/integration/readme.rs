@@ -77,7 +77,7 @@ fn the_rust_example_publishes_a_port() {
     NetNs::unpin(&netns).unwrap();
 }
 
-#[test(programs("docker", "curl"))]
+#[test(slow, programs("docker", "curl"))]
 fn the_first_steps_and_the_docker_commands_work_as_printed() {
     let session = UserSession::start(User::current());
     let output = run_script(&session, code_blocks("sh", "## Try it")[0]);
@@ -155,10 +155,13 @@ fn the_test_command_is_the_one_of_ci() {
         panic!("two blocks of commands")
     };
     let script = include_str!("../../../.ci/run");
-    assert!(script.lines().any(|line| line == command), "{command}");
+    for command in [command, "dev/scripts/slow-tests"] {
+        assert!(README.contains(command), "{command}");
+        assert!(script.lines().any(|line| line == command), "{command}");
+    }
 }
 
-#[test(root, programs("docker", "nsenter"))]
+#[test(slow, root, programs("docker", "nsenter"))]
 fn the_commands_for_real_machines_work_as_printed() {
     let cluster = Cluster::start(User::Root, 2);
     let [commands] = code_blocks("sh", "## Install it on real machines")[..] else {

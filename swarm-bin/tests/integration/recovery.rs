@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Docker's text.
 const NO_LEADER: &str = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn one_of_three_managers_continues_the_swarm_alone() {
     let cluster = Cluster::start(User::current(), 5);
     cluster
@@ -108,7 +108,7 @@ fn the_lost_managers_are_replaced(cluster: &Cluster, remaining: usize) {
     cluster.docker(4, "service rm web after").expect_success();
 }
 
-#[test(programs("docker"))]
+#[test(slow, programs("docker"))]
 fn a_lost_manager_is_replaced() {
     let cluster = Cluster::start(User::current(), 4);
     cluster
@@ -135,7 +135,7 @@ fn a_lost_manager_is_replaced() {
 }
 
 /// While the disk is full, the manager confirms no changes. Then it continues by itself.
-#[test(programs("docker", "nsenter", "mount"))]
+#[test(slow, programs("docker", "nsenter", "mount"))]
 fn a_manager_continues_after_its_disk_was_full() {
     let cluster = Cluster::start(User::current(), 2);
     let session = cluster.session();
@@ -205,7 +205,7 @@ fn a_manager_continues_after_its_disk_was_full() {
 
 /// The only manager is lost with its disk. Another node continues with the backup, at another
 /// address.
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn a_new_node_continues_the_swarm_of_a_backup() {
     let cluster = Cluster::start(User::current(), 3);
     cluster
@@ -281,7 +281,7 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
     );
 }
 
-#[test(programs("docker", "curl"))]
+#[test(slow, programs("docker", "curl"))]
 fn a_backup_needs_a_post_and_is_logged() {
     let cluster = Cluster::start(User::current(), 2);
     cluster

@@ -9,7 +9,7 @@ use crate::common::{Cluster, User, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[test(programs("docker", "nsenter", "curl", "ip"))]
+#[test(slow, programs("docker", "nsenter", "curl", "ip"))]
 fn a_new_node_works_at_the_address_of_one_that_is_down() {
     let cluster = Cluster::start(User::current(), 3);
     cluster
@@ -20,7 +20,7 @@ fn a_new_node_works_at_the_address_of_one_that_is_down() {
 }
 
 /// Keys and nonces of encrypted networks belong to the sender's address.
-#[test(programs("docker", "nsenter", "curl", "ip"))]
+#[test(slow, programs("docker", "nsenter", "curl", "ip"))]
 fn a_new_node_works_at_the_address_of_one_that_is_down_in_an_encrypted_network() {
     let cluster = Cluster::start(User::current(), 3);
     cluster

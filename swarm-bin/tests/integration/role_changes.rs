@@ -11,7 +11,7 @@ use crate::common::{Cluster, User, is_running, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn changes_of_roles_need_no_pause_between_them() {
     let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("manager");
@@ -42,7 +42,7 @@ fn changes_of_roles_need_no_pause_between_them() {
     });
 }
 
-#[test(programs("docker", "nsenter", "nft"))]
+#[test(slow, programs("docker", "nsenter", "nft"))]
 fn a_promotion_is_saved_before_the_node_gets_a_vote() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");
@@ -55,7 +55,7 @@ fn a_promotion_is_saved_before_the_node_gets_a_vote() {
     wait_for_two_managers(&cluster);
 }
 
-#[test(programs("docker", "nsenter", "nft"))]
+#[test(slow, programs("docker", "nsenter", "nft"))]
 fn the_join_of_a_manager_is_saved_before_it_gets_a_vote() {
     let cluster = Cluster::start(User::current(), 2);
     let run = |line: &str| cluster.docker(0, line).expect_success();
@@ -74,7 +74,7 @@ fn the_join_of_a_manager_is_saved_before_it_gets_a_vote() {
 }
 
 /// A power cut can bring the former assignment back.
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn a_voter_keeps_its_log_although_its_saved_assignment_is_that_of_a_worker() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");

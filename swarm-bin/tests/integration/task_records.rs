@@ -7,7 +7,7 @@ use test_harness::{wait_for, wait_until};
 
 use crate::common::{Cluster, User, is_running, terminate_process};
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn tasks_with_damaged_records_keep_running_and_can_be_stopped() {
     let cluster = Cluster::start(User::current(), 2);
     let init = "swarm init --advertise-addr eth1";

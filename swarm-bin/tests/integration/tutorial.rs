@@ -11,12 +11,12 @@ use crate::diagnosis::get_text;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-#[test(root, programs("docker", "curl", "nsenter"))]
+#[test(slow, root, programs("docker", "curl", "nsenter"))]
 fn the_tutorial_works_as_root() {
     run_tutorial(User::Root);
 }
 
-#[test(programs("docker", "curl", "nsenter"))]
+#[test(slow, programs("docker", "curl", "nsenter"))]
 fn the_tutorial_works_as_an_ordinary_user() {
     run_tutorial(User::Ordinary);
 }
@@ -348,7 +348,7 @@ fn lines_after<'a>(log: &'a str, marker: &str) -> Vec<&'a str> {
         .collect()
 }
 
-#[test(programs("docker", "nsenter", "bash", "curl", "nft"))]
+#[test(slow, programs("docker", "nsenter", "bash", "curl", "nft"))]
 fn errors_have_dockers_wording() {
     let cluster = Cluster::start(User::current(), 2);
     let docker = |node: usize, line: &str| cluster.docker(node, line);

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::machine::{Machine, Site};
 
-#[test(root)]
+#[test(slow, root)]
 fn only_neighbouring_versions_run_together() {
     let site = Site::new();
     let [manager, worker, newcomer] =
@@ -65,7 +65,7 @@ fn only_neighbouring_versions_run_together() {
     assert_eq!(manager.sh(checksums), before);
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_data_directory_and_the_backup_of_version_0_2_still_work() {
     let host = Site::new().add_machine("host", &[]);
     let recording = concat!(

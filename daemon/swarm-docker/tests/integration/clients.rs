@@ -5,7 +5,7 @@ use test_harness::wait_until;
 
 use crate::nodes::{Node, TIMEOUT, start_nodes};
 
-#[test(namespaces, programs("docker"))]
+#[test(slow, namespaces, programs("docker"))]
 fn clients_of_different_versions_update_a_service_without_replacing_its_task() {
     let [master, ..] = start_nodes();
     master.output_of("swarm init --advertise-addr eth1");
@@ -57,7 +57,7 @@ fn clients_of_different_versions_update_a_service_without_replacing_its_task() {
     }
 }
 
-#[test(namespaces, programs("docker"))]
+#[test(slow, namespaces, programs("docker"))]
 fn a_worker_shows_its_networks_and_an_ended_task_shows_its_addresses() {
     let [master, worker, _] = start_nodes();
     master.output_of("swarm init --advertise-addr eth1");
@@ -130,7 +130,7 @@ fn a_rotation_without_a_specification_keeps_the_settings() {
     assert_ne!(get(&master, "/swarm/unlockkey"), key);
 }
 
-#[test(namespaces, programs("docker", "ip"))]
+#[test(slow, namespaces, programs("docker", "ip"))]
 fn errors_say_once_what_to_do() {
     let [master, ..] = start_nodes();
     master.run_in_host("ip address add 192.168.98.100/24 dev eth1");

@@ -52,7 +52,7 @@ fn tasks_that_are_processes_are_containers_of_their_node() {
     worker.wait_for("ps -q", "");
 }
 
-#[test(namespaces, programs("docker"))]
+#[test(slow, namespaces, programs("docker"))]
 fn built_in_images_are_resolved_without_a_warning_and_restart_nothing() {
     let [master, ..] = &start_nodes();
     master.output_of("swarm init --advertise-addr eth1");

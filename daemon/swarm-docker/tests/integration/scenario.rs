@@ -4,7 +4,7 @@ use test_harness::wait_until;
 
 use crate::nodes::{Node, TIMEOUT, start_nodes};
 
-#[test(namespaces, programs("docker"))]
+#[test(slow, namespaces, programs("docker"))]
 fn the_docker_command_controls_a_swarm_of_three_nodes() {
     let mut nodes = start_nodes();
     let [master, node01, node02] = nodes.each_ref();

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-#[test(namespaces, programs("ip", "unshare"))]
+#[test(slow, namespaces, programs("ip", "unshare"))]
 fn six_agents_join_and_detect_a_failure() {
     let report = run("fast");
     assert!(median(&report, "fast/n6/storm_last") < 60.0, "{report}");
@@ -13,7 +13,7 @@ fn six_agents_join_and_detect_a_failure() {
     assert!(median(&report, "fast/n6/idle_bytes") > 0.0, "{report}");
 }
 
-#[test(namespaces, programs("ip", "serf", "unshare"))]
+#[test(slow, namespaces, programs("ip", "serf", "unshare"))]
 fn a_mixed_cluster_joins_and_detects_a_failure() {
     let report = run("mixed");
     assert!(median(&report, "mixed/n6/storm_last") < 60.0, "{report}");

@@ -13,7 +13,7 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-#[test]
+#[test(slow)]
 fn nodes_agree_after_random_faults() {
     for seed in 0..24 {
         if let Err(error) = run(seed, None) {

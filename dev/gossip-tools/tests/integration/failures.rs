@@ -6,7 +6,7 @@ use overlay_gossip::*;
 
 use crate::world::{World, joined, ms, name};
 
-#[test]
+#[test(slow)]
 fn a_silent_node_is_declared_dead_in_time() {
     let three = detection_times(20, 3, Profile::Fast, MemberState::Dead, |w, i| {
         w.power_off(i)
@@ -90,7 +90,7 @@ fn nodes_that_leave_together_are_not_declared_dead_when_datagrams_are_lost() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn lost_datagrams_do_not_cause_false_deaths() {
     for seed in 0..3 {
         let mut world = joined(seed, 10, Profile::Lan);
@@ -100,7 +100,7 @@ fn lost_datagrams_do_not_cause_false_deaths() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn false_deaths_are_rare_if_half_of_all_datagrams_are_lost() {
     for seed in 1..4 {
         let mut world = World::connected(seed, 60, Profile::Lan);

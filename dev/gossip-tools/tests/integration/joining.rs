@@ -6,7 +6,7 @@ use overlay_gossip::*;
 
 use crate::world::{World, joined, ms, name};
 
-#[test]
+#[test(slow)]
 fn nodes_that_join_at_the_same_time_soon_know_each_other() {
     for (count, seeds, limit) in [
         (3, 20, 1000),

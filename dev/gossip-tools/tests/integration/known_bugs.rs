@@ -220,7 +220,7 @@ fn a_node_without_a_network_declares_others_dead_and_rejoins_later() {
 }
 
 /// consul#5567: slow nodes declare healthy ones dead.
-#[test]
+#[test(slow)]
 fn slow_nodes_do_not_declare_healthy_ones_dead() {
     for stall in [Stall::Process, Stall::Traffic] {
         let plan = Plan {
@@ -333,7 +333,7 @@ fn a_node_that_was_declared_dead_rejoins_by_itself() {
 
 /// memberlist: 7 % of clusters of 100 nodes need more than a minute until all nodes know each
 /// other.
-#[test]
+#[test(slow)]
 fn a_hundred_joining_nodes_know_each_other_within_3_s() {
     let plan = Plan::new(Scenario::JoinStorm, 100, Profile::Lan);
     for seed in 0..4 {

@@ -21,7 +21,7 @@ fn members_notice_that_a_node_left_a_network_even_if_its_messages_are_lost() {
     assert_eq!(world.rows(0, "net").len(), 1);
 }
 
-#[test]
+#[test(slow)]
 fn an_idle_member_sends_as_much_among_200_members_as_among_20() {
     let [small, large] = [20, 200].map(idle_bytes_per_member);
 

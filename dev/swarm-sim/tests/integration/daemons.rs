@@ -41,7 +41,7 @@ fn an_announced_restart_replaces_no_task() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_leader_that_ignores_announced_restarts_is_detected() -> Result<(), Failure> {
     let mutation = Some(Mutation::RestartsIgnored);
     assert!(!tasks_survive_a_restart(Config {
@@ -51,7 +51,7 @@ fn a_leader_that_ignores_announced_restarts_is_detected() -> Result<(), Failure>
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_crashed_daemon_that_starts_within_a_second_keeps_its_tasks() -> Result<(), Failure> {
     for seed in 0..4 {
         let mut world = swarm(Config::new(seed, 4), 6)?;
@@ -65,7 +65,7 @@ fn a_crashed_daemon_that_starts_within_a_second_keeps_its_tasks() -> Result<(), 
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn an_outdated_saved_assignment_starts_no_task() -> Result<(), Failure> {
     let mut config = Config::new(0, 2);
     config.processes.prepare = secs(10);
@@ -91,7 +91,7 @@ fn an_outdated_saved_assignment_starts_no_task() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn nodes_with_new_addresses_keep_their_tasks() -> Result<(), Failure> {
     for seed in 0..4 {
         let mut world = swarm(with_managers(3, seed, 5), 6)?;
@@ -105,7 +105,7 @@ fn nodes_with_new_addresses_keep_their_tasks() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn tasks_of_a_node_that_leaves_are_replaced_at_once_and_the_node_can_be_removed()
 -> Result<(), Failure> {
     for seed in 0..4 {
@@ -140,7 +140,7 @@ fn replace_tasks_of_a_crashed_daemon(config: Config) -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn addresses_of_tasks_without_a_daemon_are_not_used_again() -> Result<(), Failure> {
     (0..2).try_for_each(|seed| replace_tasks_of_a_crashed_daemon(Config::new(seed, 4)))
 }
@@ -172,7 +172,7 @@ fn reuse_addresses(config: Config) -> Result<Duration, Failure> {
     world.run_until(secs(60), |world| world.running("web") == 2)
 }
 
-#[test]
+#[test(slow)]
 fn a_full_network_has_space_again_when_all_nodes_have_acknowledged() -> Result<(), Failure> {
     for seed in 0..4 {
         let took = reuse_addresses(Config::new(seed, 2))?;
@@ -181,7 +181,7 @@ fn a_full_network_has_space_again_when_all_nodes_have_acknowledged() -> Result<(
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_leader_that_ignores_acknowledgements_is_detected() -> Result<(), Failure> {
     let mutation = Some(Mutation::AcksIgnored);
     let took = reuse_addresses(Config {
@@ -205,7 +205,7 @@ fn use_all_addresses_after_a_crash(config: Config) -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_daemon_that_does_not_adopt_its_tasks_is_detected() {
     use_all_addresses_after_a_crash(Config::new(0, 4)).unwrap();
     let config = Config {

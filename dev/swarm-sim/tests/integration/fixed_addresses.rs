@@ -26,7 +26,7 @@ fn an_address_is_not_reassigned_during_a_partition_or_an_update() -> Result<(), 
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn an_address_moves_when_its_failed_node_returns_or_is_removed() -> Result<(), Failure> {
     for returns in [true, false] {
         let mut world = start(7)?;

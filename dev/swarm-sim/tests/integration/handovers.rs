@@ -17,17 +17,17 @@ fn updates_and_drains_wait_for_programs_that_need_20_s() {
     world.settle(Duration::from_secs(120)).unwrap();
 }
 
-#[test]
+#[test(slow)]
 fn random_faults_find_a_task_that_runs_before_it_listens() {
     assert_found(Mutation::RunningTakenForReady, "listens");
 }
 
-#[test]
+#[test(slow)]
 fn random_faults_find_a_drain_that_stops_first() {
     assert_found(Mutation::DrainStopsFirst, "listens");
 }
 
-#[test]
+#[test(slow)]
 fn random_faults_find_an_update_that_ignores_the_monitor_time() {
     assert_found(Mutation::MonitorTimeIgnored, "monitor time");
 }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use swarm_sim::{Config, Failure, FaultInjector, Mutation, Violation, World};
 
-#[test]
+#[test(slow)]
 fn managers_that_take_addresses_for_identities_are_detected() {
     expect_failure(Mutation::PeersFoundByAddress, |failure| {
         matches!(failure, Failure::Unsettled { .. })
     });
 }
 
-#[test]
+#[test(slow)]
 fn obeying_a_former_manager_is_detected() {
     expect_failure(Mutation::FormerManagersObeyed, |failure| {
         matches!(
@@ -21,7 +21,7 @@ fn obeying_a_former_manager_is_detected() {
     });
 }
 
-#[test]
+#[test(slow)]
 fn an_admitted_clone_is_detected() {
     expect_failure(Mutation::ClonesAdmitted, |failure| {
         matches!(violation(failure), Some(Violation::CloneAdmitted { .. }))

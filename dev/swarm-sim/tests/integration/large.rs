@@ -2,7 +2,7 @@
 
 use swarm_sim::LargeSwarm;
 
-#[test]
+#[test(slow)]
 fn a_change_costs_a_worker_as_much_among_400_nodes_as_among_40() {
     let [small, large] = [40, 400].map(costs);
     assert_eq!(small[0], large[0], "idle");

@@ -27,7 +27,7 @@ fn a_daemon_that_is_away_for_10_s_keeps_its_tasks_and_its_traffic() -> Result<()
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_daemon_that_stays_away_loses_its_tasks_and_its_traffic() -> Result<(), Failure> {
     let mut world = swarm(with_managers(1, 1, 4), 6)?;
     let node = NodeIndex(3);
@@ -40,7 +40,7 @@ fn a_daemon_that_stays_away_loses_its_tasks_and_its_traffic() -> Result<(), Fail
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_silent_host_loses_its_traffic_without_a_leader() -> Result<(), Failure> {
     let mut world = swarm(with_managers(1, 1, 4), 6)?;
     world.crash_daemon(NodeIndex(0));
@@ -53,7 +53,7 @@ fn a_silent_host_loses_its_traffic_without_a_leader() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_host_that_falls_silent_after_its_daemon_is_given_up_within_a_second() -> Result<(), Failure> {
     for fault in [World::suspend, World::stop_daemon] {
         let mut world = swarm(with_managers(1, 1, 4), 6)?;
@@ -70,7 +70,7 @@ fn a_host_that_falls_silent_after_its_daemon_is_given_up_within_a_second() -> Re
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_node_that_reaches_only_a_follower_gets_new_tasks() -> Result<(), Failure> {
     for is_manager in [false, true] {
         let mut world = swarm(with_managers(3, 1, 4), 6)?;
@@ -88,7 +88,7 @@ fn a_node_that_reaches_only_a_follower_gets_new_tasks() -> Result<(), Failure> {
 }
 
 /// In a large swarm, the gossip declares such a node dead again and again.
-#[test]
+#[test(slow)]
 fn a_node_that_reaches_no_other_node_than_a_follower_stays_ready() -> Result<(), Failure> {
     let mut world = swarm(with_managers(3, 1, 16), 6)?;
     let follower = NodeIndex((world.leader().unwrap().0 + 2) % 3);
@@ -108,7 +108,7 @@ fn a_node_that_reaches_no_other_node_than_a_follower_stays_ready() -> Result<(),
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_node_finds_the_only_one_of_seven_managers_that_it_reaches() -> Result<(), Failure> {
     let mut world = swarm(with_managers(7, 1, 8), 6)?;
     let node = NodeIndex(7);
@@ -128,7 +128,7 @@ fn a_node_finds_the_only_one_of_seven_managers_that_it_reaches() -> Result<(), F
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn random_faults_find_tasks_that_are_replaced_early() {
     let found = first_violation(Mutation::DeadDaemonLosesTasks);
     assert!(
@@ -137,7 +137,7 @@ fn random_faults_find_tasks_that_are_replaced_early() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn random_faults_find_a_living_host_without_traffic() {
     let found = first_violation(Mutation::DeadDaemonLosesTraffic);
     assert!(
@@ -146,7 +146,7 @@ fn random_faults_find_a_living_host_without_traffic() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn random_faults_find_sessions_that_are_not_relayed() {
     let found = first_violation(Mutation::SessionsNotRelayed);
     assert!(

@@ -2,6 +2,9 @@
 #![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
+#[macro_use]
+extern crate test_harness;
+
 mod common;
 mod daemons;
 mod fixed_addresses;
@@ -16,3 +19,7 @@ mod replay;
 mod roles;
 mod scenarios;
 mod withdrawn_records;
+
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use swarm_sim::{Config, Failure, Mutation, Violation, World, half_fail_managers};
 
-#[test]
+#[test(slow)]
 fn managers_keep_working_without_a_mutation() {
     assert_eq!(first_violation(None), None);
 }
 
-#[test]
+#[test(slow)]
 fn a_leader_that_stays_with_a_hanging_disk_is_found() {
     let found = first_violation(Some(Mutation::NoHandover));
     let stays = matches!(
@@ -19,7 +19,7 @@ fn a_leader_that_stays_with_a_hanging_disk_is_found() {
     assert!(stays, "{found:?}");
 }
 
-#[test]
+#[test(slow)]
 fn timeouts_that_ignore_slow_disks_are_found() {
     for mutation in [Mutation::HeartbeatsWaitForDisk, Mutation::LateVotesIgnored] {
         let found = first_violation(Some(mutation));
@@ -31,7 +31,7 @@ fn timeouts_that_ignore_slow_disks_are_found() {
     }
 }
 
-#[test]
+#[test(slow)]
 fn a_follower_that_needs_a_link_to_the_leader_is_found() {
     let found = first_violation(Some(Mutation::RaftNotRelayed));
     assert!(

@@ -62,7 +62,7 @@ fn an_address_of_two_tasks_is_detected() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn a_decreasing_task_state_is_detected() {
     let found = violation(Mutation::TaskStateDecreases);
     assert!(
@@ -71,7 +71,7 @@ fn a_decreasing_task_state_is_detected() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn a_reappearing_endpoint_is_detected() {
     let found = violation(Mutation::EndpointsReappear);
     assert!(
@@ -80,7 +80,7 @@ fn a_reappearing_endpoint_is_detected() {
     );
 }
 
-#[test]
+#[test(slow)]
 fn an_endpoint_that_is_not_withdrawn_is_detected() {
     // Each node keeps a task of the network. A node that leaves the network deletes all its
     // records.
@@ -104,7 +104,7 @@ fn an_endpoint_that_is_not_withdrawn_is_detected() {
     assert!(stays, "{found:?}");
 }
 
-#[test]
+#[test(slow)]
 fn a_leader_that_ignores_failures_is_detected() {
     let found = run_with(Some(Mutation::FailuresIgnored));
     let alive = matches!(
@@ -117,7 +117,7 @@ fn a_leader_that_ignores_failures_is_detected() {
     assert!(alive, "{found:?}");
 }
 
-#[test]
+#[test(slow)]
 fn a_leader_that_sends_no_new_assignments_is_detected() {
     let found = run_with(Some(Mutation::AssignmentsNotUpdated));
     let waits = matches!(
@@ -147,7 +147,7 @@ fn lose_leader(mutation: Option<Mutation>) -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn task_states_that_a_new_leader_does_not_get_are_detected() {
     lose_leader(None).unwrap();
     let found = lose_leader(Some(Mutation::StatesNotRepeated));
@@ -244,7 +244,7 @@ fn restart_all_nodes(world: &mut World) {
     world.nodes().for_each(|node| world.power_on(node));
 }
 
-#[test]
+#[test(slow)]
 fn bugs_that_clients_and_operators_notice_are_detected() {
     run_with_clients(None).unwrap();
     let bugs = [

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use swarm_sim::{Config, Failure, FaultInjector, Processes, World, half_fail_managers};
 
-#[test]
+#[test(slow)]
 fn clusters_recover_from_random_faults() {
     let seeds = seeds();
     let time = Duration::from_secs(number("SWARM_SIM_SECONDS").unwrap_or(12));
@@ -34,7 +34,7 @@ fn clusters_recover_from_random_faults() {
 /// are replaced.
 ///
 /// The seeds still select the same faults, but the timing of messages and tasks has changed since.
-#[test]
+#[test(slow)]
 fn seeds_that_have_found_bugs_pass() {
     for seed in [2461, 17_327, 59_982] {
         run_with_faults(&mut world(seed), Duration::from_secs(12)).unwrap();

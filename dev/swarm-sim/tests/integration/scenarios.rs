@@ -16,7 +16,7 @@ fn all_nodes_join_and_a_service_runs() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn tasks_of_a_failed_worker_are_replaced_within_8_seconds() -> Result<(), Failure> {
     let mut worst = Duration::ZERO;
     for seed in 0..6 {
@@ -51,7 +51,7 @@ fn a_swarm_survives_the_loss_of_its_leader() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_partition_without_majority_has_no_leader_and_recovers() -> Result<(), Failure> {
     for seed in 0..4 {
         let mut world = swarm(with_managers(3, seed, 6), 6)?;
@@ -91,7 +91,7 @@ fn a_power_failure_of_all_nodes_loses_no_entry() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_worker_that_can_send_but_not_receive_recovers() -> Result<(), Failure> {
     for seed in 0..3 {
         let mut world = swarm(Config::new(seed, 4), 4)?;
@@ -105,7 +105,7 @@ fn a_worker_that_can_send_but_not_receive_recovers() -> Result<(), Failure> {
     Ok(())
 }
 
-#[test]
+#[test(slow)]
 fn a_service_recovers_from_failing_tasks_and_a_lossy_network() -> Result<(), Failure> {
     for seed in 0..2 {
         let processes = Processes {

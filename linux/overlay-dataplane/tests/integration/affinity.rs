@@ -118,7 +118,7 @@ fn a_local_workload_is_preferred_while_it_is_ready() {
 }
 
 /// Beyond 32 workloads, the table of a port has empty slots.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn each_of_many_workloads_gets_connections_and_none_is_lost() {
     let cluster = Cluster::new(1);
     set_service(&cluster, ServicePolicy::PerConnection);

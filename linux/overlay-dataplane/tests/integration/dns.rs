@@ -125,7 +125,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The upstream server answers when it has received all queries.
 /// Alone, because all answers must arrive before the first query times out.
-#[test(namespaces, alone)]
+#[test(slow, namespaces, alone)]
 fn a_thousand_queries_are_forwarded_at_the_same_time() {
     let cluster = Cluster::new(1);
     let workload = cluster.add_workload(0, 11, &[], None);

@@ -27,7 +27,7 @@ impl ClusterView for View {
     }
 }
 
-#[test(namespaces, programs("nft"))]
+#[test(slow, namespaces, programs("nft"))]
 fn a_firewall_that_blocks_the_tunnel_is_found_by_both_hosts() {
     let cluster = Cluster::new(2);
     let ports = [CONTROL_PORT, 22].map(|port| PortKey::new(Protocol::Tcp, port));

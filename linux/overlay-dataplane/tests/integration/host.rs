@@ -38,7 +38,7 @@ fn a_deleted_link_is_restored_before_the_next_periodic_check() {
 }
 
 /// The checks of such a host read the kernel only if they have a reason.
-#[test(namespaces, programs("ip", "bridge", "nft"))]
+#[test(slow, namespaces, programs("ip", "bridge", "nft"))]
 fn an_idle_host_with_many_workloads_is_repaired() {
     let mut cluster = Cluster::new(2);
     block_on(cluster.planes[0].stop());

@@ -125,7 +125,7 @@ fn a_workload_takes_four_descriptors_even_after_forwarding_a_dns_query() {
     });
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn two_hundred_encrypted_workloads_fit_the_usual_limit_and_the_error_names_it() {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, 1024, hard).unwrap();

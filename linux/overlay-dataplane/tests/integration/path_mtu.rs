@@ -16,12 +16,12 @@ use crate::{
     programs::ip,
 };
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn connections_in_all_kinds_of_networks_survive_a_path_that_shrinks_and_grows() {
     shrink_and_grow(&Cluster::new(3), 50);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_path_of_an_ipv6_underlay_is_measured() {
     shrink_and_grow(&Cluster::with_ipv6_underlay(3), 70);
 }
@@ -46,7 +46,7 @@ fn connections_of_published_ports_survive_a_path_that_shrinks() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_path_that_is_too_small_for_ipv6_is_reported_and_carries_ipv4() {
     let cluster = Cluster::new(2);
     cluster.add_network(2, |network| Kind::Kernel.configure(network));

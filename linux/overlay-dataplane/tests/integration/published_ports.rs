@@ -128,7 +128,7 @@ fn a_program_that_listens_at_one_address_keeps_only_that_one() {
     expect("resolver 127.0.0.1", || ask_udp(&local));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn thousands_of_ports_are_served_and_released() {
     let cluster = Cluster::new(2);
     let mut service = Service::new("rtp");

@@ -44,7 +44,7 @@ fn samples_pass_every_kind_of_network_and_reach_no_workload() {
     }
 }
 
-#[test(namespaces, programs("nft"))]
+#[test(slow, namespaces, programs("nft"))]
 fn a_finding_says_what_the_lost_samples_have_in_common() {
     // The offsets are those of the VNI, and of the protocol and destination in the inner IP header.
     let faults = [
@@ -78,7 +78,7 @@ fn a_finding_says_what_the_lost_samples_have_in_common() {
     }
 }
 
-#[test(namespaces, programs("nft", "ethtool"))]
+#[test(slow, namespaces, programs("nft", "ethtool"))]
 fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
     let firewall = "nft 'table inet own { chain in { type filter hook input priority 0; udp length 1058 drop; }; }'";
     let mut faulty = Vec::new();
@@ -134,7 +134,7 @@ fn real_traffic_that_is_lost_is_reported_although_the_samples_arrive() {
     }
 }
 
-#[test(namespaces, programs("nft", "ip", "ethtool"))]
+#[test(slow, namespaces, programs("nft", "ip", "ethtool"))]
 fn a_cause_is_stated_only_if_a_kernel_confirms_it() {
     // Each fault has a cluster of its own, so that they are all detected at the same time.
     let [dropped, corrupt, unrouted, diverted, filtered] = [2; 5].map(Cluster::new);

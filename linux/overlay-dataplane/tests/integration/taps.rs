@@ -119,7 +119,7 @@ fn a_guest_serves_published_ports_and_host_ports_with_the_address_of_the_client(
 }
 
 /// The guest keeps the MTU with which it has started, so the router must tell it.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn long_transfers_of_a_guest_work_also_after_the_mtu_has_fallen() {
     let cluster = Cluster::new(2);
     cluster.add_dual_stack_network(1, Kind::Kernel);

@@ -14,7 +14,7 @@ fn all_kinds_of_networks_are_counted_over_ipv4() {
     send_in_each_network(&Cluster::new(3));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn all_kinds_of_networks_are_counted_over_ipv6() {
     send_in_each_network(&Cluster::with_ipv6_underlay(3));
 }

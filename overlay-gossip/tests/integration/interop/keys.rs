@@ -5,13 +5,13 @@ use overlay_gossip::{Key, MemberState};
 use super::serf_agent::SerfAgent;
 use super::{ip, receive_user_events, start_agent, state, wait_until};
 
-#[test(programs("serf"))]
+#[test(slow, programs("serf"))]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_works_with_a_key_of_32_bytes() {
     exchange_encrypted_events(78, Key::new([7; 32]).unwrap()).await;
 }
 
-#[test(programs("serf"))]
+#[test(slow, programs("serf"))]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_works_with_a_key_of_24_bytes() {
     exchange_encrypted_events(82, Key::new([24; 24]).unwrap()).await;

@@ -8,7 +8,7 @@ use overlay_gossip::tokio::Agent;
 use super::serf_agent::SerfAgent;
 use super::{addr, ip, start_agent, state, wait_until};
 
-#[test(programs("serf"))]
+#[test(slow, programs("serf"))]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn members_rejoin_after_leaving() {
     let real = SerfAgent::start(&ip(84, 1), "real", &[]);
@@ -100,7 +100,7 @@ async fn members_rejoin_after_leaving() {
     assert_eq!((a.stats().malformed, b.stats().malformed), (0, 0));
 }
 
-#[test(programs("serf"))]
+#[test(slow, programs("serf"))]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn members_rejoin_after_failing() {
     let mut moving = SerfAgent::start(&ip(85, 1), "moving", &[]);

@@ -19,7 +19,7 @@ use super::{addr, config, ip, wait_until};
 const AGENTS: u8 = 10;
 const LOSS_PERCENT: u32 = 10;
 
-#[test(programs("serf"))]
+#[test(slow, programs("serf"))]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_percent_packet_loss_causes_no_false_deaths() {
     let bound: Vec<SocketAddr> = (1..=2 * AGENTS).map(|i| addr(79, i)).collect();

@@ -61,7 +61,10 @@ const FIREWALL_FAULTS: [(usize, &str, &[&str]); 6] = [
     ),
 ];
 
-#[test(programs("docker", "nsenter", "curl", "ip", "nft", "iptables-legacy", "sysctl"))]
+#[test(
+    slow,
+    programs("docker", "nsenter", "curl", "ip", "nft", "iptables-legacy", "sysctl")
+)]
 fn firewalls_and_sysctls_are_named_and_their_remedies_work() {
     let cluster = healthy_swarm(User::Ordinary, 1, 3);
     let add_address = [
@@ -117,7 +120,7 @@ fn firewalls_and_sysctls_are_named_and_their_remedies_work() {
     expect_answers(&cluster, &urls);
 }
 
-#[test(programs("docker", "nsenter", "curl", "prlimit", "faketime"))]
+#[test(slow, programs("docker", "nsenter", "curl", "prlimit", "faketime"))]
 fn disks_limits_and_clocks_are_named() {
     let cluster = healthy_swarm(User::current(), 1, 2);
     let offset = cluster.session().home.join("clock-offset");
@@ -165,7 +168,7 @@ fn disks_limits_and_clocks_are_named() {
     expect_healthy(&cluster);
 }
 
-#[test(root, programs("docker", "nsenter", "curl", "conntrack"))]
+#[test(slow, root, programs("docker", "nsenter", "curl", "conntrack"))]
 fn full_conntrack_tables_are_named() {
     let cluster = healthy_swarm(User::Root, 1, 1);
     let host = cluster.nodes[0].pid;

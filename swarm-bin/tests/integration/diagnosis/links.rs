@@ -11,7 +11,7 @@ use super::{
 };
 use crate::common::{Cluster, CommandOutput, User, is_running, terminate_process};
 
-#[test(programs("docker", "nsenter", "nft", "ip", "curl"))]
+#[test(slow, programs("docker", "nsenter", "nft", "ip", "curl"))]
 fn blocked_ports_and_a_small_mtu_are_named_with_their_nodes() {
     let cluster = healthy_swarm(User::current(), 3, 2);
     let report = cluster.swarm_bin(3, "doctor").expect_success();
@@ -75,7 +75,7 @@ fn blocked_ports_and_a_small_mtu_are_named_with_their_nodes() {
     cluster.swarm_bin(0, "doctor").expect_success();
 }
 
-#[test(programs("docker", "nsenter", "nft", "ip", "curl"))]
+#[test(slow, programs("docker", "nsenter", "nft", "ip", "curl"))]
 fn a_tunnel_that_loses_packets_is_named() {
     let cluster = healthy_swarm(User::current(), 1, 1);
 
@@ -99,7 +99,7 @@ fn a_tunnel_that_loses_packets_is_named() {
     expect_healthy(&cluster);
 }
 
-#[test(programs("docker", "nsenter", "nft", "ip", "curl"))]
+#[test(slow, programs("docker", "nsenter", "nft", "ip", "curl"))]
 fn a_node_without_gossip_is_told_from_one_that_is_down() {
     let cluster = healthy_swarm(User::current(), 3, 1);
     let (failed, without_gossip) = (2, 3);
@@ -177,7 +177,7 @@ fn a_node_without_gossip_is_told_from_one_that_is_down() {
     expect_healthy(&cluster);
 }
 
-#[test(programs("docker", "nsenter", "nft", "ip", "curl"))]
+#[test(slow, programs("docker", "nsenter", "nft", "ip", "curl"))]
 fn a_failed_node_is_not_taken_for_blocked_ports_with_a_long_heartbeat() {
     let cluster = healthy_swarm(User::current(), 1, 2);
     let update = "swarm update --dispatcher-heartbeat 10m";
@@ -196,7 +196,7 @@ fn a_failed_node_is_not_taken_for_blocked_ports_with_a_long_heartbeat() {
     expect_healthy(&cluster);
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn everyday_operations_log_no_warning() {
     let cluster = healthy_swarm(User::current(), 3, 1);
     let create = "service create --name api --replicas 2 --network front hello";

@@ -10,7 +10,7 @@ use crate::{
 
 const PAGE: &str = include_str!("../../../../docs/handbook/wireguard.md");
 
-#[test(programs("docker", "nsenter", "nft", "ip"))]
+#[test(slow, programs("docker", "nsenter", "nft", "ip"))]
 fn a_node_is_rejected_behind_masquerading_nat_but_joins_behind_one_to_one_nat() {
     let cluster = with_masquerading(User::current());
     cluster
@@ -39,6 +39,7 @@ fn a_node_is_rejected_behind_masquerading_nat_but_joins_behind_one_to_one_nat() 
 }
 
 #[test(
+    slow,
     root,
     programs("docker", "nsenter", "nft", "ip", "curl", "wg-quick", "wireguard-go")
 )]

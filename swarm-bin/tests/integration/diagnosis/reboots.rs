@@ -7,7 +7,7 @@ use test_harness::wait_until;
 use super::{TIMEOUT, expect_finding, findings};
 use crate::common::{Cluster, User, is_running, kill_process};
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn reboots_are_not_reported_as_a_crash_loop() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::common::{Cluster, User};
 
-#[test(programs("docker", "nsenter", "curl", "busybox"))]
+#[test(slow, programs("docker", "nsenter", "curl", "busybox"))]
 fn tasks_that_do_not_listen_are_named_with_their_sockets() {
     let cluster = healthy_swarm(User::Ordinary, 1, 1);
     let wrong_port = "service create -d --name port --constraint node.role==worker -p 81:80 hello";
@@ -81,7 +81,7 @@ fn tasks_that_do_not_listen_are_named_with_their_sockets() {
     }
 }
 
-#[test(programs("docker", "nsenter", "curl", "busybox"))]
+#[test(slow, programs("docker", "nsenter", "curl", "busybox"))]
 fn a_published_port_that_another_program_holds_is_named() {
     let cluster = healthy_swarm(User::current(), 1, 1);
     let server = shell(&cluster, 1, "busybox httpd -f -p 86 & echo $!");
@@ -96,7 +96,7 @@ fn a_published_port_that_another_program_holds_is_named() {
     expect_page(&cluster, 86);
 }
 
-#[test(programs("docker", "nsenter", "curl"))]
+#[test(slow, programs("docker", "nsenter", "curl"))]
 fn services_that_do_not_stay_up_are_named_and_the_commands_of_doctor_work() {
     let cluster = healthy_swarm(User::Ordinary, 1, 1);
     let repaired = cluster.session().home.join("repaired");

@@ -12,7 +12,7 @@ use crate::handbook;
 
 const PYTHON: &str = "host:///usr/bin/python3";
 
-#[test(programs("docker", "nsenter", "curl", "/usr/bin/python3"))]
+#[test(slow, programs("docker", "nsenter", "curl", "/usr/bin/python3"))]
 fn the_printed_command_repairs_each_mistake_in_a_service() {
     let cluster = healthy_swarm(User::current(), 1, 1);
     for line in [
@@ -108,7 +108,10 @@ fn expect_corrected_traces(cluster: &Cluster) {
     expect_failure(cluster, 0, "web localhost:81", "network", "itself");
 }
 
-#[test(programs("docker", "nsenter", "curl", "ip", "nft", "/usr/bin/python3"))]
+#[test(
+    slow,
+    programs("docker", "nsenter", "curl", "ip", "nft", "/usr/bin/python3")
+)]
 fn a_cause_is_reported_with_its_evidence() {
     let cluster = &healthy_swarm(User::current(), 1, 1);
     let create =
@@ -273,16 +276,19 @@ fn expect_faults_of_hosts_explained(cluster: &Cluster) {
     );
 }
 
-#[test(programs(
-    "docker",
-    "nsenter",
-    "curl",
-    "nft",
-    "iptables",
-    "iptables-legacy",
-    "ip",
-    "busybox"
-))]
+#[test(
+    slow,
+    programs(
+        "docker",
+        "nsenter",
+        "curl",
+        "nft",
+        "iptables",
+        "iptables-legacy",
+        "ip",
+        "busybox"
+    )
+)]
 fn one_unreachable_backend_fails_the_trace_until_the_printed_command_has_run() {
     let cluster = healthy_swarm(User::current(), 3, 0);
     for line in [
@@ -422,7 +428,7 @@ fn expect_host_rules_named(cluster: &Cluster) {
     );
 }
 
-#[test(programs("docker", "curl", "getent"))]
+#[test(slow, programs("docker", "curl", "getent"))]
 fn the_handbook_page_works_as_printed_for_the_user_of_a_demo() {
     let session = UserSession::start(User::Ordinary);
     let description = session.swarm_bin("demo --keep --engine none --json --timeout 180");

@@ -26,7 +26,7 @@ use self::observations::Observations;
 use self::scenarios::{Samples, Scenario};
 use self::swarm::{PEER, Service, Swarm};
 
-#[test(root, programs("curl", "python3"))]
+#[test(slow, root, programs("curl", "python3"))]
 fn the_handbook_lists_exactly_the_differences_from_docker() {
     let mut comparison = Comparison::start();
     comparison.run_packed();

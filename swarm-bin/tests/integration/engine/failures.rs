@@ -152,7 +152,7 @@ fn a_daemon_in_other_namespaces_shares_the_engine(layer: &str) {
     assert_eq!(host.container("first"), first);
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn another_daemon_is_not_an_engine() {
     let host = Host::boot("docker");
     let first = "swarm-bin daemon -H unix:///run/docker.sock --data-dir /var/lib/first";

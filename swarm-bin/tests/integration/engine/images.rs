@@ -90,7 +90,7 @@ fn only_pulled_images_are_removed(layer: &str) {
     }
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_image_of_the_tutorial_has_a_stand_in() {
     let host = Host::with_swarm("docker");
     host.create("stand-in", "huyinghuan/helloworld");
@@ -102,7 +102,7 @@ fn the_image_of_the_tutorial_has_a_stand_in() {
     assert_ne!(host.container("real"), "");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_stop_signal_is_that_of_the_image() {
     let host = Host::with_swarm("docker");
     host.sh("engine create --name base --stop-signal SIGUSR1 busybox; engine commit base custom");

@@ -4,17 +4,17 @@
 macro_rules! with_each_engine {
     ($($test:ident),* $(,)?) => {$(
         mod $test {
-            #[test(root)]
+            #[test(slow, root)]
             fn docker() {
                 super::$test("docker");
             }
 
-            #[test(root)]
+            #[test(slow, root)]
             fn podman4() {
                 super::$test("podman4");
             }
 
-            #[test(root)]
+            #[test(slow, root)]
             fn podman5() {
                 super::$test("podman5");
             }

@@ -2,7 +2,7 @@
 
 use super::{Host, IDLE};
 
-#[test(root)]
+#[test(slow, root)]
 fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
     let host = Host::boot("docker");
     host.sh("mkdir -p /etc/docker");
@@ -28,7 +28,7 @@ fn docker_settings_apply_and_tasks_look_like_those_of_docker() {
     host.eventually("docker node inspect -f {{.Description.Engine.Labels}} self | grep disk:hdd");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn podman_settings_apply_and_tasks_look_like_those_of_docker() {
     let host = Host::boot("podman4");
     host.sh(r#"sed -i '/^.containers.$/a dns_servers = ["192.168.99.1"]\ndns_searches = ["corp.test"]\ndns_options = ["attempts:3"]' /etc/containers/containers.conf"#);

@@ -73,7 +73,7 @@ impl Machine {
 const LOAD_TIMEOUT: Duration = Duration::from_secs(240);
 const PODMAN_SOCKET: &str = "/run/podman/podman.sock";
 
-#[test(root)]
+#[test(slow, root)]
 fn the_engines_run_containers() {
     let site = super::Site::new();
     for layer in ["docker", "podman4"] {

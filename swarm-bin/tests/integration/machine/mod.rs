@@ -227,7 +227,7 @@ impl Drop for Machine {
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-#[test(root)]
+#[test(slow, root)]
 fn a_machine_keeps_only_its_disk_in_a_reboot_and_shares_no_files() {
     let site = Site::new();
     let mut first = site.add_machine("first", &["podman4"]);

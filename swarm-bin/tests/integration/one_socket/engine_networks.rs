@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{SERVER, add_manager, expect_error};
 use crate::machine::{Machine, Site};
 
-#[test(root)]
+#[test(slow, root)]
 fn containers_of_dockerd_are_in_bridge_and_overlay_networks() {
     let node = both_networks("docker");
 
@@ -29,7 +29,7 @@ fn containers_of_dockerd_are_in_bridge_and_overlay_networks() {
     assert_eq!(node.sh("docker exec bound hostname -f"), "a.b.c");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn containers_of_podman_are_in_bridge_and_overlay_networks() {
     both_networks("podman5");
 }

@@ -3,7 +3,7 @@
 use super::{SERVER, add_manager, expect_error};
 use crate::machine::{Machine, Site};
 
-#[test(root)]
+#[test(slow, root)]
 fn the_docker_command_reaches_dockerd_through_our_socket() {
     let node = add_manager(&Site::new(), "docker");
     streams(&node);
@@ -16,7 +16,7 @@ fn the_docker_command_reaches_dockerd_through_our_socket() {
     assert_eq!(node.sh("cat out/file"), "from-buildkit");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_docker_command_reaches_podman_through_our_socket() {
     let node = add_manager(&Site::new(), "podman5");
     streams(&node);
@@ -25,17 +25,17 @@ fn the_docker_command_reaches_podman_through_our_socket() {
     compose(&node);
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn tasks_are_containers_of_dockerd_with_their_networks_and_health() {
     tasks(&add_manager(&Site::new(), "docker"));
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn tasks_are_containers_of_podman_with_their_networks_and_health() {
     tasks(&add_manager(&Site::new(), "podman5"));
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn an_engine_that_hangs_or_is_down_does_not_affect_the_swarm() {
     let node = add_manager(&Site::new(), "docker");
     let error = "cannot use the container engine at";

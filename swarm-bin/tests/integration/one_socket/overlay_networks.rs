@@ -3,43 +3,43 @@
 use super::{SERVER, add_manager, add_node, expect_error};
 use crate::machine::{Machine, Site};
 
-#[test(root)]
+#[test(slow, root)]
 fn containers_of_dockerd_use_overlay_networks_on_a_worker() {
     on_a_worker("docker");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn containers_of_podman_5_use_overlay_networks_on_a_worker() {
     on_a_worker("podman5");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn containers_of_podman_4_use_overlay_networks_on_a_worker() {
     on_a_worker("podman4");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn nothing_is_left_of_containers_that_end_without_us_in_dockerd() {
     without_us(&add_manager(&Site::new(), "docker"));
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn nothing_is_left_of_containers_that_end_without_us_in_podman() {
     without_us(&add_manager(&Site::new(), "podman5"));
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn a_container_of_dockerd_with_a_restart_policy_runs_again_after_a_reboot() {
     reboot("docker");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn a_container_of_podman_with_a_restart_policy_runs_again_after_a_reboot() {
     reboot("podman5");
 }
 
 /// As in the demo.
-#[test(root)]
+#[test(slow, root)]
 fn a_daemon_that_cannot_see_the_processes_of_the_engine_connects_new_containers() {
     let node = add_manager(&Site::new(), "docker");
     let isolated = "unshare --pid --mount-proc --kill-child swarm-bin daemon";

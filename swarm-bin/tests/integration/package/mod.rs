@@ -8,6 +8,7 @@ use crate::common::CommandOutput;
 use crate::machine::{Machine, Site};
 
 #[test(
+    slow,
     root,
     programs(
         "dpkg",

@@ -158,7 +158,7 @@ fn results_have_the_format_of_their_version_and_extend_the_previous_one() {
     assert_eq!(attachments[0]["Options"]["DnsServers"][0], "192.0.2.54");
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn refusals_check_and_status_have_their_codes() {
     let cluster = start_swarm(1);
     let host = Host::new(&cluster, 0);
@@ -204,7 +204,7 @@ fn refusals_check_and_status_have_their_codes() {
     assert_code(host.call(&check), 101, "no attachment");
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn gc_removes_only_what_cni_has_attached_with_this_configuration() {
     let cluster = start_swarm(1);
     let host = Host::new(&cluster, 0);
@@ -237,7 +237,7 @@ fn gc_removes_only_what_cni_has_attached_with_this_configuration() {
     }
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn containers_become_members_by_argument_or_key_but_not_by_alias() {
     let cluster = start_swarm(2);
     let manager = Host::new(&cluster, 0);
@@ -273,7 +273,7 @@ fn containers_become_members_by_argument_or_key_but_not_by_alias() {
     assert_code(host.call(&own_name), 100, "belongs to service proxy");
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn a_repeated_add_replaces_the_attachment_and_keeps_its_address() {
     let cluster = start_swarm(1);
     let host = Host::new(&cluster, 0);
@@ -290,7 +290,7 @@ fn a_repeated_add_replaces_the_attachment_and_keeps_its_address() {
     assert_eq!(host.names(), ["a"]);
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn a_container_with_a_published_port_is_connected_to_a_second_network() {
     let cluster = start_swarm(1);
     let host = Host::new(&cluster, 0);

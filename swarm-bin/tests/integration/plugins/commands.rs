@@ -6,7 +6,7 @@ use test_harness::wait_until;
 use super::host::{Host, TIMEOUT, start_swarm};
 use crate::common::{Cluster, User, kill_process};
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn a_service_without_tasks_gets_members_and_other_ports() {
     let cluster = start_swarm(2);
     let manager = Host::new(&cluster, 0);
@@ -71,7 +71,7 @@ fn a_service_without_tasks_gets_members_and_other_ports() {
     manager.run("service rm web");
 }
 
-#[test(programs("docker", "nsenter"))]
+#[test(slow, programs("docker", "nsenter"))]
 fn docker_shows_and_changes_a_service_without_tasks() {
     let cluster = start_swarm(1);
     let host = Host::new(&cluster, 0);
@@ -141,7 +141,7 @@ fn keys_tokens_and_certificates_are_replaced_and_a_manager_is_unlocked() {
     assert_eq!(spec["Labels"]["zone"], "a");
 }
 
-#[test(programs("nsenter"))]
+#[test(slow, programs("nsenter"))]
 fn lost_managers_are_replaced() {
     let cluster = start_swarm(3);
     Host::new(&cluster, 0).run("node promote node01 node02");

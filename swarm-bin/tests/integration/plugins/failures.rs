@@ -10,7 +10,7 @@ use test_harness::wait_until;
 
 use super::host::{Host, TIMEOUT, assert_code, start_swarm};
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn a_del_while_the_daemon_is_down_is_not_lost_and_check_raises_no_alarm() {
     let cluster = start_swarm(2);
     let host = Host::new(&cluster, 1);
@@ -45,7 +45,7 @@ fn a_del_while_the_daemon_is_down_is_not_lost_and_check_raises_no_alarm() {
     });
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn no_call_waits_for_a_frozen_daemon_and_none_has_a_late_effect() {
     let cluster = start_swarm(1);
     let host = Host::new(&cluster, 0);
@@ -78,7 +78,7 @@ fn no_call_waits_for_a_frozen_daemon_and_none_has_a_late_effect() {
     assert_eq!(host.names(), ["next", "stays"]);
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn two_hundred_cycles_with_kills_and_lost_dels_leave_nothing_behind() {
     let cluster = start_swarm(2);
     let manager = Host::new(&cluster, 0);

@@ -7,7 +7,7 @@ use test_harness::wait_until;
 
 use super::host::{Call, Host, TIMEOUT, start_swarm_with};
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn the_requests_of_podman_4_are_served() {
     let seen = replay(include_str!("../../transcripts/cni-podman-4.3.jsonl"));
     let web = &seen[0];
@@ -19,7 +19,7 @@ fn the_requests_of_podman_4_are_served() {
     assert_eq!(seen.len(), 8);
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn the_requests_of_podman_5_are_served() {
     let seen = replay(include_str!("../../transcripts/netavark-podman-5.8.jsonl"));
     let web = &seen[0];
@@ -32,7 +32,7 @@ fn the_requests_of_podman_5_are_served() {
     assert_eq!(seen[9]["Name"], "shop");
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn the_requests_of_nomad_are_served() {
     let seen = replay(include_str!("../../transcripts/cni-nomad-1.11.jsonl"));
     assert_eq!(seen[0]["Name"], "plain-web-00000000");
@@ -42,7 +42,7 @@ fn the_requests_of_nomad_are_served() {
     assert_eq!(seen[1]["Name"], "shop-web-00000000");
 }
 
-#[test(programs("nsenter", "ip"))]
+#[test(slow, programs("nsenter", "ip"))]
 fn the_requests_of_ctr_and_cnitool_are_served() {
     let ctr = include_str!("../../transcripts/cni-ctr-1.6.jsonl");
     let cnitool = include_str!("../../transcripts/cni-cnitool-1.0.jsonl");

@@ -2,7 +2,7 @@
 
 use super::{Daemon, TLS_CLIENT, WITH_TLS, certificate_commands};
 
-#[test(namespaces, programs("docker", "ip", "openssl"))]
+#[test(slow, namespaces, programs("docker", "ip", "openssl"))]
 fn both_clients_use_tls_through_options_variables_and_contexts() {
     let daemon = Daemon::start(WITH_TLS);
     let context = "docker context create prod --docker host=tcp://192.0.2.1:2376,ca=ca.pem,cert=cert.pem,key=key.pem";
@@ -29,7 +29,7 @@ fn both_clients_use_tls_through_options_variables_and_contexts() {
     assert!(error.contains("there is no context"), "{error}");
 }
 
-#[test(namespaces, programs("curl", "docker", "ip", "openssl"))]
+#[test(slow, namespaces, programs("curl", "docker", "ip", "openssl"))]
 fn both_sides_need_a_certificate_of_the_authority() {
     let daemon = Daemon::start(WITH_TLS);
     let other = format!("mkdir other; cd other; {}", certificate_commands());
@@ -62,7 +62,7 @@ fn both_sides_need_a_certificate_of_the_authority() {
         .expect_success();
 }
 
-#[test(namespaces, programs("curl", "docker", "ip", "openssl"))]
+#[test(slow, namespaces, programs("curl", "docker", "ip", "openssl"))]
 fn a_port_without_tls_refuses_web_pages() {
     let daemon = Daemon::start("-H tcp://127.0.0.1:2376 -H tcp://[::1]:2376");
     for host in ["127.0.0.1", "localhost", "[::1]"] {
@@ -86,7 +86,7 @@ fn a_port_without_tls_refuses_web_pages() {
     }
 }
 
-#[test(root, programs("docker", "ip", "openssl", "ssh", "sshd"))]
+#[test(slow, root, programs("docker", "ip", "openssl", "ssh", "sshd"))]
 fn both_clients_use_ssh_to_a_host_without_docker() {
     let daemon = Daemon::start("");
     daemon.shell(SSH_SETUP).expect_success();

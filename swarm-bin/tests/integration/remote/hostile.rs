@@ -11,7 +11,7 @@ use test_harness::{cannot_run, scaled, wait_until};
 
 use super::{Daemon, PORT, TIMEOUT, TLS_CLIENT, WITH_TLS};
 
-#[test(namespaces, programs("ip", "openssl"))]
+#[test(slow, namespaces, programs("ip", "openssl"))]
 fn malformed_and_oversized_requests_get_errors() {
     let daemon = Daemon::start("");
     let deep = "[".repeat(100_000);
@@ -41,7 +41,7 @@ fn malformed_and_oversized_requests_get_errors() {
     assert_manager_works(&daemon, "-H unix://$PWD/sock", "after");
 }
 
-#[test(namespaces, programs("ip", "openssl"))]
+#[test(slow, namespaces, programs("ip", "openssl"))]
 fn thousands_of_slow_clients_take_bounded_memory_and_descriptors() {
     raise_file_limit();
     let daemon = Daemon::start(WITH_TLS);
@@ -102,7 +102,7 @@ fn thousands_of_slow_clients_take_bounded_memory_and_descriptors() {
     });
 }
 
-#[test(namespaces, programs("ip", "openssl"))]
+#[test(slow, namespaces, programs("ip", "openssl"))]
 fn unfinished_headers_and_handshakes_time_out() {
     let daemon = Daemon::start(WITH_TLS);
     let mut handshake = TcpStream::connect(("127.0.0.1", PORT)).unwrap();

@@ -3,7 +3,7 @@
 use super::{TLS_CLIENT, WITH_TLS, certificate_commands};
 use crate::machine::Site;
 
-#[test(root, programs("openssl"))]
+#[test(slow, root, programs("openssl"))]
 fn streams_pass_tls_plain_tcp_and_dial_stdio() {
     let node = Site::new().add_machine("node", &["docker"]);
     node.start_engine();

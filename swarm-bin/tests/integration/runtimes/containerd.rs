@@ -4,7 +4,7 @@ use super::guide::Guide;
 use super::{Hosts, SERVER, expect_answers};
 use crate::machine::Machine;
 
-#[test(root)]
+#[test(slow, root)]
 fn the_guide_works_as_printed() {
     let hosts = Hosts::boot("containerd");
     for node in hosts.nodes() {
@@ -16,7 +16,7 @@ fn the_guide_works_as_printed() {
     hosts.expect_nothing_left();
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn members_serve_an_encrypted_network_through_a_restart_and_a_reboot() {
     let mut hosts = Hosts::with_swarm("containerd");
     hosts

@@ -4,7 +4,7 @@ use super::guide::Guide;
 use super::{Hosts, SERVER, expect_answers};
 use crate::machine::Machine;
 
-#[test(root)]
+#[test(slow, root)]
 fn the_guide_works_as_printed() {
     let hosts = Hosts::boot("nomad");
 
@@ -15,7 +15,7 @@ fn the_guide_works_as_printed() {
     hosts.expect_nothing_left();
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn a_group_has_names_and_ports_through_restarts_and_a_reboot() {
     let mut hosts = Hosts::with_swarm("nomad");
     hosts.add_network("app", "-o encrypted");

@@ -8,14 +8,14 @@ use crate::machine::Machine;
 macro_rules! test_with_both_versions {
     ($($scenario:ident),* $(,)?) => {
         mod cni {
-            $(#[test(root)]
+            $(#[test(slow, root)]
             fn $scenario() {
                 super::$scenario("podman4");
             })*
         }
 
         mod netavark {
-            $(#[test(root)]
+            $(#[test(slow, root)]
             fn $scenario() {
                 super::$scenario("podman5");
             })*
@@ -363,7 +363,7 @@ fn a_refused_container_gets_the_reason_and_leaves_nothing(podman: &str) {
     remove_containers(&hosts);
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn podman_5_creates_networks_and_selects_services_itself() {
     let hosts = Hosts::with_swarm("podman5");
     let Hosts { host1, host2, .. } = &hosts;

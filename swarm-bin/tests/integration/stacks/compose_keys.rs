@@ -9,17 +9,17 @@
 use super::{add_machines, create_swarm, expect_no_containers, wait_for_services};
 use crate::machine::{Machine, Site};
 
-#[test(root)]
+#[test(slow, root)]
 fn the_keys_for_containers_work_with_dockerd() {
     keys_work("docker", &[CONTAINERS, DOCKERD]);
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_keys_for_containers_work_with_podman() {
     keys_work("podman4", &[CONTAINERS]);
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_keys_for_networks_and_scheduling_work() {
     keys_work("docker", &[SWARM]);
 }

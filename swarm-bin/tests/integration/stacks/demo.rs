@@ -15,7 +15,7 @@ struct Demo<'a> {
     description: Value,
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn an_ordinary_user_runs_nginx_in_the_demo_with_dockerd() {
     let machine = start_machine(&Site::new(), "docker");
     let demo = Demo::start(&machine, MEMBER, "");
@@ -47,7 +47,7 @@ fn an_ordinary_user_runs_nginx_in_the_demo_with_dockerd() {
     demo.expect_nothing_left();
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn a_killed_demo_leaves_no_container_in_podman() {
     let machine = start_machine(&Site::new(), "podman4");
     let demo = Demo::start(&machine, ROOT, "--bare --nodes 2");
@@ -62,7 +62,7 @@ fn a_killed_demo_leaves_no_container_in_podman() {
     demo.expect_nothing_left();
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn local_ports_follow_the_published_ones() {
     let machine = Site::new().add_machine("computer", &["clients"]);
     prepare_for_users(&machine);
@@ -92,7 +92,7 @@ fn local_ports_follow_the_published_ones() {
     machine.expect_output(listening, "127.0.0.1:7380 127.0.0.1:8080");
 }
 
-#[test(root)]
+#[test(slow, root)]
 fn the_demo_says_whether_it_uses_the_engine() {
     let machine = start_machine(&Site::new(), "docker");
 

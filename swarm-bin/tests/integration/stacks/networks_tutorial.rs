@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{add_machines, create_swarm, expect_no_containers, wait_for_services};
 use crate::machine::{Machine, Site};
 
-#[test(root)]
+#[test(slow, root)]
 fn every_statement_holds() {
     let site = Site::new();
     let nodes = add_machines(&site, 3, "docker");

@@ -6,6 +6,7 @@ use self::server::Server;
 use crate::machine::{Machine, Site};
 
 #[test(
+    slow,
     root,
     programs("docker", "ip", "/lib/systemd/systemd", "/usr/bin/python3")
 )]
@@ -87,7 +88,7 @@ fn no_request_is_lost_when_a_host_shuts_down_in_any_role() {
     shut_down_under_load(&peer, &server, "poweroff", &[8080], 1);
 }
 
-#[test(root, programs("docker", "ip", "/lib/systemd/systemd"))]
+#[test(slow, root, programs("docker", "ip", "/lib/systemd/systemd"))]
 fn systemd_sees_readiness_hangs_and_log_priorities() {
     let server = Server::new(&Site::new(), "server");
     prepare(&server.machine);
@@ -130,7 +131,7 @@ fn systemd_sees_readiness_hangs_and_log_priorities() {
     server.sh(&format!("kill -0 {task}"));
 }
 
-#[test(root, programs("docker", "/usr/bin/python3"))]
+#[test(slow, root, programs("docker", "/usr/bin/python3"))]
 fn processes_and_containers_follow_the_dns_servers_of_the_host_and_stop_with_it() {
     let host = Site::new().add_machine("host", &["docker"]);
     prepare(&host);

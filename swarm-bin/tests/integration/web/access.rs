@@ -15,7 +15,7 @@ use crate::common::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "correct-horse-battery";
 
-#[test(programs("curl", "docker", "nsenter"))]
+#[test(slow, programs("curl", "docker", "nsenter"))]
 fn the_page_of_a_daemon_needs_the_token_and_is_read_only() {
     let cluster = Cluster::start(User::current(), 2);
     let manager = Page::start(&cluster, 0);
@@ -47,7 +47,7 @@ fn the_page_listens_only_on_loopback() {
     }
 }
 
-#[test(programs("curl"))]
+#[test(slow, programs("curl"))]
 fn the_buttons_of_the_demo_need_the_token() {
     let cluster = Cluster::start(User::current(), 2);
     let url = cluster.description["web_url"].as_str().unwrap();

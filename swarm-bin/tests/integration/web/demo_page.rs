@@ -3,7 +3,7 @@
 use super::browser::{BACKSPACE, Browser, ENTER, ESCAPE};
 use crate::common::{Cluster, User, UserSession};
 
-#[test(programs("chromium", "chromedriver", "curl", "docker"))]
+#[test(slow, programs("chromium", "chromedriver", "curl", "docker"))]
 fn a_visitor_causes_faults_and_sees_their_diagnosis() {
     let session = UserSession::start(User::Ordinary);
     let output = session.swarm_bin("demo --keep --engine none --json --requests 20 --timeout 180");

@@ -3,7 +3,10 @@
 use super::browser::Browser;
 use crate::common::{Cluster, User};
 
-#[test(programs("chromium", "chromedriver", "curl", "docker", "nsenter"))]
+#[test(
+    slow,
+    programs("chromium", "chromedriver", "curl", "docker", "nsenter")
+)]
 fn the_map_shows_allowed_and_denied_connections_and_suggests_labels() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");

@@ -34,7 +34,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A network of 16 addresses is filled, emptied by one service, and grown, while the leader's
 /// daemon crashes.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn full_network_is_emptied_and_grown_while_leaders_change() {
     let mut cluster = Cluster::with_managers();
     let small = cluster.create_network(json!({"Name": "small", "Driver": "overlay",
@@ -173,7 +173,7 @@ fn subnets_avoid_networks_of_the_hosts() {
 }
 
 /// The default subnet of the ingress network is a network of the first node's host.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn ingress_network_avoids_networks_of_the_first_node() {
     let cluster = Cluster::new(1);
     set_lan(&cluster.nodes[0].netns, Some("10.0.0.7/24"));

@@ -123,7 +123,7 @@ fn a_former_manager_has_no_power_after_the_root_was_replaced() {
 }
 
 /// All nodes were off for 100 days, so that their certificates have expired.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_swarm_continues_after_all_certificates_have_expired() {
     let mut cluster = Cluster::new(5);
     cluster.init();
@@ -238,7 +238,7 @@ fn renew(cluster: &Cluster, identity: &NodeIdentity) -> Result<NodeIdentity, Str
 
 /// All managers of a locked swarm restart. A worker does not need the key, also if it was a
 /// manager.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn restarted_managers_of_a_locked_swarm_need_the_unlock_key() {
     let mut cluster = Cluster::with_managers();
     let service = cluster.create_service(published_service(3));
@@ -329,7 +329,7 @@ fn is_locked(cluster: &Cluster, node: usize) -> bool {
 }
 
 /// A node that is down delays the end of the replacement. Another leader completes it.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_root_is_replaced_although_nodes_fail_meanwhile() {
     let mut cluster = Cluster::new(4);
     cluster.init();
@@ -377,7 +377,7 @@ fn the_root_is_replaced_although_nodes_fail_meanwhile() {
 }
 
 /// After a restart, the node would only have its old certificate, which nobody trusts any more.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_certificate_that_cannot_be_saved_is_not_used() {
     let cluster = Cluster::new(1);
     cluster.init();

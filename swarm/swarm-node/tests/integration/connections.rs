@@ -67,7 +67,7 @@ fn one_client_port_reaches_a_task_through_several_nodes() {
 
 /// The hosts have policy rules of the highest priority that cover the addresses of the mesh, as
 /// some VPNs do.
-#[test(namespaces, programs("ip"))]
+#[test(slow, namespaces, programs("ip"))]
 fn segments_fit_into_the_tunnels_and_hosts_need_no_policy_rules() {
     let cluster = Cluster::with_workers(1);
     for node in 0..2 {
@@ -104,7 +104,7 @@ fn segments_fit_into_the_tunnels_and_hosts_need_no_policy_rules() {
 
 /// The task runs on the node with the larger MTU. A switch would drop its tunnel packets without a
 /// message.
-#[test(namespaces, programs("ip"))]
+#[test(slow, namespaces, programs("ip"))]
 fn segments_fit_into_the_tunnel_of_the_node_with_the_smallest_mtu() {
     let cluster = Cluster::new(2);
     cluster.output(1, "ip link set eth1 mtu 1400");
@@ -168,7 +168,7 @@ fn repeated_syns(netns: &NetNs) -> u64 {
 }
 
 /// The data plane of the ingress node does nothing for two seconds while a service is scaled down.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_task_runs_until_a_slow_node_sends_it_no_more_connections() {
     let cluster = Cluster::with_workers(1);
     let mut spec = published_service(2);
@@ -200,7 +200,7 @@ fn a_task_runs_until_a_slow_node_sends_it_no_more_connections() {
 }
 
 /// The connections are opened to the first task of each node, which stays while others come and go.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn hundreds_of_connections_survive_changes_of_their_service() {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
@@ -236,7 +236,7 @@ fn hundreds_of_connections_survive_changes_of_their_service() {
 }
 
 /// Clients would otherwise repeat their packets for a quarter of an hour.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn connections_to_a_node_that_is_down_are_reset() {
     let mut cluster = Cluster::with_workers(1);
     let network = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
@@ -269,7 +269,7 @@ fn connections_to_a_node_that_is_down_are_reset() {
 }
 
 /// Two updates, as a part of all tests.
-#[test(namespaces, alone)]
+#[test(slow, namespaces, alone)]
 fn rolling_updates_lose_no_connection() {
     update_under_load(2, Duration::ZERO);
 }
@@ -384,7 +384,7 @@ fn replace_tasks(cluster: &Cluster, id: ServiceId, update: u32, order: &str) {
 }
 
 /// Few tasks, as a part of all tests.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn streams_flow_while_other_tasks_start_and_stop() {
     streams_beside_other_tasks(1, 5);
 }
@@ -553,7 +553,7 @@ fn receive_ticks(
 }
 
 /// A worker that knows the keys of the gossip publishes the task of another node as its own.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_compromised_worker_cannot_take_the_address_of_another_task() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));

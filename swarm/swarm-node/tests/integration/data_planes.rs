@@ -196,7 +196,7 @@ fn key_rotation_loses_no_request() {
 
 /// After a worker has lost its connection to the leader, it may have been restored from a snapshot
 /// with its memory. It must not use its earlier nonces again.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn reconnected_worker_begins_a_new_session_in_encrypted_networks() {
     let mut setup = Setup::new(&json!({"encrypted": ""}));
     let before = sessions(&capture(&setup));

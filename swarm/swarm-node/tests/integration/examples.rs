@@ -11,7 +11,7 @@ use test_harness::{example, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn each_node_of_the_example_answers_twice() {
     let program = example("swarm-node", "functions");
     let output = Command::new("timeout")
@@ -32,7 +32,7 @@ fn each_node_of_the_example_answers_twice() {
     );
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_example_greeter_makes_a_swarm_of_two_hosts() {
     let program = example("swarm-node", "greeter");
     let (mut lab, mut args, mut nodes) = (Lab::new().unwrap(), Vec::new(), Vec::new());

@@ -25,7 +25,7 @@ use crate::{
     specs::{published_service, script_service},
 };
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn power_loss_of_a_worker_moves_its_tasks() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(2));
@@ -74,7 +74,7 @@ fn has_left(cluster: &Cluster, manager: usize, node: NodeId) -> bool {
     })
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn daemon_restart_keeps_tasks_and_connections() {
     let mut cluster = Cluster::with_workers(2);
     let saved = cluster.nodes[1].dir.path().join("assignment.json");
@@ -164,7 +164,7 @@ fn three_managers_survive_the_loss_of_the_leader() {
     cluster.create_network_at(survivor, "after-the-loss");
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn manager_without_its_log_joins_the_others_again() {
     let mut cluster = Cluster::with_managers();
     let service = cluster.create_service(published_service(3));
@@ -204,7 +204,7 @@ fn manager_without_its_log_joins_the_others_again() {
 }
 
 /// The log of one of three managers is empty, incomplete or overwritten, or its key is missing.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_manager_with_a_damaged_log_joins_the_others_again() {
     let mut cluster = Cluster::with_managers();
     let damages: [fn(&Path); 4] = [
@@ -277,7 +277,7 @@ fn killed_task_is_replaced() {
     );
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn exit_while_the_daemon_was_down_is_reported() {
     let mut cluster = Cluster::with_workers(0);
     let flags = tempfile::tempdir().unwrap();
@@ -304,7 +304,7 @@ fn exit_while_the_daemon_was_down_is_reported() {
     assert_eq!(cluster.read(0, error).unwrap(), "task: non-zero exit (3)");
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_leader_stays_ready_while_its_daemon_restarts() {
     let mut cluster = Cluster::with_managers();
     cluster.stop_daemon(0);
@@ -312,7 +312,7 @@ fn the_leader_stays_ready_while_its_daemon_restarts() {
     assert!(cluster.read(1, all_nodes_are_ready));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_node_finds_managers_that_replaced_all_known_ones() {
     let mut cluster = Cluster::with_workers(2);
     cluster.stop_daemon(2);
@@ -332,7 +332,7 @@ fn a_node_finds_managers_that_replaced_all_known_ones() {
     });
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn requests_wait_for_a_promotion_and_a_demotion() {
     let cluster = Cluster::with_workers(1);
     let node = cluster.nodes[1].handle.clone();
@@ -370,7 +370,7 @@ async fn wait_for_desired_role(node: &swarm_node::unstable::RawNode, role: NodeR
         .unwrap();
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn worker_is_promoted_and_leader_is_demoted() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
@@ -469,7 +469,7 @@ pub fn set_role(cluster: &Cluster, node: usize, role: NodeRole) {
         .unwrap();
 }
 
-#[test(namespaces, programs("nft"))]
+#[test(slow, namespaces, programs("nft"))]
 fn leave_removes_everything_and_a_new_swarm_can_be_created() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));

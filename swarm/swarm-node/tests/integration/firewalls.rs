@@ -18,7 +18,7 @@ use crate::{
 
 /// Hosts that forward nothing by default, a rule for one node, a firewall that starts again, and an
 /// address that moves to a node.
-#[test(namespaces, programs("nft"))]
+#[test(slow, namespaces, programs("nft"))]
 fn hosts_with_firewalls_serve_published_ports() {
     let cluster = Cluster::with_workers(1);
     let forward = BaseChain {
@@ -84,7 +84,7 @@ fn hosts_with_firewalls_serve_published_ports() {
 }
 
 /// As netfilter-persistent, and with the rule that limits segments on hosts with PPPoE.
-#[test(namespaces, programs("iptables-nft"))]
+#[test(slow, namespaces, programs("iptables-nft"))]
 fn a_firewall_of_iptables_is_saved_restored_and_left_as_it_was() {
     let cluster = Cluster::with_workers(0);
     let shell = |script: &str| {
@@ -113,7 +113,7 @@ fn a_firewall_of_iptables_is_saved_restored_and_left_as_it_was() {
 }
 
 /// Another program owns a table with the name of one of the node's.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn failures_of_the_data_plane_are_shown_for_nodes_and_tasks() {
     let cluster = Cluster::new(1);
     let mut rules = Ruleset::default();

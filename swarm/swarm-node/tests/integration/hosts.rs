@@ -29,7 +29,7 @@ use crate::{
 
 /// The manager's port is in use when the daemon starts again: `init`, `join` and `leave` without
 /// force keep the present state.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn swarm_that_cannot_start_is_not_replaced() {
     let mut cluster = Cluster::with_workers(0);
     let network = cluster.create_network(json!({"Name": "kept", "Driver": "overlay"}));
@@ -116,7 +116,7 @@ fn host_programs_run_as_nobody_in_an_empty_directory() {
 
 /// Tasks send to the MAC address of the gateway bridge: it must not change when other tasks start
 /// and stop.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn gateway_bridge_keeps_its_mac_address() {
     let cluster = Cluster::with_workers(0);
     let mut addresses = BTreeSet::new();
@@ -203,7 +203,7 @@ fn tasks_cannot_reach_control_ports_and_internal_networks_reach_no_node() {
 
 /// Clients behind a router have addresses of the ingress network, of the gateway bridge, and of an
 /// overlay network.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn clients_with_addresses_in_subnets_of_the_swarm_get_answers() {
     let cluster = Cluster::with_workers(1);
     let ipam = json!({"Config": [{"Subnet": "10.9.0.0/24"}]});
@@ -267,7 +267,7 @@ pub fn change(netns: &NetNs, change: Change) {
 
 /// The first server of `--dns` is silent. Queries from internal networks could carry data out
 /// (CVE-2024-29018).
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn queries_go_to_all_name_servers_of_a_service_but_never_leave_an_internal_network() {
     let cluster = Cluster::with_workers(0);
     let server = cluster
@@ -342,7 +342,7 @@ fn host_network_task_listens_on_its_node() {
 }
 
 /// The label `publish-on` opens published ports at some addresses of the nodes only.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn ports_can_be_published_at_some_addresses_only() {
     let cluster = Cluster::with_workers(1);
     let mut spec = published_service(2);
@@ -386,7 +386,7 @@ fn ports_can_be_published_at_some_addresses_only() {
 }
 
 /// A published port connects the task with the gateway bridge, but only for answers.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn internal_tasks_with_published_ports_do_not_reach_the_host() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "inside", "Driver": "overlay", "Internal": true}));
@@ -407,7 +407,7 @@ fn internal_tasks_with_published_ports_do_not_reach_the_host() {
     ));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_task_whose_host_port_is_in_use_is_rejected() {
     let cluster = Cluster::with_workers(0);
     let _server = cluster.nodes[0]
@@ -428,7 +428,7 @@ fn a_task_whose_host_port_is_in_use_is_rejected() {
 }
 
 /// The database of the task's own stack has no tasks.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn an_alias_of_the_own_stack_never_means_another_stack() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "shared", "Driver": "overlay"}));
@@ -450,7 +450,7 @@ fn an_alias_of_the_own_stack_never_means_another_stack() {
 }
 
 /// A resolver uses another port for each query. The relay for tasks has room for 1,024.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn tasks_reach_published_udp_ports_from_many_source_ports() {
     let cluster = Cluster::with_workers(0);
     let mut spec = published_service(1);

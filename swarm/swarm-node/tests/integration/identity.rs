@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// First all nodes get new addresses, and the operator gives the worker its former one again, as the
 /// handbook says. Then the managers swap theirs.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn managers_with_new_addresses_find_each_other_through_a_worker() {
     let mut cluster = Cluster::new(3);
     cluster.init();
@@ -63,7 +63,7 @@ fn managers_with_new_addresses_find_each_other_through_a_worker() {
 }
 
 /// The former managers return with a quorum while the new one is off, and the worker has restarted.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn former_managers_are_fenced_by_a_worker() {
     let mut cluster = Cluster::new(4);
     cluster.init();
@@ -100,7 +100,7 @@ fn former_managers_are_fenced_by_a_worker() {
 }
 
 /// Two managers are forced to continue alone, each while the other one is off.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_later_of_two_forced_clusters_wins() {
     let mut cluster = Cluster::new(2);
     cluster.init();
@@ -136,7 +136,7 @@ fn the_later_of_two_forced_clusters_wins() {
 }
 
 /// Neither restored manager has the address of the other one in its state.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_worker_follows_the_later_of_two_restores_of_one_backup() {
     let mut cluster = Cluster::new(4);
     cluster.init();
@@ -198,7 +198,7 @@ fn clones_of_a_worker_and_of_a_manager_are_refused_and_reported() {
     assert_eq!(cluster.running(0, service), 2);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_clone_waits_while_the_host_of_the_original_runs_without_a_daemon() {
     let mut cluster = Cluster::new(3);
     cluster.init();
@@ -226,7 +226,7 @@ fn a_clone_waits_while_the_host_of_the_original_runs_without_a_daemon() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn an_original_that_returns_takes_its_identity_back_from_a_clone() {
     let mut cluster = Cluster::new(3);
     cluster.init();

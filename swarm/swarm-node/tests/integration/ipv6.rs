@@ -115,7 +115,7 @@ fn vips(cluster: &Cluster, service: ServiceId, network: NetworkId) -> Vec<IpAddr
 }
 
 /// Networks with `--ipv6` and no other option.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn ipv6_without_a_subnet_works_on_every_data_plane_without_flooding() {
     let cluster = Cluster::with_workers(1);
     let capture = Capture::start(&cluster);
@@ -149,7 +149,7 @@ fn ipv6_without_a_subnet_works_on_every_data_plane_without_flooding() {
 }
 
 /// Resolves names and addresses in networks with both IP versions and with one.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn names_resolve_to_the_ip_versions_of_their_network() {
     let cluster = Cluster::with_workers(1);
     let both = Net::new(&cluster, "both", json!({"EnableIPv6": true}));
@@ -346,7 +346,7 @@ fn check_node_failure(cluster: &mut Cluster, service: ServiceId) {
 }
 
 /// Tasks are not reachable from outside, and a node that leaves removes its IPv6 rules and routes.
-#[test(namespaces, programs("ip", "nft"))]
+#[test(slow, namespaces, programs("ip", "nft"))]
 fn leave_removes_ipv6_rules_and_routes() {
     let cluster = Cluster::with_workers(1);
     let service = cluster.create_service(published_service(2));
@@ -400,7 +400,7 @@ fn leave_removes_ipv6_rules_and_routes() {
 }
 
 /// No host has IPv6.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn hosts_without_ipv6_have_all_other_functions() {
     let cluster = Cluster::with(2, |_, netns| disable_ipv6(netns));
     cluster.init();
@@ -420,7 +420,7 @@ fn hosts_without_ipv6_have_all_other_functions() {
 
 /// The path between the nodes has the smallest MTU for IPv6, as with Tailscale. So the tunnels are
 /// too small for it.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn tunnels_that_are_too_small_for_ipv6_carry_ipv4() {
     let cluster = Cluster::new(2);
     for node in &cluster.nodes {
@@ -452,7 +452,7 @@ fn tunnels_that_are_too_small_for_ipv6_carry_ipv4() {
 }
 
 /// One host has IPv6, the other one does not. The tasks of the latter are reached over IPv4.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn node_without_ipv6_gets_no_ipv6_flows() {
     let cluster = Cluster::with(2, |node, netns| {
         if node == 1 {
@@ -474,7 +474,7 @@ fn node_without_ipv6_gets_no_ipv6_flows() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn udp_flows_follow_a_replaced_task_over_ipv6() {
     let cluster = Cluster::with_workers(1);
     let both =

@@ -13,7 +13,7 @@ use crate::{
     specs::script_service,
 };
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_worker_receives_an_assignment_of_twenty_megabytes() {
     let cluster = Cluster::with_workers(1);
     let configs = (0..16).map(|number| {
@@ -44,7 +44,7 @@ fn a_worker_receives_an_assignment_of_twenty_megabytes() {
     });
 }
 
-#[test(namespaces, programs("ss"))]
+#[test(slow, namespaces, programs("ss"))]
 fn the_log_requests_of_a_follower_share_a_connection_and_wait_for_their_reader() {
     const LINES: usize = 10_000;
     let cluster = Cluster::new(2);

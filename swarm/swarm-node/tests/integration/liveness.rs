@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// No third node has the records of the worker when the manager returns.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_task_keeps_its_connections_while_both_daemons_restart() {
     let mut cluster = Cluster::with_workers(1);
     let service = service_on_worker(&cluster);
@@ -37,7 +37,7 @@ fn a_task_keeps_its_connections_while_both_daemons_restart() {
     assert_eq!((tasks(&cluster), cluster.running(0, service)), (before, 1));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_worker_that_reaches_only_a_follower_joins_and_gets_tasks() {
     let cluster = Cluster::new(3);
     cluster.init();

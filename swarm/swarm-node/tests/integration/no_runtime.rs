@@ -36,7 +36,7 @@ fn neither_a_manager_nor_a_worker_gets_tasks_without_a_runtime() {
     assert_eq!(cluster.shims(2).len(), 3);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_task_that_is_assigned_all_the_same_is_rejected() {
     let mut cluster = Cluster::with_workers(1);
     let service = sleeper(&cluster, "global", json!({"Global": {}}));

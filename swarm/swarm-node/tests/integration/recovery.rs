@@ -84,7 +84,7 @@ fn one_of_three_managers_continues_the_swarm_alone() {
 }
 
 /// The hosts of a worker and of the only manager get other addresses.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn nodes_continue_with_new_addresses_of_their_hosts() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
@@ -155,7 +155,7 @@ fn nodes_continue_with_new_addresses_of_their_hosts() {
 
 /// One after the other, the hosts of three managers get other addresses. Each time, two of them are
 /// a majority.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn managers_keep_their_votes_with_new_addresses() {
     let mut cluster = Cluster::with_managers();
     for (node, addr) in [(2, "192.168.99.152"), (0, "192.168.99.150")] {

@@ -18,7 +18,7 @@ use crate::{
     specs::{internal_service, published_service},
 };
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_node_reports_that_its_sockets_are_not_kept() {
     let cluster = Cluster::new(2);
     std::fs::create_dir(cluster.nodes[1].dir.path().join("keeper")).unwrap();
@@ -34,7 +34,7 @@ fn a_node_reports_that_its_sockets_are_not_kept() {
     assert_eq!([0, 1].map(reports), [false, true]);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_task_that_is_starting_survives_a_restart() {
     let mut cluster = Cluster::with_workers(1);
     let service = cluster.create_service(published_service(16));
@@ -68,7 +68,7 @@ fn has_starting_task(assignment: &Assignment) -> bool {
 }
 
 /// No gossip runs while the node is locked, so the answers come from what it has saved.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn requests_wait_for_a_restarted_node_that_is_locked() {
     let mut cluster = Cluster::new(2);
     init_locked(&cluster);

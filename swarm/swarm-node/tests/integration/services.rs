@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Its tasks reach no other network, but clients reach them.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn published_ports_of_services_in_internal_networks_work() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "inside", "Driver": "overlay", "Internal": true}));
@@ -178,7 +178,7 @@ fn services_resolve_names_on_the_same_network_only() {
 }
 
 /// Pipelines create the same network through different managers at the same time.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_name_is_given_once_by_all_managers() {
     let cluster = Cluster::with_managers();
     let create = |manager: usize| {
@@ -308,7 +308,7 @@ fn dual_stack_networks_have_both_addresses_behind_a_name() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn large_answers_pass_the_routing_mesh_and_the_overlay() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
@@ -345,7 +345,7 @@ fn large_answers_pass_the_routing_mesh_and_the_overlay() {
 
 /// Clients send datagrams from one socket through a published port and a virtual IP, while the task
 /// is replaced.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn udp_flows_follow_a_replaced_task() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
@@ -477,7 +477,7 @@ fn service_options_reach_the_program_and_output_is_logged() {
 }
 
 /// The program listens at all addresses, and its own queries still reach the task's name server.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_task_can_serve_port_53() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
@@ -508,7 +508,7 @@ fn a_task_can_serve_port_53() {
     });
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn tasks_are_reachable_through_published_ports_only() {
     let cluster = Cluster::with_workers(0);
     let service = cluster.create_service(published_service(1));
@@ -530,7 +530,7 @@ fn tasks_are_reachable_through_published_ports_only() {
 }
 
 /// Clients cannot use the address by which one node sends connections to a task of another one.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn addresses_of_the_routing_mesh_are_closed_for_others() {
     let cluster = Cluster::with_workers(1);
     let service = cluster.create_service(published_service(2));
@@ -582,7 +582,7 @@ fn addresses_of_the_routing_mesh_are_closed_for_others() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn unknown_image_and_reserved_port_are_rejected() {
     let cluster = Cluster::with_workers(0);
     let mut spec = published_service(1);

@@ -141,7 +141,7 @@ fn a_task_serves_only_while_it_is_healthy_also_across_a_restart() {
     });
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_error_of_a_task_names_a_timeout_of_its_check_or_of_its_stop() {
     let cluster = Cluster::with_workers(0);
     let check = json!({"Test": ["CMD", "sleep", "60"], "Interval": 1_000_000, "Timeout": 50_000_000, "Retries": 1});
@@ -169,7 +169,7 @@ fn the_error_of_a_task_names_a_timeout_of_its_check_or_of_its_stop() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn host_ports_without_a_number_get_one_and_keep_it_across_a_restart() {
     let mut cluster = Cluster::with_workers(0);
     let mut spec = published_service(2);

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-#[test(namespaces, programs("ip", "nft"))]
+#[test(slow, namespaces, programs("ip", "nft"))]
 fn a_workload_with_net_admin_gets_around_no_policy() {
     for kind in [Kind::Kernel, Kind::UserSpace] {
         let swarm = Swarm::new(kind);
@@ -186,7 +186,7 @@ fn removing_a_permission_ends_its_connections_in_both_directions() {
 
 /// The short timeout stands in for a refusal, which also ends a conntrack entry, and for a client that
 /// ignores the reset.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_server_does_not_revive_a_connection_that_conntrack_has_forgotten() {
     let swarm = Swarm::new(Kind::Kernel);
     let host: &NetNs = swarm.cluster.hosts[0].netns();

@@ -9,12 +9,12 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use super::swarm::{PORTS, SERVICES, Swarm, is_answered, lan_addr, published, vip};
 use crate::cluster::Kind;
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_kernel_data_plane_follows_the_model() {
     compare(Kind::Kernel, 1);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_encrypted_data_plane_follows_the_model() {
     compare(Kind::Encrypted, 2);
 }

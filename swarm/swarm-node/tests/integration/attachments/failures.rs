@@ -7,7 +7,7 @@ use test_harness::wait_until;
 use super::{Container, ask, set};
 use crate::cluster::{Cluster, TIMEOUT};
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn attachments_survive_a_crash_while_there_is_no_leader() {
     let mut cluster = Cluster::with_app(2);
     let web = ServiceOptions::new("web", "app").publish_tcp(8080, 80);
@@ -85,7 +85,7 @@ fn attachments_survive_a_crash_while_there_is_no_leader() {
     assert_eq!(client.resolve("new"), Some(spare));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_new_namespace_at_the_path_of_a_former_one_is_not_adopted() {
     let mut cluster = Cluster::with_app(0);
     let link = cluster.nodes[0].dir.path().join("netns");
@@ -107,7 +107,7 @@ fn a_new_namespace_at_the_path_of_a_former_one_is_not_adopted() {
     assert_eq!(stranger.links(), set([]));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn the_successor_of_a_container_gets_its_address_and_its_port() {
     let cluster = Cluster::with_app(1);
     let client = Container::new("client");
@@ -159,7 +159,7 @@ fn the_successor_of_a_container_gets_its_address_and_its_port() {
     wait_until("no link is left", TIMEOUT, || cluster.links(1) == links);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn an_attachment_that_the_managers_have_lost_gets_its_address_again() {
     let cluster = Cluster::with_app(1);
     let client = Container::new("client");
@@ -181,7 +181,7 @@ fn an_attachment_that_the_managers_have_lost_gets_its_address_again() {
     assert_eq!(client.resolve("db"), Some(db.addresses[0].addr()));
 }
 
-#[test(namespaces, programs("nft"))]
+#[test(slow, namespaces, programs("nft"))]
 fn a_detach_directly_after_a_restart_leaves_no_rules() {
     let mut cluster = Cluster::with_app(0);
     let db = Container::new("db");
@@ -216,7 +216,7 @@ fn a_node_that_leaves_frees_its_attachments() {
     });
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn an_attach_that_a_crash_has_interrupted_can_be_repeated() {
     let mut cluster = Cluster::with_app(1);
     let db = Container::new("db");

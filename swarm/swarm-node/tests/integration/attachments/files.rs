@@ -15,7 +15,7 @@ use crate::{
     specs::internal_service,
 };
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn an_attachment_whose_record_cannot_be_loaded_keeps_its_network() {
     let mut cluster = Cluster::with_app(1);
     let client = Container::new("client");
@@ -42,7 +42,7 @@ fn an_attachment_whose_record_cannot_be_loaded_keeps_its_network() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn without_any_record_of_an_attachment_the_node_waits_for_the_operator() {
     let mut cluster = Cluster::with_app(1);
     let db = Container::new("db");
@@ -68,7 +68,7 @@ fn without_any_record_of_an_attachment_the_node_waits_for_the_operator() {
     assert_eq!(interface_indexes(&db.netns), interfaces);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn workloads_survive_a_corrupt_assignment_and_corrupt_endpoints() {
     let mut cluster = Cluster::with_app(1);
     let service = cluster.create_service(internal_service("web", "app", 2));

@@ -16,7 +16,7 @@ use test_harness::wait_until;
 use super::{Container, ask, set};
 use crate::cluster::{Cluster, TIMEOUT};
 
-#[test(namespaces, programs("ip"))]
+#[test(slow, namespaces, programs("ip"))]
 fn the_host_reaches_exposed_networks_and_containers_resolve_the_names_of_its_bridges() {
     let mut cluster = Cluster::with_app(1);
     let (near, far) = (Container::serving("near"), Container::serving("far"));

@@ -30,7 +30,7 @@ fn detach_undoes_a_cancelled_attach() {
     );
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn cancelled_calls_take_effect_in_their_order() {
     let cluster = Cluster::with_app(0);
     let db = Container::new("db");

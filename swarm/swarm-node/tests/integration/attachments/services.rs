@@ -111,7 +111,7 @@ fn the_options_of_a_service_fix_its_vip_prefer_local_members_and_limit_its_clien
     );
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn members_follow_their_sockets_and_the_managers_learn_about_it() {
     let cluster = Cluster::with_app(1);
     let web = ensure(
@@ -161,7 +161,7 @@ fn members_follow_their_sockets_and_the_managers_learn_about_it() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn members_get_the_ports_that_their_service_publishes_later() {
     let cluster = Cluster::with_app(1);
     let web = ensure(&cluster, ServiceOptions::new("web", "app"));
@@ -184,7 +184,7 @@ fn members_get_the_ports_that_their_service_publishes_later() {
     }
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn drain_waits_for_a_host_whose_daemon_is_away() {
     let mut cluster = Cluster::with_app(2);
     let web = ensure(
@@ -217,7 +217,7 @@ fn drain_waits_for_a_host_whose_daemon_is_away() {
     drain(&cluster, &member, TIMEOUT).unwrap();
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn drain_waits_only_for_hosts_in_the_network_and_ends_with_a_later_call() {
     let mut cluster = Cluster::with_app(2);
     let [client, db, other] = ["client", "db", "other"].map(Container::new);
@@ -243,7 +243,7 @@ fn drain_waits_only_for_hosts_in_the_network_and_ends_with_a_later_call() {
     );
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_program_can_repeat_its_setup_on_every_node() {
     let cluster = Cluster::with_app(1);
     let web = ServiceOptions::new("web", "app").publish_udp(0, 53);

@@ -101,7 +101,7 @@ fn an_attachment_is_found_by_its_names_as_soon_as_its_client_is_attached() {
     });
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_namespace_gains_and_loses_networks_while_it_runs() {
     let cluster = Cluster::with_app(0);
     cluster.ensure_network(NetworkOptions::new("back"));
@@ -247,7 +247,7 @@ fn bad_input_names_its_cause_and_changes_nothing() {
     assert!(ask(&cluster.client, (cluster.nodes[1].addr, 5432).into()).is_ok());
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn concurrent_calls_get_distinct_addresses_and_repeated_ones_the_same() {
     let cluster = Cluster::with_app(1);
     let containers: Vec<_> = (0..40).map(|i| Container::new(&format!("c{i}"))).collect();

@@ -42,7 +42,7 @@ struct Subject<'a> {
     attached: Option<(Attachment, Sandbox)>,
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn every_call_needs_what_its_documentation_says_and_can_be_repeated() {
     let mut lab = Lab::new().unwrap();
     let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
@@ -79,7 +79,7 @@ fn every_call_needs_what_its_documentation_says_and_can_be_repeated() {
     failed.check(Situation::Failed);
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn calls_that_need_no_leader_work_without_one() {
     let mut lab = Lab::new().unwrap();
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|number| Machine::new(&mut lab, number));
@@ -151,7 +151,7 @@ fn init_join_and_leave_succeed_when_their_goal_has_been_reached() {
     assert_eq!(kind(result), Some(ErrorKind::AlreadyExists));
 }
 
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn a_cancelled_call_runs_to_its_end_before_the_next_one() {
     let mut lab = Lab::new().unwrap();
     let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));

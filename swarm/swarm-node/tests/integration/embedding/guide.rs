@@ -32,7 +32,7 @@ fn all_code_of_the_guide_is_in_this_file() {
     }
 }
 
-#[test(namespaces, programs("ip"))]
+#[test(slow, namespaces, programs("ip"))]
 fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
     require_tun();
     let mut lab = Lab::new().unwrap();

@@ -74,7 +74,7 @@ fn a_node_works_in_every_kind_of_runtime() {
 }
 
 /// `CYCLES=1000` runs the long form.
-#[test(namespaces)]
+#[test(slow, namespaces)]
 fn cycles_of_start_attach_and_drop_leave_nothing_behind() {
     let cycles = env::var("CYCLES").map_or(12, |text| text.parse().unwrap());
     let mut lab = Lab::new().unwrap();

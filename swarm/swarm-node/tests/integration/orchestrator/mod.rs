@@ -45,7 +45,7 @@ fn the_example_has_at_most_80_lines() {
     assert!(example.lines().count() <= 80);
 }
 
-#[test(namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
 fn containers_have_names_vips_encryption_published_ports_and_isolation() {
     let mut fleet = Fleet::new();
     let early = UdpClient::new(fleet.client.netns(), (fleet.hosts[1].addr(), 8080).into());
@@ -83,7 +83,7 @@ fn containers_have_names_vips_encryption_published_ports_and_isolation() {
     expect_name(&other.netns(), &other, "web-1", &[]);
 }
 
-#[test(namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
 fn the_clients_of_a_removed_container_move_to_the_others() {
     let mut fleet = Fleet::new();
     fleet.start();
@@ -112,7 +112,7 @@ fn the_clients_of_a_removed_container_move_to_the_others() {
     expect_name(&client.netns(), &client, "web-1", &[]);
 }
 
-#[test(namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
 fn the_jobs_of_a_lost_host_start_on_the_others() {
     let mut fleet = Fleet::new();
     fleet.start();
@@ -135,7 +135,7 @@ fn the_jobs_of_a_lost_host_start_on_the_others() {
     expect_members(client.netns(), to, client.addr(), &SERVERS);
 }
 
-#[test(namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
 fn containers_and_a_guest_keep_their_network_when_all_orchestrators_are_killed() {
     require_tun();
     let mut fleet = Fleet::new();
@@ -162,7 +162,11 @@ fn containers_and_a_guest_keep_their_network_when_all_orchestrators_are_killed()
     expect_network_of_guest(&fleet, &guest);
 }
 
-#[test(namespaces, programs("ip", "unshare", "nsenter", "overlay-test-guest"))]
+#[test(
+    slow,
+    namespaces,
+    programs("ip", "unshare", "nsenter", "overlay-test-guest")
+)]
 fn a_real_guest_has_names_vips_and_published_ports() {
     require_tun();
     let mut fleet = Fleet::new();
