@@ -48,6 +48,7 @@ mod runtimes;
 mod stacks;
 mod system_service;
 mod task_records;
+mod tour;
 mod tutorial;
 mod upgrade;
 mod versions;

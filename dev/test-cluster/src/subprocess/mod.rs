@@ -162,11 +162,11 @@ impl SubprocessNode {
         command
     }
 
-    /// A shell in all namespaces of the node, as after a login of root. It ends at the first
+    /// A shell in all namespaces of the node, with root's environment. It ends at the first
     /// command that fails. Panics if the node has no processes of its own.
     pub fn shell(&self, script: &str) -> Command {
         let mut command = self.nsenter();
-        command.args(["--pid", "sh", "-ec", &format!("cd; {script}")]);
+        command.args(["--pid", "sh", "-ec", script]);
         command.env_clear().envs(LOGIN_ENVIRONMENT);
         command
     }

@@ -97,7 +97,7 @@ impl Drop for Site {
 impl Machine {
     /// Runs a shell script in `/root`. It ends at the first command that fails.
     pub fn run(&self, script: &str) -> CommandOutput {
-        CommandOutput::run(&mut self.node.shell(script))
+        CommandOutput::run(&mut self.node.shell(&format!("cd; {script}")))
     }
 
     /// Runs a script that must succeed. Returns its output without the last line break.
