@@ -110,7 +110,16 @@ fn expect_corrected_traces(cluster: &Cluster) {
 
 #[test(
     slow,
-    programs("docker", "nsenter", "curl", "ip", "nft", "/usr/bin/python3")
+    programs(
+        "busybox",
+        "sysctl",
+        "docker",
+        "nsenter",
+        "curl",
+        "ip",
+        "nft",
+        "/usr/bin/python3"
+    )
 )]
 fn a_cause_is_reported_with_its_evidence() {
     let cluster = &healthy_swarm(User::current(), 1, 1);

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// First all nodes get new addresses, and the operator gives the worker its former one again, as the
 /// handbook says. Then the managers swap theirs.
-#[test(slow, namespaces)]
+#[test(slow, namespaces, programs("ip"))]
 fn managers_with_new_addresses_find_each_other_through_a_worker() {
     let mut cluster = Cluster::new(3);
     cluster.init();
@@ -226,7 +226,7 @@ fn a_clone_waits_while_the_host_of_the_original_runs_without_a_daemon() {
     }
 }
 
-#[test(slow, namespaces)]
+#[test(slow, namespaces, programs("ip"))]
 fn an_original_that_returns_takes_its_identity_back_from_a_clone() {
     let mut cluster = Cluster::new(3);
     cluster.init();

@@ -11,7 +11,7 @@ use crate::{
     programs::{add_neighbour, ask, expect, ip, serve, shell},
 };
 
-#[test(namespaces, programs("ip"))]
+#[test(namespaces, programs("sysctl", "ip"))]
 fn a_host_routes_for_others_only_after_someone_else_has_turned_forwarding_on() {
     let mut cluster = Cluster::new(1);
     let _inner = add_inner_network(&cluster);
@@ -39,7 +39,7 @@ fn a_host_routes_for_others_only_after_someone_else_has_turned_forwarding_on() {
     assert_eq!(routed(&cluster), [true, true]);
 }
 
-#[test(namespaces, programs("ip"))]
+#[test(namespaces, programs("sysctl", "ip"))]
 fn forwarding_is_turned_off_again_except_on_the_interfaces_that_had_it() {
     let cluster = Cluster::new(1);
     let _inner = add_inner_network(&cluster);
@@ -118,7 +118,7 @@ fn a_vxlan_link_of_another_program_works_between_two_hosts_of_the_cluster() {
 }
 
 /// Linux answers ARP for the tunnel address on both interfaces, so peers may send to either.
-#[test(namespaces, programs("ip"))]
+#[test(namespaces, programs("sysctl", "ip"))]
 fn tunnel_packets_may_arrive_on_a_second_interface_in_the_same_lan() {
     let mut cluster = Cluster::new(2);
     let second = NetnsLink::new(

@@ -9,7 +9,7 @@ use crate::{
     programs::{ask, expect, ip, serve, shell},
 };
 
-#[test(namespaces, programs("ip"))]
+#[test(namespaces, programs("sysctl", "ip"))]
 fn a_workload_routes_between_its_networks() {
     for kind in Kind::ALL {
         let cluster = Cluster::new(2);
@@ -70,7 +70,7 @@ fn a_floating_address_works_until_an_endpoint_is_given_that_address() {
     }
 }
 
-#[test(namespaces, programs("ip", "nft"))]
+#[test(namespaces, programs("sysctl", "ip", "nft"))]
 fn an_internal_network_has_a_way_out_only_if_a_workload_masquerades_for_it() {
     let cluster = Cluster::new(1);
     cluster.add_network(1, |network| network.kind = NetworkKind::Internal);
@@ -117,7 +117,7 @@ fn a_neighbour_does_not_reply_to_the_outside_for_an_internal_network() {
 }
 
 /// A new namespace copies these settings from the first namespace of the machine.
-#[test(namespaces, programs("ip"))]
+#[test(namespaces, programs("sysctl", "ip"))]
 fn a_new_namespace_does_not_forward_and_a_connected_one_keeps_its_choice() {
     let mut cluster = Cluster::new(1);
     cluster.add_network(1, |_| {});
