@@ -1,5 +1,4 @@
 //! A runtime outside of this crate can provide logs.
-#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use std::{io, sync::Mutex, time::Duration};
 

@@ -1,10 +1,4 @@
 //! What a runtime makes of the files of an earlier daemon, and what it leaves behind itself.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::{fs, path::Path, time::Duration};
 
