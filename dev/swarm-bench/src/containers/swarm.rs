@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::machine::Machine;
 use crate::error::BenchError;
-use crate::managers::host::api_error;
+use crate::managers::host::{api_error, join_swarm};
 
 pub(super) struct Swarm {
     pub(super) manager: Machine,
@@ -51,14 +51,7 @@ impl Swarm {
         let created = api.post("/swarm/init", &body).await;
         created.map_err(api_error("swarm init"))?;
 
-        let swarm = api.get("/swarm").await.map_err(api_error("swarm join"))?;
-        let body = json!({
-            "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1",
-            "RemoteAddrs": [format!("{}:2377", manager.node.host.addr())],
-            "JoinToken": text(&swarm, "/JoinTokens/Worker"),
-        });
-        let joined = worker_api.post("/swarm/join", &body).await;
-        joined.map_err(api_error("swarm join"))?;
+        join_swarm(worker_api, &api, manager.node.host.addr(), "Worker").await?;
 
         Ok(Self {
             manager,

@@ -117,12 +117,11 @@ impl Cluster {
     }
 
     pub fn init(&self) {
-        let handle = self.nodes[0].handle.clone();
         let request = InitRequest {
             advertise_addr: "eth1".into(),
             ..InitRequest::default()
         };
-        self.run(0, async move { handle.init_with(request).await })
+        self.run(0, self.nodes[0].handle.init_with(request))
             .unwrap();
     }
 
@@ -133,20 +132,17 @@ impl Cluster {
         } else {
             tokens.worker
         };
-        let handle = self.nodes[node].handle.clone();
         let request = JoinRequest {
             remote_addrs: vec!["192.168.99.100:2377".into()],
             token,
             ..JoinRequest::default()
         };
-        self.run(node, async move { handle.join_with(request).await })
+        self.run(node, self.nodes[node].handle.join_with(request))
             .unwrap();
     }
 
     pub fn leave(&self, node: usize) {
-        let handle = self.nodes[node].handle.clone();
-        self.run(node, async move { handle.leave(true).await })
-            .unwrap();
+        self.run(node, self.nodes[node].handle.leave(true)).unwrap();
     }
 
     /// The file with the Raft log of a manager.
@@ -206,8 +202,7 @@ impl Cluster {
     }
 
     pub fn propose(&self, node: usize, operation: Operation) -> Result<(), String> {
-        let handle = self.nodes[node].handle.clone();
-        self.run(node, async move { handle.propose(operation).await })
+        self.run(node, self.nodes[node].handle.propose(operation))
             .map(drop)
             .map_err(|error| error.message)
     }
@@ -315,8 +310,7 @@ impl Cluster {
 
     /// Stops a daemon like SIGTERM. Its tasks keep running.
     pub fn stop_daemon(&mut self, node: usize) {
-        let handle = self.nodes[node].handle.clone();
-        self.run(node, async move { handle.shutdown().await });
+        self.run(node, self.nodes[node].handle.shutdown());
         self.crash_daemon(node);
     }
 
