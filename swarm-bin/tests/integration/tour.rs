@@ -30,7 +30,7 @@ fn a_swarm_is_operated_without_other_programs() {
         "'{SWARM_BIN}' {tls} swarm join --token {} 192.0.2.1:2377",
         token.trim()
     );
-    CommandOutput::run(&mut manager.node.shell(&join)).expect_success();
+    CommandOutput::run(manager.node.shell(&join).env("HOME", dir.path())).expect_success();
 
     services_run_and_are_updated(&manager);
     the_swarm_can_be_observed(&manager);
@@ -148,7 +148,7 @@ impl Daemon {
     fn try_run(&self, line: &str) -> CommandOutput {
         let socket = self.node.socket();
         let script = format!("'{SWARM_BIN}' -H unix://{} {line}", socket.display());
-        CommandOutput::run(&mut self.node.shell(&script))
+        CommandOutput::run(self.node.shell(&script).env("HOME", &self.node.dir))
     }
 
     /// Repeats a command of `swarm-bin` until it prints this text.

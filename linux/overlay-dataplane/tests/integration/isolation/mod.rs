@@ -46,12 +46,12 @@ peer-data-plane  -   -     -     -       yes    no     -       -        -    -  
 reply            -   -     -     -       no     -      -       -        -    -         yes       -       -     -           -         -       -        -       -         -
 ";
 
-#[test(namespaces, programs("ip", "nft"))]
+#[test(namespaces, programs("ip", "nft", "sysctl"))]
 fn the_matrix_holds_with_the_defaults_of_the_kernel() {
     check_matrix(Setup::default());
 }
 
-#[test(slow, namespaces, programs("ip", "nft"))]
+#[test(slow, namespaces, programs("ip", "nft", "sysctl"))]
 fn the_matrix_holds_with_a_firewall_another_port_and_the_settings_of_systemd() {
     check_matrix(Setup {
         rp_filter: 2,
@@ -62,7 +62,7 @@ fn the_matrix_holds_with_a_firewall_another_port_and_the_settings_of_systemd() {
     });
 }
 
-#[test(slow, namespaces, programs("ip", "nft"))]
+#[test(slow, namespaces, programs("ip", "nft", "sysctl"))]
 fn the_matrix_holds_with_tunnels_over_ipv6() {
     check_matrix(Setup {
         has_ipv6_tunnels: true,
@@ -70,7 +70,7 @@ fn the_matrix_holds_with_tunnels_over_ipv6() {
     });
 }
 
-#[test(slow, namespaces, programs("ip", "nft"))]
+#[test(slow, namespaces, programs("ip", "nft", "sysctl"))]
 fn the_matrix_holds_with_an_encrypted_ingress_network() {
     check_matrix(Setup {
         ingress: Kind::Encrypted,
@@ -107,7 +107,7 @@ fn check_matrix(setup: Setup) {
 }
 
 /// A chain that the matrix does not miss is either unnecessary or not tested.
-#[test(slow, namespaces, programs("ip", "nft"))]
+#[test(slow, namespaces, programs("ip", "nft", "sysctl"))]
 fn the_matrix_fails_without_any_one_chain() {
     let lab = Lab::new(Setup::default());
     let listeners = Listeners::start(&lab);
