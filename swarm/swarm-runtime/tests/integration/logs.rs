@@ -86,9 +86,9 @@ fn a_source_that_selects_by_itself_can_report_an_error() {
 
 #[test]
 fn the_readme_shows_the_example() {
-    let example = include_str!("../examples/echo.rs");
+    let example = include_str!("../../examples/echo.rs");
     let (_, code) = example.split_once("\n\n").unwrap();
-    assert!(include_str!("../README.md").contains(code));
+    assert!(include_str!("../../README.md").contains(code));
 }
 
 /// Keeps the output of one task in memory.
