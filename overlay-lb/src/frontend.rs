@@ -113,8 +113,12 @@ impl<S: Clone + Eq> FrontendMap<S> {
             let overlaps_other =
                 nearest.is_some_and(|range| range.last_port >= frontend.first_port);
 
-            let mut earlier = frontends.iter().take(position);
-            if overlaps_other || earlier.any(|other| other.overlaps(frontend)) {
+            if overlaps_other
+                || frontends
+                    .iter()
+                    .take(position)
+                    .any(|other| other.overlaps(frontend))
+            {
                 return Some(*frontend);
             }
         }

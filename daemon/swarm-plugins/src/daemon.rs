@@ -282,8 +282,11 @@ mod tests {
         (&mut reader)
             .lines()
             .find(|line| line.as_ref().unwrap().is_empty());
-        let mut bodies = serde_json::Deserializer::from_reader(reader).into_iter();
-        let body = bodies.next().unwrap().unwrap();
+        let body = serde_json::Deserializer::from_reader(reader)
+            .into_iter()
+            .next()
+            .unwrap()
+            .unwrap();
 
         let response = format!("HTTP/1.1 {status} No\r\nContent-Length: 2\r\n\r\n{{}}");
         (&stream).write_all(response.as_bytes()).unwrap();

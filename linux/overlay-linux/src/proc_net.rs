@@ -51,10 +51,11 @@ impl DropCounters {
 
             // In `snmp6`, each line has a name and a value.
             let name6 = format!("{}6{column}", group.trim_end_matches("Ext"));
-            let mut words = snmp6
+            let ipv6 = snmp6
                 .split_ascii_whitespace()
-                .skip_while(|word| *word != name6);
-            let ipv6 = words.nth(1).and_then(|value| value.parse::<u64>().ok());
+                .skip_while(|word| *word != name6)
+                .nth(1)
+                .and_then(|value| value.parse::<u64>().ok());
             counters.0.insert(name.to_owned(), ipv4 + ipv6.unwrap_or(0));
         }
         counters

@@ -139,16 +139,16 @@ impl SubnetPool {
         len: Option<u8>,
         avoid: &[IpNet],
     ) -> Option<IpNet> {
-        let mut pools = self
-            .pools
-            .iter()
-            .filter(|pool| ip_version.is_none_or(|wanted| IpVersion::of(pool.base) == wanted));
-
         // The bitmap only has entries for subnets of the pool's default length.
-        pools.find_map(|pool| match len {
-            Some(len) if len != pool.subnet_len => self.find_free_of_length(pool.base, len, avoid),
-            _ => self.find_free_in_bitmap(pool, avoid),
-        })
+        self.pools
+            .iter()
+            .filter(|pool| ip_version.is_none_or(|wanted| IpVersion::of(pool.base) == wanted))
+            .find_map(|pool| match len {
+                Some(len) if len != pool.subnet_len => {
+                    self.find_free_of_length(pool.base, len, avoid)
+                }
+                _ => self.find_free_in_bitmap(pool, avoid),
+            })
     }
 
     /// The pool that contains the prefix.

@@ -54,14 +54,18 @@ impl SwarmAllocator {
 
     /// The lowest free subnet, without quarantine.
     fn lowest_free(&self) -> Option<IpNet> {
-        let mut candidates = "10.0.0.0/20".parse::<IpNet>().unwrap().subnets(24).unwrap();
-        candidates.find(|net| {
-            !self
-                .networks
-                .values()
-                .flat_map(|network| &network.subnets)
-                .any(|used| overlap(used, net))
-        })
+        "10.0.0.0/20"
+            .parse::<IpNet>()
+            .unwrap()
+            .subnets(24)
+            .unwrap()
+            .find(|net| {
+                !self
+                    .networks
+                    .values()
+                    .flat_map(|network| &network.subnets)
+                    .any(|used| overlap(used, net))
+            })
     }
 
     /// Runs after the user got the answer.

@@ -46,7 +46,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     for task in state.tasks_of(id) {
         let node = &state.nodes()[&task.node_id.ok_or("the task has no node")?];
         let host = node.display_name();
-        for address in task.networks.iter().flat_map(|network| &network.addresses) {
+        for address in task
+            .networks
+            .iter()
+            .flat_map(|interface| &interface.addresses)
+        {
             println!(
                 "{} {} on {host} with {address}",
                 task.name, task.status.state

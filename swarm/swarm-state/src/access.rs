@@ -39,8 +39,9 @@ impl State {
     /// Returns the name that `server` must list in `allow-from` to admit the service `client`, or `None` if a service
     /// in the server's own stack shadows it.
     pub fn name_for_policy<'n>(&self, server: &ServiceSpec, client: &'n str) -> Option<&'n str> {
-        let mut candidates = [server.name_for_policy(client), client].into_iter();
-        candidates.find(|name| self.client_name(server, name) == client)
+        [server.name_for_policy(client), client]
+            .into_iter()
+            .find(|name| self.client_name(server, name) == client)
     }
 
     /// Makes the MAC address of a new interface depend on its `holder`, if a service or an

@@ -409,7 +409,7 @@ impl Indexed for Service {
             self.spec
                 .task_networks()
                 .iter()
-                .filter_map(|target| target.target.parse().ok().map(Key::Network)),
+                .filter_map(|network| network.target.parse().ok().map(Key::Network)),
         );
 
         if let Some(container) = &self.spec.task_template.container_spec {
@@ -465,7 +465,7 @@ impl Indexed for Attachment {
         let mut keys = vec![Key::Node(self.node_id)];
         keys.extend(
             self.networks()
-                .map(|network| Key::Network(network.network_id)),
+                .map(|interface| Key::Network(interface.network_id)),
         );
         keys.extend(self.service_name.clone().map(Key::Name));
         if self.has_own_allow_from() {

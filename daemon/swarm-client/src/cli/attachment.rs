@@ -217,8 +217,11 @@ impl Selection {
         }
 
         candidates.retain(|found| {
-            let mut terms = self.attachments.iter();
-            self.all || terms.any(|term| has_value(found, KEYS, term))
+            self.all
+                || self
+                    .attachments
+                    .iter()
+                    .any(|term| has_value(found, KEYS, term))
         });
         Ok(candidates)
     }

@@ -120,8 +120,12 @@ impl SwarmCheck {
     }
 
     fn is_incomplete(&self) -> bool {
-        let mut causes = self.findings.iter().map(|finding| text(finding, "/cause"));
-        self.error.is_some() || causes.any(|cause| cause == "silent_node")
+        self.error.is_some()
+            || self
+                .findings
+                .iter()
+                .map(|finding| text(finding, "/cause"))
+                .any(|cause| cause == "silent_node")
     }
 
     fn write_checks(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -154,9 +154,11 @@ fn is_marked(config: &Value) -> bool {
 }
 
 fn uses_plugin(config: &Value) -> bool {
-    let mut plugins = items(config, "/plugins").iter().chain([config]);
     text(config, "/driver") == PLUGIN_NAME
-        || plugins.any(|plugin| text(plugin, "/type") == PLUGIN_NAME)
+        || items(config, "/plugins")
+            .iter()
+            .chain([config])
+            .any(|plugin| text(plugin, "/type") == PLUGIN_NAME)
 }
 
 /// Like [`Path::exists`], but also true for a dangling symlink.

@@ -208,9 +208,11 @@ impl UninstallArgs {
         // meantime.
         for runtime in Runtime::ALL {
             for path in files::own_configs(&runtime.config_directory(root))? {
-                let mut selected = self.networks.iter();
                 if self.networks.is_empty()
-                    || selected.any(|name| runtime.config_path(root, name) == path)
+                    || self
+                        .networks
+                        .iter()
+                        .any(|name| runtime.config_path(root, name) == path)
                 {
                     report.add(files::remove(&path)?);
                 }

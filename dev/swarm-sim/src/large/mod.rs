@@ -244,7 +244,7 @@ impl LargeSwarm {
         };
         let new = tasks
             .iter()
-            .filter(|task| task.task.status.state < TaskState::Running);
+            .filter(|assigned| assigned.task.status.state < TaskState::Running);
         let updates: Vec<_> = new
             .map(|assigned| TaskStatusUpdate {
                 task: assigned.task.id,

@@ -174,9 +174,7 @@ impl World {
 
     /// Whether an observer has no reason to give up its peer.
     fn is_living(&self, observer: NodeIndex, peer: NodeIndex) -> bool {
-        let is_ready = self
-            .assigned(observer, peer)
-            .is_some_and(|assigned| !assigned.down);
+        let is_ready = self.assigned(observer, peer).is_some_and(|node| !node.down);
         let was_interrupted = self.contacts.interrupted.contains(&(observer, peer));
         is_ready && !was_interrupted && self.has_tunnel(observer, peer)
     }
@@ -201,7 +199,7 @@ impl World {
     /// Whether packets pass in both directions, and the peer's kernel has its rules at the address
     /// that the node knows.
     fn has_tunnel(&self, node: NodeIndex, peer: NodeIndex) -> bool {
-        let addr = self.assigned(node, peer).and_then(|assigned| assigned.addr);
+        let addr = self.assigned(node, peer).and_then(|node| node.addr);
         let is_cut = self.net.is_cut(node, peer) || self.net.is_cut(peer, node);
         addr.is_some() && addr == self.node(peer).tunnel && !is_cut
     }

@@ -196,8 +196,10 @@ impl HostRules {
         };
         let applied = nft.reconcile(&ruleset)?;
         let mut changes = applied.ops.len();
-        let mut tables = applied.tables.iter();
-        self.has_repaired_ports |= tables.any(|table| table.name == routing_mesh::TABLE);
+        self.has_repaired_ports |= applied
+            .tables
+            .iter()
+            .any(|table| table.name == routing_mesh::TABLE);
 
         // The sysctl exists only after the first rule has loaded conntrack.
         namespace::shorten_time_wait_timeout();

@@ -170,20 +170,18 @@ fn find_bridges(
         .filter(|interface| interface.kind == "bridge" && is_external(interface))
     {
         let name = Some(&bridge.name);
-        let mut ports = interfaces
-            .iter()
-            .filter(|interface| interface.master.as_ref() == name);
-
         // Consider only the main table, since others often have a default route through a VPN
         // container.
-        let mut default_routes = routes
-            .iter()
-            .filter(|route| route.table == Route::MAIN && route.dest.prefix_len() == 0);
-
         // Port types alone are not enough, because a host that is itself a container has a veth as
         // its uplink.
-        let leads_to_machines = ports.any(|port| port.kind != "veth")
-            || default_routes.any(|route| route.dev.as_ref() == name)
+        let leads_to_machines = interfaces
+            .iter()
+            .filter(|interface| interface.master.as_ref() == name)
+            .any(|port| port.kind != "veth")
+            || routes
+                .iter()
+                .filter(|route| route.table == Route::MAIN && route.dest.prefix_len() == 0)
+                .any(|route| route.dev.as_ref() == name)
             || bridge.addresses.iter().any(|net| net.addr() == tunnel_addr);
         let kind = if leads_to_machines {
             Bridge::Machines

@@ -319,12 +319,15 @@ fn servers(vip: &VirtualIp) -> VipServers {
 /// Whether there are any IPv4 VIPs and any IPv6 VIPs. IPv4 sorts first, so checking both ends is
 /// enough.
 fn ip_versions(networks: &[VirtualIps]) -> [bool; 2] {
-    let mut first_vips = networks.iter().filter_map(|vips| vips.keys().next());
-    let mut last_vips = networks.iter().filter_map(|vips| vips.keys().next_back());
-
     [
-        first_vips.any(IpAddr::is_ipv4),
-        last_vips.any(IpAddr::is_ipv6),
+        networks
+            .iter()
+            .filter_map(|vips| vips.keys().next())
+            .any(IpAddr::is_ipv4),
+        networks
+            .iter()
+            .filter_map(|vips| vips.keys().next_back())
+            .any(IpAddr::is_ipv6),
     ]
 }
 

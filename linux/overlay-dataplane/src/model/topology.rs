@@ -215,7 +215,7 @@ impl DesiredState {
         let members =
             interfaces.map(|interface| self.tables.members.get(&interface.interface.network));
         members
-            .map(|member| member.cloned().unwrap_or_default())
+            .map(|entry| entry.cloned().unwrap_or_default())
             .collect()
     }
 

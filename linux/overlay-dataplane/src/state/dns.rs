@@ -138,7 +138,7 @@ impl State {
                 && members
                     .clone()
                     .flat_map(|member| &member.workload.namespace_dns_servers)
-                    .any(|bridge| *bridge == addr)
+                    .any(|server| *server == addr)
             {
                 continue;
             }
@@ -205,7 +205,7 @@ impl State {
     fn is_in_overlay(&self, addr: IpAddr) -> bool {
         self.networks
             .values()
-            .flat_map(|network| &network.network.subnets)
+            .flat_map(|state| &state.network.subnets)
             .any(|subnet| subnet.contains(&addr))
     }
 

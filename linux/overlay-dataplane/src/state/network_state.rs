@@ -100,9 +100,9 @@ impl NetworkState {
 
     /// Whether an FDB entry, a name, a VIP or a policy contains the address.
     pub(super) fn uses_address(&self, ip: IpAddr) -> bool {
-        let mut remote = tables::remote_with_ip(&self.remote, ip);
-        let mut members = tables::members_with_ip(&self.members, ip);
-        remote.next().is_some() || members.next().is_some() || self.view.contains_address(ip)
+        tables::remote_with_ip(&self.remote, ip).next().is_some()
+            || tables::members_with_ip(&self.members, ip).next().is_some()
+            || self.view.contains_address(ip)
     }
 }
 

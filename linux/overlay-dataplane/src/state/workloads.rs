@@ -276,12 +276,12 @@ fn check_foreign_links(
     devices: &[Device],
     gateway_interface: &LinkName,
 ) -> Result<(), UpdateError> {
-    let mut names = devices
+    match devices
         .iter()
         .map(|device| &device.name)
-        .chain([gateway_interface]);
-
-    match names.find(|name| inventory.foreign_links.contains(*name)) {
+        .chain([gateway_interface])
+        .find(|name| inventory.foreign_links.contains(*name))
+    {
         Some(name) => Err(UpdateError::InterfaceExists { name: name.clone() }),
         None => Ok(()),
     }

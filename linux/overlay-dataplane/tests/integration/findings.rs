@@ -62,8 +62,8 @@ fn a_firewall_that_blocks_the_tunnel_is_found_by_both_hosts() {
 
     wait_until("both hosts report the tunnel", TIMEOUT, || {
         let findings = [open.findings(), guarded.findings()];
-        findings.iter().all(|finding| {
-            finding
+        findings.iter().all(|findings| {
+            findings
                 .iter()
                 .any(|finding| finding.cause == Cause::BlockedTunnel)
         })

@@ -73,8 +73,10 @@ pub(super) async fn stop(shared: &Shared, task: &Task, signal: &str, grace: Dura
             return task.abandon();
         };
 
-        let mut signals = [signal, &container.stop_signal].into_iter();
-        let signal = signals.find(|name| !name.is_empty()).unwrap_or("SIGTERM");
+        let signal = [signal, &container.stop_signal]
+            .into_iter()
+            .find(|name| !name.is_empty())
+            .unwrap_or("SIGTERM");
         send_signal(shared, task, signal).await;
         sleep(grace).await;
     };

@@ -213,7 +213,7 @@ impl Task {
     pub(crate) fn has_address_in(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
         self.networks
             .iter()
-            .flat_map(|network| &network.addresses)
+            .flat_map(|interface| &interface.addresses)
             .any(|address| is_in(ranges, address.addr()))
     }
 }

@@ -124,7 +124,7 @@ impl State {
             .spec
             .subnets()
             .iter()
-            .any(|subnet| !subnet.subnet.is_empty());
+            .any(|config| !config.subnet.is_empty());
         if is_named || !GROWING_PREFIX_LENS.contains(&subnet.net.prefix_len()) {
             return None;
         }
@@ -141,18 +141,24 @@ impl State {
 
     /// Whether a doubled subnet is inside a pool, and neither a host nor another network uses it.
     fn is_free_around(&self, doubled: IpNet) -> bool {
-        let mut pools = self.ipam.config().pools.iter();
-        let mut routed = self
-            .host_networks
-            .values()
-            .flat_map(|network| &network.routed);
-        let mut excluded = self.ipam.exclusions().flat_map(|(_, nets)| nets);
-
         // The only overlapping subnet must be the one that is being doubled.
         self.ipam.overlapping_subnets(doubled).count() == 1
-            && pools.any(|pool| pool.base.contains(&doubled))
-            && !routed.any(|net| overlaps(net, &doubled))
-            && !excluded.any(|net| overlaps(net, &doubled))
+            && self
+                .ipam
+                .config()
+                .pools
+                .iter()
+                .any(|pool| pool.base.contains(&doubled))
+            && !self
+                .host_networks
+                .values()
+                .flat_map(|host| &host.routed)
+                .any(|net| overlaps(net, &doubled))
+            && !self
+                .ipam
+                .exclusions()
+                .flat_map(|(_, nets)| nets)
+                .any(|net| overlaps(net, &doubled))
     }
 
     /// Sets the prefix length of all addresses in the network to that of their subnet.

@@ -51,11 +51,9 @@ impl State {
         // Short-lived workloads leave dormant grants behind until the network is nearly full. Those
         // count as room, because the oldest ones are recalled as soon as a spare takes an address.
         let reservations = self.reservations.find(&Key::Network(network));
-        let recallable = reservations.filter(|reservation| {
-            reservation.reservation == Some(Reservation::Dormant)
-                && self
-                    .node(reservation.node_id)
-                    .is_some_and(Node::may_be_running)
+        let recallable = reservations.filter(|grant| {
+            grant.reservation == Some(Reservation::Dormant)
+                && self.node(grant.node_id).is_some_and(Node::may_be_running)
         });
         let room = recallable.count().saturating_sub(PROTECTED_DORMANT);
 
@@ -241,9 +239,11 @@ impl State {
         let concerned = self.reservations.values().filter(|dormant| {
             let network = dormant.interface.network_id;
             versions.iter().any(|service| {
-                let mut names = dormant.requested_names.iter();
                 dormant.service_name.as_ref() == Some(&service.spec.name)
-                    || names.any(|name| self.is_name_of(service, network, name))
+                    || dormant
+                        .requested_names
+                        .iter()
+                        .any(|name| self.is_name_of(service, network, name))
             })
         });
         let concerned: Vec<Attachment> = concerned.cloned().collect();

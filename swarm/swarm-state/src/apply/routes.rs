@@ -69,11 +69,12 @@ impl State {
 
     /// Whether the prefix overlaps with the subnet of a network or contains the address of a node.
     pub fn is_used_by_swarm(&self, net: IpNet) -> bool {
-        let mut addresses = self
-            .host_networks
-            .values()
-            .flat_map(|network| &network.addresses);
-        self.network_at(net).is_some() || addresses.any(|addr| net.contains(addr))
+        self.network_at(net).is_some()
+            || self
+                .host_networks
+                .values()
+                .flat_map(|host| &host.addresses)
+                .any(|addr| net.contains(addr))
     }
 
     /// A subnet that overlaps with `net`, and the name of its network.

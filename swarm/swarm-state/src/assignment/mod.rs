@@ -168,11 +168,12 @@ impl Assignment {
             .own_attachments()
             .filter(|attachment| attachment.interface.network_id == network)
             .peekable();
-        let mut tasks = self.tasks.iter();
-
         own.peek().is_some()
             && own.all(|task| !task.is_active())
-            && tasks.all(|task| task.task.attachment(network).is_none())
+            && self
+                .tasks
+                .iter()
+                .all(|assigned| assigned.task.attachment(network).is_none())
     }
 
     /// Returns the service with this id.

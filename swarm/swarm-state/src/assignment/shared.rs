@@ -105,7 +105,7 @@ impl SharedParts {
             return;
         };
 
-        for id in changed.iter().filter_map(|change| change.service) {
+        for id in changed.iter().filter_map(|affected| affected.service) {
             if state.service(id).is_none() {
                 self.services.remove(&id);
             } else if let Some(views) = self.services.get_mut(&id)
@@ -125,9 +125,9 @@ fn networks_of(state: &State, id: ServiceId) -> BTreeSet<NetworkId> {
         .service(id)
         .into_iter()
         .flat_map(|service| service.spec.task_networks());
-    let of_service = targets.filter_map(|target| target.target.parse().ok());
+    let of_service = targets.filter_map(|network| network.target.parse().ok());
     let of_tasks = state.tasks_of(id).flat_map(|task| &task.networks);
     of_service
-        .chain(of_tasks.map(|task| task.network_id))
+        .chain(of_tasks.map(|interface| interface.network_id))
         .collect()
 }

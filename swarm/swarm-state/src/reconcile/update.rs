@@ -237,9 +237,11 @@ fn slot_states<'a>(
 fn count_superseded(state: &State, service: &Service, slots: &mut [SlotState<'_>], now: Timestamp) {
     // With `start-first`, one new task in any slot has to survive the monitor period before the first old
     // task is stopped.
-    let mut new_tasks = slots.iter().flat_map(|slot| &slot.new);
     let is_proven = service.update_config().order() == UpdateOrder::StopFirst
-        || new_tasks.any(|task| has_lasted(state, service, task, now));
+        || slots
+            .iter()
+            .flat_map(|slot| &slot.new)
+            .any(|task| has_lasted(state, service, task, now));
 
     for slot in slots.iter_mut().filter(|slot| !slot.old.is_empty()) {
         let has_successor = slot.new.iter().any(|task| {

@@ -137,7 +137,7 @@ impl Endpoints {
         Self {
             networks: networks
                 .into_iter()
-                .map(|network| network.network_id)
+                .map(|interface| interface.network_id)
                 .collect(),
             target_ports: target_ports.collect(),
         }

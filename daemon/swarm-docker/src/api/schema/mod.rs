@@ -202,8 +202,11 @@ mod tests {
     /// `swarm-runtime` has the same test for these.
     fn is_applied_by_runtime(type_name: &str) -> bool {
         fn contains(outer: &str, inner: &str) -> bool {
-            let mut types = fields_of(outer).iter().filter_map(|field| field.type_name);
-            outer == inner || types.any(|kind| contains(kind, inner))
+            outer == inner
+                || fields_of(outer)
+                    .iter()
+                    .filter_map(|field| field.type_name)
+                    .any(|kind| contains(kind, inner))
         }
         contains("ContainerSpec", type_name) || contains("Resources", type_name)
     }

@@ -211,7 +211,10 @@ impl NetworkView {
             .iter()
             .map(|attachment| &**attachment)
             .filter(|attachment| attachment.is_active());
-        self.add_tasks(network, assignment.tasks.iter().map(|task| &task.task));
+        self.add_tasks(
+            network,
+            assignment.tasks.iter().map(|assigned| &assigned.task),
+        );
         self.add_attachments(network, assignment.node, attachments);
         self.add_node(network, &assignment.addresses);
         self

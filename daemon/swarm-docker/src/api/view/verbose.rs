@@ -103,7 +103,10 @@ pub(crate) fn assigned_services(
             .filter_map(|task| assigned_backend(assignment, network, task))
             .collect();
 
-        let vip = service.virtual_ips.iter().find(|ip| ip.network == network);
+        let vip = service
+            .virtual_ips
+            .iter()
+            .find(|vip| vip.network == network);
         if vip.is_some() || !tasks.is_empty() {
             let view = NetworkServiceView {
                 vip: vip.map(|vip| vip.addr.addr()),

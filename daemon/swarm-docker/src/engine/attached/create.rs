@@ -103,7 +103,7 @@ async fn requested_networks(
     let has_engine_links = record
         .engine_endpoints
         .values()
-        .any(|link| link.request.is_set("/Links"));
+        .any(|endpoint| endpoint.request.is_set("/Links"));
     for (network, settings) in overlays {
         if body.is_set("/HostConfig/Links") && !has_engine_links {
             return Err(unsupported("--link", &network));
@@ -336,10 +336,12 @@ fn take_settings(body: &mut Value) -> Result<Value, ApiError> {
 
 /// Whether a request to create a container mounts something at `target`.
 pub(crate) fn has_mount(body: &Value, target: &str) -> bool {
-    let mut binds = body.texts("/HostConfig/Binds");
-    let mut mounts = body.items("/HostConfig/Mounts").iter();
-    binds.any(|bind| bind.split(':').nth(1) == Some(target))
-        || mounts.any(|mount| mount.text("/Target") == target)
+    body.texts("/HostConfig/Binds")
+        .any(|bind| bind.split(':').nth(1) == Some(target))
+        || body
+            .items("/HostConfig/Mounts")
+            .iter()
+            .any(|mount| mount.text("/Target") == target)
 }
 
 const MODE: &str = "/HostConfig/NetworkMode";

@@ -30,10 +30,11 @@ pub(crate) fn check(settings: &Value) -> Result<(), ApiError> {
 
 /// Whether the engine has opened any port of a running container.
 pub(super) fn are_published_by_engine(details: &Value) -> bool {
-    let mut ports = details.entries("/NetworkSettings/Ports");
-
     // Check the networks too, because Podman lists bindings even for a container that is in none of them.
-    details.is_set("/NetworkSettings/Networks") && ports.any(|(_, bindings)| bindings.is_set(""))
+    details.is_set("/NetworkSettings/Networks")
+        && details
+            .entries("/NetworkSettings/Ports")
+            .any(|(_, bindings)| bindings.is_set(""))
 }
 
 /// Picks the host ports for one run. `details` is the `inspect` output, which lists the image's exposed

@@ -104,9 +104,11 @@ fn limit_chain(publish_on: &PublishOn, topology: &Topology) -> Chain {
 
 /// Also true for a port that is open nowhere.
 fn is_only_on_loopback(publish_on: &PublishOn) -> bool {
-    let mut networks = publish_on.networks.iter();
     publish_on.interfaces.iter().all(|name| name == "lo")
-        && networks.all(|net| IpFields::of(net.addr()).loopback().contains(net))
+        && publish_on
+            .networks
+            .iter()
+            .all(|net| IpFields::of(net.addr()).loopback().contains(net))
 }
 
 const LIMITED: &str = "limited";

@@ -59,7 +59,7 @@ pub(crate) fn add_chains(
     let default_source = default_sources
         .iter()
         .copied()
-        .find(|default| ip.matches(*default))
+        .find(|source| ip.matches(*source))
         .unwrap_or(source_addr);
 
     // Bracket the workload's own NAT rules, such as a sidecar's REDIRECT, which run at priority

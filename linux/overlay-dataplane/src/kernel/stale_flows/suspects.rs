@@ -106,8 +106,11 @@ impl Suspects {
         for (inode, namespace) in &after.topology.namespaces {
             // A namespace may have connections that predate its current networks.
             let is_new = before.topology.namespaces.get(inode) != Some(namespace);
-            let mut interfaces = namespace.interfaces();
-            if is_new || interfaces.any(|interface| changed.contains(&interface.network)) {
+            if is_new
+                || namespace
+                    .interfaces()
+                    .any(|interface| changed.contains(&interface.network))
+            {
                 self.namespaces.insert(*inode);
             }
         }

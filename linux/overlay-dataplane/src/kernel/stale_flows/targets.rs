@@ -104,7 +104,7 @@ pub(super) fn endpoints_on_down_hosts<'a>(
         return BTreeSet::new();
     }
 
-    let endpoints = networks.into_iter().flat_map(|network| network.keys());
+    let endpoints = networks.into_iter().flat_map(|vips| vips.keys());
     endpoints
         .filter(|endpoint| down.contains(&endpoint.vtep))
         .map(|endpoint| endpoint.ip)

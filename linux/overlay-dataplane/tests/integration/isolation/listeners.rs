@@ -218,7 +218,7 @@ fn open_link(device: &str) -> (OwnedFd, LinkAddr) {
         .unwrap()
         .filter(|entry| entry.interface_name == device);
     let link = addresses
-        .filter_map(|address| address.address?.as_link_addr().copied())
+        .filter_map(|entry| entry.address?.as_link_addr().copied())
         .next();
 
     let socket = Socket::new(Domain::PACKET, Type::RAW, None).unwrap();

@@ -167,9 +167,6 @@ fn cells(probes: &[Probe], arrived: &BTreeMap<usize, bool>) -> Cells {
 
     let mut cells = Cells::new();
     for (cell, indexes) in by_cell {
-        let mut ordinary = indexes
-            .iter()
-            .filter(|index| probes[**index].expectation == Expectation::Arrives);
         let result = if !indexes.iter().any(|index| arrived.contains_key(index)) {
             "no"
         } else if indexes
@@ -177,7 +174,11 @@ fn cells(probes: &[Probe], arrived: &BTreeMap<usize, bool>) -> Cells {
             .any(|index| arrived.get(index) == Some(&true))
         {
             "forged"
-        } else if ordinary.all(|index| arrived.contains_key(index)) {
+        } else if indexes
+            .iter()
+            .filter(|index| probes[**index].expectation == Expectation::Arrives)
+            .all(|index| arrived.contains_key(index))
+        {
             "yes"
         } else {
             "partly"

@@ -156,15 +156,15 @@ impl Policy {
         policy.allow_from = self
             .clients
             .as_ref()
-            .map(|entries| text(entries).parse().unwrap());
+            .map(|list| text(list).parse().unwrap());
         policy.allow_to = self
             .destinations
             .as_ref()
-            .map(|entries| text(entries).parse().unwrap());
+            .map(|list| text(list).parse().unwrap());
         policy.publish_from = self
             .outside
             .as_ref()
-            .map(|entries| text(entries).parse().unwrap());
+            .map(|list| text(list).parse().unwrap());
         policy.is_audit = self.is_audit;
         policy
     }

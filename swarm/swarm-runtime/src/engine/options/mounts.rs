@@ -117,7 +117,7 @@ impl Mount {
             )?;
         }
 
-        for option in self.tmpfs_options.iter().flat_map(|option| &option.options) {
+        for option in self.tmpfs_options.iter().flat_map(|tmpfs| &tmpfs.options) {
             require(
                 matches!(option.join("=").as_str(), "exec" | "noexec"),
                 format!("invalid tmpfs option {option:?}; use exec or noexec"),
