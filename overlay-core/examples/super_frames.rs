@@ -1,5 +1,9 @@
 //! Splits a 10 kB super-frame into segments as a sender would, then coalesces them as a receiver
 //! would.
+#![expect(
+    clippy::indexing_slicing,
+    reason = "the library returns ranges within the frames"
+)]
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
@@ -42,8 +46,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut buffer = [0; MAX_HEADER_LEN];
     let mut sent = Vec::new();
     while let Some(range) = segments.next_into(&mut buffer) {
-        let headers = buffer.get(..segments.header_len()).unwrap_or_default();
-        let payload = frame.get(range).unwrap_or_default();
+        let headers = &buffer[..segments.header_len()];
+        let payload = &frame[range];
         sent.push([headers, payload].concat());
     }
 
@@ -65,8 +69,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         let buffer = sent
             .get(usize::try_from(range.buffer)?)
             .ok_or("no such buffer")?;
-        let payload = buffer.get(range.offset..range.offset + range.len);
-        super_frame.extend_from_slice(payload.unwrap_or_default());
+        let payload = &buffer[range.offset..range.offset + range.len];
+        super_frame.extend_from_slice(payload);
     }
 
     println!(
@@ -80,7 +84,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn print_segment(frame: &[u8]) -> Result<(), Box<dyn Error>> {
     let layout = Layout::parse(frame)?;
-    let segment = frame.get(layout.transport..layout.end).unwrap_or_default();
+    let segment = &frame[layout.transport..layout.end];
     let tcp = TcpSegment::parse(segment)?.header;
 
     println!(

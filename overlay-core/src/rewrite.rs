@@ -4,6 +4,10 @@
 //! packet still fails its check, and the cost is independent of the payload length.
 //!
 //! [RFC 1624]: https://www.rfc-editor.org/rfc/rfc1624
+#![expect(
+    clippy::indexing_slicing,
+    reason = "the headers are parsed before they are changed"
+)]
 
 use crate::{
     offload::Offload,
@@ -33,9 +37,7 @@ pub fn clamp_mss(frame: &mut [u8], max_size: u16, offload: Offload) -> bool {
         return false;
     }
 
-    let segment = frame
-        .get_mut(layout.transport..layout.end)
-        .unwrap_or_default();
+    let segment = &mut frame[layout.transport..layout.end];
     let Some((size, at)) = find_mss(segment) else {
         return false;
     };
@@ -43,10 +45,7 @@ pub fn clamp_mss(frame: &mut [u8], max_size: u16, offload: Offload) -> bool {
         return false;
     }
 
-    let Some(field) = segment.get_mut(at..).and_then(<[u8]>::first_chunk_mut) else {
-        return false;
-    };
-    *field = max_size.to_be_bytes();
+    segment[at..at + 2].copy_from_slice(&max_size.to_be_bytes());
 
     let has_partial_checksum = offload
         .checksum
@@ -85,8 +84,6 @@ fn find_mss(bytes: &[u8]) -> Option<(u16, usize)> {
 /// Updates the checksum of a TCP segment in which one word has changed.
 #[inline]
 fn update_checksum(segment: &mut [u8], old: u16, new: u16) {
-    if let Some(field) = segment.get_mut(16..).and_then(<[u8]>::first_chunk_mut) {
-        let checksum = Checksum::update_u16(u16::from_be_bytes(*field), old, new);
-        *field = checksum.to_be_bytes();
-    }
+    let checksum = Checksum::update_u16(u16::from_be_bytes([segment[16], segment[17]]), old, new);
+    segment[16..18].copy_from_slice(&checksum.to_be_bytes());
 }

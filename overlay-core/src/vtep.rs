@@ -196,6 +196,10 @@ impl Vtep {
     /// Encrypted datagrams go through `seal::Seal::open` and [`handle_opened`](Self::handle_opened)
     /// instead.
     #[inline]
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "`parse_vni` has found a whole header"
+    )]
     pub fn handle_datagram<'a>(
         &'a mut self,
         now: Instant,
@@ -208,12 +212,12 @@ impl Vtep {
             Err(reason) => Err(reason),
         };
 
-        let frame = payload.get_mut(VxlanHeader::LEN..).unwrap_or_default();
-
         // An encrypted network must not accept plain VXLAN, or anyone could inject frames into it.
         let verdict = match forwarder {
             Ok(forwarder) if forwarder.tables.encrypted => Err(DropReason::NotEncrypted),
-            Ok(forwarder) => forwarder.forward_datagram(from, ecn, frame),
+            Ok(forwarder) => {
+                forwarder.forward_datagram(from, ecn, &mut payload[VxlanHeader::LEN..])
+            }
             Err(reason) => Err(reason),
         };
         count(&mut self.stats, verdict)

@@ -126,6 +126,10 @@ impl Sandbox {
     }
 
     /// Reads the complete output of a process, unless a signal arrives first.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a read returns at most the length of its buffer"
+    )]
     fn read_output(&self, process: &mut Child) -> io::Result<Option<String>> {
         let mut stdout = process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let mut output = Vec::new();
@@ -147,7 +151,7 @@ impl Sandbox {
 
             match stdout.read(&mut chunk)? {
                 0 => return Ok(Some(String::from_utf8_lossy(&output).trim_end().to_owned())),
-                len => output.extend_from_slice(chunk.get(..len).unwrap_or_default()),
+                len => output.extend_from_slice(&chunk[..len]),
             }
         }
     }

@@ -141,6 +141,10 @@ impl HttpClient {
     }
 
     /// Sends the request and reads until the server closes the connection.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a read returns at most the length of its buffer"
+    )]
     fn exchange(&self, server: SocketAddr, begin: Instant) -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect_timeout(&server, self.remaining_time(begin)?)?;
         stream.set_write_timeout(Some(self.remaining_time(begin)?))?;
@@ -155,7 +159,7 @@ impl HttpClient {
             stream.set_read_timeout(Some(self.remaining_time(begin)?))?;
             match stream.read(&mut chunk)? {
                 0 => return Ok(answer),
-                len => answer.extend_from_slice(chunk.get(..len).unwrap_or_default()),
+                len => answer.extend_from_slice(&chunk[..len]),
             }
         }
 

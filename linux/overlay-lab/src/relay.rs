@@ -98,6 +98,10 @@ struct Frame {
 
 /// Forwards frames until the other end of `stopped` is closed.
 #[expect(clippy::disallowed_methods, reason = "a link in real time")]
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 fn forward(
     sockets: &[impl AsFd; 2],
     stopped: &OwnedFd,
@@ -143,7 +147,7 @@ fn forward(
                 let is_lost =
                     random.random_bool(loss.clamp(0.0, 1.0)) || frames.len() == MAX_FRAMES;
                 if !is_lost {
-                    let bytes = buffer.get(..len).unwrap_or_default().to_vec();
+                    let bytes = buffer[..len].to_vec();
                     frames.push_back(Frame {
                         due: Instant::now() + delay,
                         to: 1 - from,

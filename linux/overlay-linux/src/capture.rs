@@ -120,6 +120,10 @@ impl Capture {
     }
 
     /// Returns the next packet, or `None` if none is queued.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a read returns at most the length of its buffer"
+    )]
     pub fn receive(&mut self) -> Option<Captured> {
         let mut control = nix::cmsg_space!(libc::in6_pktinfo);
         let mut buffers = [IoSliceMut::new(&mut self.buffer)];
@@ -141,7 +145,7 @@ impl Capture {
             bytes.extend(source.ip().octets());
             bytes.extend(info.ipi6_addr.s6_addr);
         }
-        bytes.extend_from_slice(self.buffer.get(..len)?);
+        bytes.extend_from_slice(&self.buffer[..len]);
 
         let link = sender.as_link_addr();
         Some(Captured {

@@ -167,7 +167,14 @@ impl Coalescer {
                 payload: &self.payload,
             }),
             State::Joining(joined) => {
-                let headers = self.headers.get_mut(..joined.layout.payload)?;
+                debug_assert_eq!(
+                    IP_HEADER + joined.packet_len,
+                    joined.layout.payload
+                        + self.payload.iter().map(|range| range.len).sum::<usize>(),
+                    "the IP length must cover exactly the joined segments"
+                );
+
+                let headers = &mut self.headers[..joined.layout.payload];
                 let offload = joined.write_headers(headers, self.payload.len());
                 Some(SuperFrame {
                     offload,
@@ -203,10 +210,7 @@ impl Coalescer {
             protocol,
             ..
         } = packet.layout;
-        if let (Some(headers), Some(from)) = (self.headers.get_mut(..payload), frame.get(..payload))
-        {
-            headers.copy_from_slice(from);
-        }
+        self.headers[..payload].copy_from_slice(&frame[..payload]);
         self.payload.push(BufferRange {
             buffer,
             offset: offset + payload,
@@ -234,10 +238,7 @@ impl Coalescer {
             return PushOutcome::FlushFirst;
         };
 
-        let headers = self
-            .headers
-            .get(..joined.layout.payload)
-            .unwrap_or_default();
+        let headers = &self.headers[..joined.layout.payload];
         if !joined.is_continued_by(&packet) || !packet.has_same_headers(headers, frame) {
             return PushOutcome::FlushFirst;
         }
@@ -376,7 +377,7 @@ impl Joined {
         let pseudo_sum = self
             .layout
             .pseudo_header(headers)
-            .add_u32(u32::try_from(len).unwrap_or_default())
+            .add_u32(u32::try_from(len).expect("at most `BIG_TCP_MAX_LEN`"))
             .sum();
         put(
             headers,
@@ -546,7 +547,7 @@ impl Packet {
             UDP_CHECKSUM
         };
 
-        let segment = frame.get(transport..end).unwrap_or_default();
+        let segment = &frame[transport..end];
         pseudo_sum.add_bytes(segment).is_valid()
             || read_u16(frame, transport + usize::from(offset)) == pseudo_sum.sum()
     }
@@ -555,7 +556,7 @@ impl Packet {
 /// Whether a range has the same bytes in both frames.
 #[inline]
 fn are_equal(headers: &[u8], frame: &[u8], range: Range<usize>) -> bool {
-    headers.get(range.clone()) == frame.get(range)
+    headers[range.clone()] == frame[range]
 }
 
 /// Data offset, reserved bits and flags of a TCP header, without the flags that may differ.

@@ -16,6 +16,10 @@
 //!
 //! Both directions only write headers. The payload stays where it is and is returned as ranges of
 //! the caller's buffers.
+#![expect(
+    clippy::indexing_slicing,
+    reason = "frames are parsed, and their headers checked against `MAX_HEADER_LEN`, first"
+)]
 
 use crate::wire::EthernetHeader;
 
@@ -39,35 +43,27 @@ const IP_HEADER: usize = EthernetHeader::LEN;
 const TCP_CHECKSUM: u16 = 16;
 const UDP_CHECKSUM: u16 = 6;
 
-/// Writes `bytes` at offset `at`. Callers have checked the bounds; an out-of-range write is ignored
-/// so that the packet path cannot panic.
+/// Writes `bytes` at offset `at`.
 #[inline]
 fn put<const N: usize>(header: &mut [u8], at: usize, bytes: [u8; N]) {
-    if let Some(place) = header.get_mut(at..).and_then(<[u8]>::first_chunk_mut) {
-        *place = bytes;
-    }
+    header[at..at + N].copy_from_slice(&bytes);
 }
 
-/// Reads two bytes. Returns zero beyond the end.
+/// Reads two bytes.
 #[inline]
 fn read_u16(bytes: &[u8], at: usize) -> u16 {
-    bytes
-        .get(at..)
-        .and_then(<[u8]>::first_chunk)
-        .map_or(0, |bytes| u16::from_be_bytes(*bytes))
+    u16::from_be_bytes([bytes[at], bytes[at + 1]])
 }
 
-/// Reads four bytes. Returns zero beyond the end.
+/// Reads four bytes.
 #[inline]
 fn read_u32(bytes: &[u8], at: usize) -> u32 {
-    bytes
-        .get(at..)
-        .and_then(<[u8]>::first_chunk)
-        .map_or(0, |bytes| u32::from_be_bytes(*bytes))
+    u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
 /// Converts a length within an IP packet, which has at most 65535 bytes.
 #[inline]
 fn to_u16(len: usize) -> u16 {
+    debug_assert!(len <= usize::from(u16::MAX));
     u16::try_from(len).unwrap_or(u16::MAX)
 }

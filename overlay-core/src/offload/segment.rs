@@ -143,18 +143,20 @@ impl<'f> Segments<'f> {
         let is_last = self.next + 1 == self.count;
         let end = if is_last { self.end } else { start + self.size };
         let range = start..end;
+        debug_assert!(
+            !is_last || range.len() == self.last_size,
+            "the segments must add up to the payload"
+        );
 
         let headers = headers.get_mut(..self.header_len)?;
-        headers.copy_from_slice(self.frame.get(..self.header_len)?);
-        let payload = self.frame.get(range.clone())?;
+        headers.copy_from_slice(&self.frame[..self.header_len]);
+        let payload = &self.frame[range.clone()];
 
         match &self.headers {
             Headers::Unchanged => {}
             Headers::Checksum { start, field } => {
                 // The field holds the sum of the pseudo header, so this sum includes it.
-                let sum = Checksum::new()
-                    .add_bytes(self.frame.get(*start..)?)
-                    .finish();
+                let sum = Checksum::new().add_bytes(&self.frame[*start..]).finish();
                 let is_udp = field - start == usize::from(UDP_CHECKSUM);
                 let checksum = if is_udp {
                     UdpHeader::nonzero_checksum(sum)
@@ -349,8 +351,8 @@ impl Template {
         let transport = layout.transport;
         let tcp = (layout.protocol == protocol::TCP).then(|| Tcp {
             sequence: read_u32(frame, transport + 4),
-            data_offset: frame.get(transport + 12).copied().unwrap_or_default(),
-            flags: TcpFlags::new(frame.get(transport + 13).copied().unwrap_or_default()),
+            data_offset: frame[transport + 12],
+            flags: TcpFlags::new(frame[transport + 13]),
         });
 
         // Sum the constant fields once, so that each segment only adds the ones that vary.
@@ -467,6 +469,6 @@ impl Tcp {
 fn sum<const N: usize>(frame: &[u8], parts: [Range<usize>; N]) -> Checksum {
     parts
         .into_iter()
-        .map(|part| frame.get(part).unwrap_or_default())
+        .map(|part| &frame[part])
         .fold(Checksum::new(), Checksum::add_bytes)
 }

@@ -275,10 +275,12 @@ impl SealKey {
         self.algorithm
     }
 
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "the array has room for the longest key"
+    )]
     pub(super) fn bytes(&self) -> &[u8] {
-        self.bytes
-            .get(..self.algorithm.key_len())
-            .unwrap_or_default()
+        &self.bytes[..self.algorithm.key_len()]
     }
 }
 

@@ -67,8 +67,9 @@ impl OpenError {
 impl SealStats {
     /// Datagrams dropped for one reason.
     #[must_use]
+    #[expect(clippy::indexing_slicing, reason = "every reason has a counter")]
     pub fn dropped(&self, reason: OpenError) -> u64 {
-        self.dropped.get(reason as usize).copied().unwrap_or(0)
+        self.dropped[reason as usize]
     }
 
     /// Datagrams dropped for each reason, including those with a count of 0.
@@ -78,9 +79,8 @@ impl SealStats {
             .map(|reason| (reason, self.dropped(reason)))
     }
 
+    #[expect(clippy::indexing_slicing, reason = "every reason has a counter")]
     pub(super) fn count_drop(&mut self, reason: OpenError) {
-        if let Some(count) = self.dropped.get_mut(reason as usize) {
-            *count += 1;
-        }
+        self.dropped[reason as usize] += 1;
     }
 }

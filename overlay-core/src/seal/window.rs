@@ -1,3 +1,5 @@
+#![expect(clippy::indexing_slicing, reason = "`index` wraps around the ring")]
+
 use super::stats::OpenError;
 
 /// The anti-replay window of a session: the highest counter received, plus one bit for each of the
@@ -35,9 +37,7 @@ impl Window {
         };
 
         // Counters above `newest` that share its word have not been received yet.
-        if let Some(word) = window.word_mut(newest / 64) {
-            *word = u64::MAX >> (63 - newest % 64);
-        }
+        *window.word_mut(newest / 64) = u64::MAX >> (63 - newest % 64);
         window
     }
 
@@ -55,11 +55,7 @@ impl Window {
             return Err(OpenError::TooOld);
         }
 
-        let word = self
-            .words
-            .get(Self::index(counter / 64))
-            .copied()
-            .unwrap_or(u64::MAX);
+        let word = self.words[Self::index(counter / 64)];
         if word >> (counter % 64) & 1 == 1 {
             Err(OpenError::Replayed)
         } else {
@@ -75,20 +71,18 @@ impl Window {
             // The ring reuses its words, so clear the stale bits in those we advance over.
             let first_new_word = self.newest / 64 + 1;
             for number in (first_new_word..=counter / 64).take(Self::WORDS) {
-                if let Some(word) = self.word_mut(number) {
-                    *word = 0;
-                }
+                *self.word_mut(number) = 0;
             }
             self.newest = counter;
         }
 
-        if let Some(word) = self.word_mut(counter / 64) {
-            *word |= 1 << (counter % 64);
-        }
+        // The bit of an older counter now belongs to a newer one.
+        debug_assert!(self.newest - counter < Self::LEN);
+        *self.word_mut(counter / 64) |= 1 << (counter % 64);
     }
 
-    fn word_mut(&mut self, number: u64) -> Option<&mut u64> {
-        self.words.get_mut(Self::index(number))
+    fn word_mut(&mut self, number: u64) -> &mut u64 {
+        &mut self.words[Self::index(number)]
     }
 
     #[expect(

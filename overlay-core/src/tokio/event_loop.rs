@@ -76,6 +76,10 @@ impl EventLoop {
     }
 
     /// Runs until a shutdown, or until all handles are dropped.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a read returns at most the length of its buffer"
+    )]
     pub(super) async fn run(
         mut self,
         mut commands: mpsc::UnboundedReceiver<Command>,
@@ -88,7 +92,7 @@ impl EventLoop {
                 received = self.io.socket.recv_from(&mut buffer) => {
                     // An error here refers to a datagram sent earlier; the socket is still usable.
                     let Ok((len, from)) = received else { continue };
-                    self.handle_datagram(from.ip(), buffer.get_mut(..len).unwrap_or_default()).await;
+                    self.handle_datagram(from.ip(), &mut buffer[..len]).await;
                 }
                 frame = frames.recv() => {
                     let Some((port, mut frame)) = frame else { return };

@@ -153,13 +153,17 @@ fn syn_headers_len(frame: &[u8]) -> Option<u16> {
 
 /// Detects a TCP checksum that covers only the pseudo header and describes it as an [`Offload`].
 #[cold]
+#[expect(
+    clippy::indexing_slicing,
+    reason = "`Layout::parse` has checked the offsets"
+)]
 fn partial_checksum(frame: &[u8]) -> Option<Offload> {
     let layout = Layout::parse(frame).ok()?;
     if layout.protocol != protocol::TCP {
         return None;
     }
 
-    let segment = frame.get(layout.transport..layout.end)?;
+    let segment = &frame[layout.transport..layout.end];
     let pseudo_header = layout
         .pseudo_header(frame)
         .add_u16(u16::try_from(segment.len()).ok()?);

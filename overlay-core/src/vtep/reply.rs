@@ -33,9 +33,13 @@ impl<'a> Reply<'a> {
 
 impl ReplyBuffer {
     /// The reply that was written last.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "`begin` asserts that the reply fits"
+    )]
     pub(super) fn get(&self) -> Reply<'_> {
         Reply {
-            frame: self.bytes.get(..self.len).unwrap_or_default(),
+            frame: &self.bytes[..self.len],
         }
     }
 
@@ -45,9 +49,7 @@ impl ReplyBuffer {
             source: packet.sender_mac,
             ethertype: EtherType::ARP,
         };
-        if let Some((buffer, _)) = self.begin(&header, ArpPacket::LEN).split_first_chunk_mut() {
-            packet.emit(buffer);
-        }
+        packet.emit(self.begin(&header));
     }
 
     pub(super) fn write_advertisement(
@@ -60,10 +62,7 @@ impl ReplyBuffer {
             source: message.mac,
             ethertype: EtherType::IPV6,
         };
-        let payload = self.begin(&header, NeighbourAdvertisement::LEN);
-        if let Some((buffer, _)) = payload.split_first_chunk_mut() {
-            message.emit(buffer);
-        }
+        message.emit(self.begin(&header));
     }
 
     /// Writes an ICMP error about `frame` to its sender.
@@ -73,10 +72,8 @@ impl ReplyBuffer {
         frame: &EthernetFrame<'_>,
     ) {
         // Reserve the maximum, then shorten the reply once we know how much of the packet was quoted.
-        let payload = self.begin(&reversed(frame), FragmentationNeeded::MAX_LEN);
-        if let Some(buffer) = payload.first_chunk_mut() {
-            self.len = EthernetHeader::LEN + message.emit(frame.payload, buffer);
-        }
+        let buffer = self.begin(&reversed(frame));
+        self.len = EthernetHeader::LEN + message.emit(frame.payload, buffer);
     }
 
     /// Writes an ICMPv6 error about `frame` to its sender.
@@ -85,20 +82,18 @@ impl ReplyBuffer {
         message: &PacketTooBig,
         frame: &EthernetFrame<'_>,
     ) {
-        let payload = self.begin(&reversed(frame), PacketTooBig::MAX_LEN);
-        if let Some(buffer) = payload.first_chunk_mut() {
-            self.len = EthernetHeader::LEN + message.emit(frame.payload, buffer);
-        }
+        let buffer = self.begin(&reversed(frame));
+        self.len = EthernetHeader::LEN + message.emit(frame.payload, buffer);
     }
 
     /// Writes the Ethernet header and returns the buffer for the payload.
-    fn begin(&mut self, header: &EthernetHeader, payload_len: usize) -> &mut [u8] {
-        self.len = EthernetHeader::LEN + payload_len;
-        let Some((first, rest)) = self.bytes.split_first_chunk_mut() else {
-            return &mut [];
-        };
+    fn begin<const LEN: usize>(&mut self, header: &EthernetHeader) -> &mut [u8; LEN] {
+        const { assert!(EthernetHeader::LEN + LEN <= Reply::MAX_LEN) };
+        self.len = EthernetHeader::LEN + LEN;
+
+        let (first, rest) = self.bytes.split_first_chunk_mut().expect("asserted above");
         header.emit(first);
-        rest.get_mut(..payload_len).unwrap_or_default()
+        rest.first_chunk_mut().expect("asserted above")
     }
 }
 

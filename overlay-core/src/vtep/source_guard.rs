@@ -89,6 +89,10 @@ impl SourceGuard {
     }
 
     #[inline]
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "`Layout::parse` has checked the offsets"
+    )]
     fn check_ipv6(
         &self,
         tables: &Tables,
@@ -114,7 +118,7 @@ impl SourceGuard {
         let is_icmp =
             layout.protocol == protocol::ICMPV6 && layout.fragmentation != Fragmentation::Later;
         let message = if is_icmp {
-            frame.get(layout.transport..layout.end).unwrap_or_default()
+            &frame[layout.transport..layout.end]
         } else {
             &[]
         };
@@ -190,16 +194,14 @@ fn needs_no_source(packet: &[u8]) -> bool {
     let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else {
         return false;
     };
-    let transport = packet
-        .get(usize::from(first & 0x0f) * 4..)
-        .unwrap_or_default();
+    let transport = packet.get(usize::from(first & 0x0f) * 4..);
 
     // The mask covers the More Fragments flag and the fragment offset.
     let is_fragment = u16::from_be_bytes([*f0, *f1]) & 0x3fff != 0;
 
     match *next {
         protocol::IGMP => true,
-        protocol::UDP => !is_fragment && transport.starts_with(&DHCP_PORTS),
+        protocol::UDP => !is_fragment && transport.is_some_and(|udp| udp.starts_with(&DHCP_PORTS)),
         _ => false,
     }
 }

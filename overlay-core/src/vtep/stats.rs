@@ -124,8 +124,9 @@ impl fmt::Display for DropReason {
 impl VtepStats {
     /// Frames dropped for one reason.
     #[must_use]
+    #[expect(clippy::indexing_slicing, reason = "every reason has a counter")]
     pub fn dropped(&self, reason: DropReason) -> u64 {
-        self.dropped.get(reason as usize).copied().unwrap_or(0)
+        self.dropped[reason as usize]
     }
 
     /// Frames dropped for each reason, including those with a count of 0.
@@ -135,9 +136,8 @@ impl VtepStats {
             .map(|reason| (reason, self.dropped(reason)))
     }
 
+    #[expect(clippy::indexing_slicing, reason = "every reason has a counter")]
     pub(super) fn count_drop(&mut self, reason: DropReason) {
-        if let Some(count) = self.dropped.get_mut(reason as usize) {
-            *count += 1;
-        }
+        self.dropped[reason as usize] += 1;
     }
 }

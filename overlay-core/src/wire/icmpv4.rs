@@ -82,6 +82,7 @@ impl FragmentationNeeded {
 
     /// Writes the error about `packet`, and returns its length. Quotes as much of the packet as
     /// fits.
+    #[expect(clippy::indexing_slicing, reason = "the quote is cut to fit")]
     pub fn emit(&self, packet: &[u8], buffer: &mut [u8; Self::MAX_LEN]) -> usize {
         let quoted = packet
             .get(..Self::MAX_LEN - Self::HEADER_LEN)
@@ -109,12 +110,13 @@ impl FragmentationNeeded {
             .finish();
         [message[2], message[3]] = checksum.to_be_bytes();
 
-        if let Some((first, rest)) = buffer.split_first_chunk_mut::<{ Ipv4Header::LEN }>() {
-            header.emit(first);
-            for (to, from) in rest.iter_mut().zip(message.iter().chain(quoted)) {
-                *to = *from;
-            }
-        }
+        let (first, rest) = buffer
+            .split_first_chunk_mut::<{ Ipv4Header::LEN }>()
+            .expect("the array is longer than an IP header");
+        header.emit(first);
+        let (icmp, rest) = rest.split_at_mut(message.len());
+        icmp.copy_from_slice(&message);
+        rest[..quoted.len()].copy_from_slice(quoted);
 
         Self::HEADER_LEN + quoted.len()
     }

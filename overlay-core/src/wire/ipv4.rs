@@ -155,7 +155,7 @@ impl<'a> Ipv4Packet<'a> {
             });
         };
 
-        let options = whole_header.get(Ipv4Header::LEN..).unwrap_or_default();
+        let (_, options) = whole_header.split_at(Ipv4Header::LEN);
         let mut sum = Checksum::new().add_bytes(header);
         if !options.is_empty() {
             sum = sum.add_bytes(options);

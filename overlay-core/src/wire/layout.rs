@@ -126,21 +126,29 @@ impl Layout {
             header,
             payload: packet,
         } = EthernetFrame::parse(frame)?;
-        match header.ethertype {
+        let layout = match header.ethertype {
             EtherType::IPV4 => Self::of_ipv4(packet),
             EtherType::IPV6 => Self::of_ipv6(packet),
             ethertype => Err(LayoutError::NotIp { ethertype }),
-        }
+        }?;
+
+        // The rest of the packet path indexes the frame with these offsets.
+        debug_assert!([layout.transport, layout.payload, layout.end, frame.len()].is_sorted());
+        Ok(layout)
     }
 
     /// The bytes of the source and destination address.
     #[inline]
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "`Layout::parse` has checked the offsets"
+    )]
     pub(crate) fn addresses<'f>(&self, frame: &'f [u8]) -> &'f [u8] {
         let range = match self.version {
             IpVersion::V4 => EthernetHeader::LEN + 12..EthernetHeader::LEN + 20,
             IpVersion::V6 => EthernetHeader::LEN + 8..EthernetHeader::LEN + 40,
         };
-        frame.get(range).unwrap_or_default()
+        &frame[range]
     }
 
     /// The sum of the pseudo header without the length.
@@ -166,6 +174,10 @@ impl Layout {
 
     /// Like [`is_plain`](Self::is_plain), but also requires a UDP datagram to fill its IP packet.
     #[inline]
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "`Layout::parse` has checked the offsets"
+    )]
     pub(crate) fn is_plain_in(&self, frame: &[u8]) -> bool {
         if !self.is_plain() {
             return false;
@@ -175,13 +187,8 @@ impl Layout {
         }
 
         // The UDP length field may claim fewer bytes than the IP packet carries.
-        let Some(len) = frame
-            .get(self.transport + 4..)
-            .and_then(<[u8]>::first_chunk)
-        else {
-            return false;
-        };
-        usize::from(u16::from_be_bytes(*len)) == self.end - self.transport
+        let len = [frame[self.transport + 4], frame[self.transport + 5]];
+        usize::from(u16::from_be_bytes(len)) == self.end - self.transport
     }
 
     #[inline]
@@ -266,10 +273,10 @@ impl Layout {
                 });
             };
 
-            let Some((extension, behind)) = rest.split_at_checked(len) else {
+            let Some(([next_header, ..], behind)) = rest.split_at_checked(len) else {
                 return Err(invalid);
             };
-            protocol = extension.first().copied().unwrap_or_default();
+            protocol = *next_header;
             rest = behind;
         }
 

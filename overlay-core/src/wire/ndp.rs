@@ -203,10 +203,11 @@ impl NeighbourAdvertisement {
             .finish();
         [message[2], message[3]] = checksum.to_be_bytes();
 
-        if let Some((first, rest)) = buffer.split_first_chunk_mut::<{ Ipv6Header::LEN }>() {
-            header.emit(first);
-            rest.copy_from_slice(&message);
-        }
+        let (first, rest) = buffer
+            .split_first_chunk_mut::<{ Ipv6Header::LEN }>()
+            .expect("the array is longer than an IP header");
+        header.emit(first);
+        rest.copy_from_slice(&message);
     }
 }
 

@@ -195,11 +195,15 @@ impl Driver {
     }
 
     /// Handles a datagram and those that are already in the socket's buffer, up to a limit.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a read returns at most the length of its buffer"
+    )]
     fn on_datagrams(&mut self, buf: &mut [u8], first: io::Result<(usize, SocketAddr)>) {
         let mut received = first;
         for remaining in (0..MAX_DATAGRAMS_PER_TURN).rev() {
             let Ok((len, from)) = received else { return };
-            let payload = buf.get(..len).unwrap_or_default();
+            let payload = &buf[..len];
             self.input(Input::Datagram { from, payload });
 
             // Stop before reading another datagram, which we would otherwise lose.

@@ -110,6 +110,7 @@ struct Change {
 }
 
 impl Transaction<'_> {
+    #[expect(clippy::indexing_slicing, reason = "`leases` only grows")]
     fn acquire(
         &mut self,
         request: &AddressRequest,
@@ -152,10 +153,7 @@ impl Transaction<'_> {
         // Explicitly requested addresses were allocated first, so restore the usual IP version
         // order.
         if let Some(network) = self.ipam.network(id) {
-            network.sort_leases(
-                &request.owner,
-                leases.get_mut(first_lease..).unwrap_or_default(),
-            );
+            network.sort_leases(&request.owner, &mut leases[first_lease..]);
         }
         Ok(())
     }

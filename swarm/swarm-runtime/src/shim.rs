@@ -190,6 +190,10 @@ impl Pipe {
     }
 
     /// Reads once and logs the complete lines.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a read returns at most the length of its buffer"
+    )]
     fn copy_lines(&mut self, log: &mut LogWriter) {
         let mut chunk = [0; 8192];
         let len = match self.file.read(&mut chunk) {
@@ -203,7 +207,7 @@ impl Pipe {
             return;
         }
 
-        let received = chunk.get(..len).unwrap_or_default();
+        let received = &chunk[..len];
         for piece in received.split_inclusive(|&byte| byte == b'\n') {
             self.line.extend_from_slice(piece);
             if piece.ends_with(b"\n") || self.line.len() >= MAX_LINE_LEN {

@@ -47,6 +47,10 @@ fn relay(host: &DaemonAddress) -> io::Result<()> {
 }
 
 /// Like `io::copy`, but flushes after every read because stdout is line-buffered.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 fn copy(mut reader: impl Read, mut writer: impl Write) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {
@@ -54,7 +58,7 @@ fn copy(mut reader: impl Read, mut writer: impl Write) -> io::Result<()> {
         if len == 0 {
             return Ok(());
         }
-        writer.write_all(buffer.get(..len).unwrap_or_default())?;
+        writer.write_all(&buffer[..len])?;
         writer.flush()?;
     }
 }

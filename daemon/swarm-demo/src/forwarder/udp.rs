@@ -14,6 +14,10 @@ use tokio::time::sleep;
 use super::Route;
 
 /// Runs until it is cancelled.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 pub(super) async fn serve(socket: std::net::UdpSocket, route: Arc<Route>) -> io::Result<()> {
     socket.set_nonblocking(true)?;
     let local = Arc::new(UdpSocket::from_std(socket)?);
@@ -40,11 +44,15 @@ pub(super) async fn serve(socket: std::net::UdpSocket, route: Arc<Route>) -> io:
         });
 
         // Drop the datagram if the queue is full, because waiting would hold up all other flows.
-        let _ = queue.try_send(buffer.get(..len).unwrap_or_default().to_vec());
+        let _ = queue.try_send(buffer[..len].to_vec());
     }
 }
 
 /// Relays the flow of one sender until it is idle.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 async fn relay(
     mut datagrams: mpsc::Receiver<Vec<u8>>,
     local: Arc<UdpSocket>,
@@ -68,7 +76,7 @@ async fn relay(
                 remote.send_to(&datagram, (node, route.port)).await?;
             }
             len = remote.recv(&mut buffer) => {
-                local.send_to(buffer.get(..len?).unwrap_or_default(), sender).await?;
+                local.send_to(&buffer[..len?], sender).await?;
             }
             () = sleep(IDLE_TIMEOUT) => return Ok(()),
         }

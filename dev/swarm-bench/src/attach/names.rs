@@ -73,6 +73,10 @@ fn add_and_reach(
 }
 
 /// Asks again and again until the name has an address.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 fn resolve(dns_server: IpAddr, name: &str, deadline: Instant) -> io::Result<IpAddr> {
     let name = Name::from_ascii(name).map_err(io::Error::other)?;
     let mut query = Message::new(1, MessageType::Query, OpCode::Query);
@@ -89,7 +93,7 @@ fn resolve(dns_server: IpAddr, name: &str, deadline: Instant) -> io::Result<IpAd
         let Ok(len) = socket.recv(&mut buffer) else {
             continue;
         };
-        if let Some(addr) = buffer.get(..len).and_then(first_address) {
+        if let Some(addr) = first_address(&buffer[..len]) {
             return Ok(addr);
         }
         thread::sleep(RETRY_INTERVAL);

@@ -181,6 +181,10 @@ impl Client {
 }
 
 /// Sends back what arrives over TCP and UDP in this thread's namespace.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 fn start_servers() -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT))?;
     thread::spawn(move || {
@@ -193,7 +197,7 @@ fn start_servers() -> io::Result<()> {
     thread::spawn(move || {
         let mut buffer = [0; 512];
         while let Ok((len, client)) = socket.recv_from(&mut buffer) {
-            let _ = socket.send_to(buffer.get(..len).unwrap_or_default(), client);
+            let _ = socket.send_to(&buffer[..len], client);
         }
     });
     Ok(())

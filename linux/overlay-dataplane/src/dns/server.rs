@@ -112,6 +112,10 @@ pub(super) fn start(
     }
 }
 
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, unanswered: Vec<PendingQuery>) {
     // First resume the queries that the previous data plane had read but not answered.
     let mut forwarded = JoinSet::new();
@@ -139,7 +143,7 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, unanswered: Vec<
         // Queries that are already waiting are answered together.
         let mut queries = 0;
         while let Ok((len, client)) = received {
-            let packet = buffer.get(..len).unwrap_or_default();
+            let packet = &buffer[..len];
             match server.handle_packet(packet, true) {
                 Verdict::Reply(bytes) => replies.push((bytes, client)),
                 Verdict::Ignore => {}
@@ -252,7 +256,7 @@ async fn answer_queries(server: &Server, stream: &mut TcpStream) -> io::Result<(
         let mut message = vec![0; prefix.len() + usize::from(u16::from_be_bytes(prefix))];
         timeout(TCP_IDLE_TIMEOUT, peek_exact(stream, &mut message)).await??;
 
-        let packet = message.get(prefix.len()..).unwrap_or_default();
+        let (_, packet) = message.split_at(prefix.len());
         let bytes = match server.handle_packet(packet, false) {
             Verdict::Reply(bytes) => bytes,
             Verdict::Forward(query) => server.forward(&query, packet, false).await,

@@ -87,6 +87,10 @@ impl Driver {
 
     /// Runs the state machines on one socket. Returns `Some` when the tunnel address or port has changed, so that the
     /// socket must be reopened, and `None` when the data plane has stopped.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a read returns at most the length of its buffer"
+    )]
     async fn probe(&mut self, socket: &Socket, mut topology: Arc<Topology>) -> Option<()> {
         let mut buffer = vec![0; u16::MAX.into()];
         let mut discovery = Discovery::new(self.results.mtu, now(), rand::random());
@@ -127,7 +131,7 @@ impl Driver {
             tokio::select! {
                 received = socket.receiver.recv_from(&mut buffer) => {
                     let Ok((len, from)) = received else { continue };
-                    let payload = buffer.get(..len)?;
+                    let payload = &buffer[..len];
 
                     // Three protocols share this socket, and each ignores the datagrams of the others.
                     match Message::parse(payload, from.ip()) {

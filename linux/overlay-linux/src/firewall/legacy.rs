@@ -87,12 +87,8 @@ pub(super) fn read_tables(version: IpVersion, max_len: u32) -> io::Result<Vec<Ta
         request.resize(ALIGNMENT + size as usize, 0);
         let reply = get_option(&socket, layout.level, GET_ENTRIES, name, &request)?;
 
-        let table = parse_table(
-            version,
-            name,
-            &info,
-            reply.get(ALIGNMENT..).unwrap_or_default(),
-        );
+        let entries = reply.get(ALIGNMENT..).ok_or(io::ErrorKind::InvalidData)?;
+        let table = parse_table(version, name, &info, entries);
         tables.push(table.ok_or(io::ErrorKind::InvalidData)?);
     }
     Ok(tables)

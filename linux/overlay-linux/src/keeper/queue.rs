@@ -170,6 +170,10 @@ fn rewind(queue: BorrowedFd<'_>) -> io::Result<()> {
 }
 
 /// Copies the entries of the next message. `None` after the last one.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 fn peek(queue: BorrowedFd<'_>) -> io::Result<Option<Vec<Entry>>> {
     let mut text = [0; MAX_MESSAGE_LEN];
     let (len, fds) = match peek_message(queue, &mut text) {
@@ -177,7 +181,7 @@ fn peek(queue: BorrowedFd<'_>) -> io::Result<Option<Vec<Entry>>> {
         message => message?,
     };
 
-    let text = String::from_utf8_lossy(text.get(..len).unwrap_or_default());
+    let text = String::from_utf8_lossy(&text[..len]);
     let mut entries = Vec::new();
     for (line, fd) in text.lines().zip(fds) {
         if let Some((id, name)) = line.split_once(' ')

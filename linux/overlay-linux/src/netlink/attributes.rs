@@ -72,7 +72,7 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
         let value = bytes.get(HEADER_LEN..len)?;
 
         // The length does not include the padding, which the last attribute may lack.
-        bytes = bytes.get(len.next_multiple_of(4)..).unwrap_or_default();
+        (_, bytes) = bytes.split_at(len.next_multiple_of(4).min(bytes.len()));
         Some((u16::from_ne_bytes([k0, k1]) & KIND_MASK, value))
     })
 }

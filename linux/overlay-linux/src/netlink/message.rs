@@ -34,7 +34,7 @@ pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>>
         let body = datagram.get(HEADER_LEN..len)?;
 
         // The length does not include the padding, which the last message may lack.
-        datagram = datagram.get(len.next_multiple_of(4)..).unwrap_or_default();
+        (_, datagram) = datagram.split_at(len.next_multiple_of(4).min(datagram.len()));
         Some(Message {
             kind: u16::from_ne_bytes([k0, k1]),
             flags: u16::from_ne_bytes([f0, f1]),

@@ -446,6 +446,10 @@ impl TablePlan<'_> {
     }
 
     /// Replaces the rules between the first and the last difference.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "the prefix and the suffix do not overlap"
+    )]
     fn plan_rules(
         &mut self,
         name: &str,
@@ -468,10 +472,7 @@ impl TablePlan<'_> {
             .take_while(|(program, rule)| is_current(program, rule, replaced_sets))
             .count();
 
-        let old = current
-            .rules
-            .get(head..current.rules.len() - tail)
-            .unwrap_or_default();
+        let old = &current.rules[head..current.rules.len() - tail];
 
         // One flush is cheaper than deleting all rules one by one.
         if old.len() == current.rules.len() && old.len() > 1 {

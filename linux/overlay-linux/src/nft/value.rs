@@ -197,8 +197,9 @@ impl Value {
                 _ => Ipv6Addr::from(<[u8; 16]>::try_from(part).ok()?).into(),
             });
 
+            // Only the parts of a concatenation are padded.
             let padded = ty.byte_len().next_multiple_of(4);
-            bytes = bytes.get(padded..).unwrap_or_default();
+            (_, bytes) = bytes.split_at(padded.min(bytes.len()));
         }
         Some(parts)
     }

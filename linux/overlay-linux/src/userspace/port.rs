@@ -113,7 +113,7 @@ impl Port {
                 self.stats.receive_calls += 1;
                 self.is_down = false;
                 self.receives_large_frames = (0..count)
-                    .filter_map(|index| frames.get(index))
+                    .map(|index| frames.get(index))
                     .all(|frame| frame.len > LARGE_FRAME_LEN);
                 count
             }
@@ -132,7 +132,11 @@ impl Port {
         len: usize,
         verify: VerifiedChecksum,
     ) {
-        let frame = storage.get(offset..offset + len).unwrap_or_default();
+        let Some(frame) = storage.get(offset..offset + len) else {
+            debug_assert!(false, "the frame lies beyond its storage");
+            self.stats.errors += 1;
+            return;
+        };
 
         // The verification mode is fixed per coalescer, but differs between encrypted and plain datagrams.
         if verify != self.verify {
@@ -147,13 +151,14 @@ impl Port {
             outcome = self.coalescer.push(0, offset, frame);
         }
 
-        // An empty coalescer has nothing to flush, so a second `FlushFirst` also means that the frame was not taken.
-        if matches!(outcome, PushOutcome::BadChecksum | PushOutcome::FlushFirst) {
+        debug_assert_ne!(outcome, PushOutcome::FlushFirst, "it was just flushed");
+        if outcome == PushOutcome::BadChecksum {
             self.stats.bad_checksums += 1;
         }
     }
 
     /// Sends the coalesced frame.
+    #[expect(clippy::indexing_slicing, reason = "`push` has checked the ranges")]
     pub(super) fn flush(&mut self, storage: &[u8]) {
         let Some(frame) = self.coalescer.take() else {
             return;
@@ -162,11 +167,10 @@ impl Port {
         // Gather the payloads straight from the receive buffers instead of copying them into one frame.
         let header = frame.offload.to_bytes();
         let headers = [header.as_slice(), frame.headers].into_iter();
-        let payload = frame.payload.iter().map(|range| {
-            storage
-                .get(range.offset..range.offset + range.len)
-                .unwrap_or_default()
-        });
+        let payload = frame
+            .payload
+            .iter()
+            .map(|range| &storage[range.offset..range.offset + range.len]);
 
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
         let mut count = 0;
@@ -175,7 +179,8 @@ impl Port {
             count += 1;
         }
 
-        let written = writev(self.fd.as_fd(), slices.get(..count).unwrap_or_default());
+        debug_assert_eq!(count, 2 + frame.payload.len(), "a segment was left out");
+        let written = writev(self.fd.as_fd(), &slices[..count]);
 
         let header_len = frame.headers.len();
         let len = header_len + frame.payload.iter().map(|range| range.len).sum::<usize>();

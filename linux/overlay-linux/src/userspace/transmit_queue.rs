@@ -1,4 +1,8 @@
 //! Segments, encapsulates and sends frames to other nodes.
+#![expect(
+    clippy::indexing_slicing,
+    reason = "ranges refer to the arena or the current batch, and are flushed with them"
+)]
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -128,7 +132,7 @@ impl TransmitQueue {
                 self.flush(frame.storage, context);
             }
 
-            let headers = headers.get(..header_len).unwrap_or_default();
+            let headers = &headers[..header_len];
             let datagram = match frame.encapsulation {
                 Encapsulation::Vxlan(header) => {
                     Some(self.encapsulate(header, headers, frame, payload))
@@ -142,6 +146,7 @@ impl TransmitQueue {
                 return;
             };
 
+            debug_assert!(self.arena.len() <= ARENA_LEN, "the arena must not grow");
             for vtep in vteps {
                 self.queue(&datagram, socket, *vtep, context);
             }
@@ -178,8 +183,7 @@ impl TransmitQueue {
             len: payload.len(),
         };
         if payload.len() <= MAX_COPIED_LEN {
-            self.arena
-                .extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
+            self.arena.extend_from_slice(&frame.bytes()[payload]);
             in_storage.len = 0;
         }
 
@@ -208,11 +212,10 @@ impl TransmitQueue {
         let start = self.arena.len();
         self.arena.extend_from_slice(&[0; Seal::HEADER_LEN]);
         self.arena.extend_from_slice(headers);
-        self.arena
-            .extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
+        self.arena.extend_from_slice(&frame.bytes()[payload]);
         self.arena.extend_from_slice(&[0; Seal::TAG_LEN]);
 
-        if seal.seal(vni, self.arena.get_mut(start..)?).is_err() {
+        if seal.seal(vni, &mut self.arena[start..]).is_err() {
             self.arena.truncate(start);
             return None;
         }
@@ -263,19 +266,18 @@ impl TransmitQueue {
         if self.queued == self.messages.len() {
             self.messages.push(Message::new(to, vtep));
         }
-        if let Some(message) = self.messages.get_mut(self.queued) {
-            message.chunks.clear();
-            let chunks = std::mem::take(&mut message.chunks);
-            *message = Message {
-                chunks,
-                ecn: datagram.ecn,
-                socket,
-                segment_len: len,
-                ..Message::new(to, vtep)
-            };
-            message.append(datagram, len);
-            self.queued += 1;
-        }
+        let message = &mut self.messages[self.queued];
+        message.chunks.clear();
+        let chunks = std::mem::take(&mut message.chunks);
+        *message = Message {
+            chunks,
+            ecn: datagram.ecn,
+            socket,
+            segment_len: len,
+            ..Message::new(to, vtep)
+        };
+        message.append(datagram, len);
+        self.queued += 1;
     }
 
     /// Sends the messages for one socket.
@@ -347,9 +349,7 @@ impl TransmitQueue {
 
 impl<'b> OutgoingFrame<'b> {
     fn bytes(&self) -> &'b [u8] {
-        self.storage
-            .get(self.start..self.start + self.len)
-            .unwrap_or_default()
+        &self.storage[self.start..self.start + self.len]
     }
 }
 
@@ -392,6 +392,8 @@ impl Message {
             }
         }
 
+        // The kernel cuts the message every `segment_len` bytes, so only its last datagram may be shorter.
+        debug_assert!(self.count == 0 || self.has_room(len));
         self.total_len += len;
         self.count += 1;
     }
@@ -407,9 +409,7 @@ impl Message {
     fn slices<'b>(&'b self, arena: &'b [u8], storage: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
         self.chunks.iter().map(move |chunk| {
             let bytes = if chunk.in_arena { arena } else { storage };
-            bytes
-                .get(chunk.start..chunk.start + chunk.len)
-                .unwrap_or_default()
+            &bytes[chunk.start..chunk.start + chunk.len]
         })
     }
 

@@ -46,10 +46,7 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
     }
 
     // CWR belongs on the first segment only, so whoever segments the frame has to be told that it is set.
-    let tcp_flags = frame
-        .get(layout.transport + 13)
-        .copied()
-        .unwrap_or_default();
+    let tcp_flags = *frame.get(layout.transport + 13)?;
     let ecn = layout.protocol == protocol::TCP && TcpFlags::new(tcp_flags).contains(TcpFlags::CWR);
 
     Some(Offload {

@@ -20,7 +20,7 @@ use overlay_core::{Learning, Location, MacAddr, Network, PortId, Verdict, Vni, V
 pub fn wire(data: &[u8]) {
     // At the positions of headers in a frame, so that one input reaches all parsers.
     for start in [0, EthernetHeader::LEN, 34, 54] {
-        parse(data.get(start..).unwrap_or_default());
+        parse(&data[start.min(data.len())..]);
     }
 }
 

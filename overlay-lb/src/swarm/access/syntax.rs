@@ -60,8 +60,8 @@ fn parse_list<P>(
 
     list.collect::<Result<_, _>>().map_err(|(part, problem)| {
         // Every part is a slice of the text, so the difference of the pointers is its offset.
-        let offset = part.as_ptr().addr().saturating_sub(text.as_ptr().addr());
-        let before = text.get(..offset).unwrap_or_default();
+        let offset = part.as_ptr().addr() - text.as_ptr().addr();
+        let before = &text[..offset];
         AllowListError {
             position: before.chars().count() + 1,
             text: part.chars().take(64).collect(),

@@ -86,11 +86,15 @@ impl LogWriter {
     }
 
     /// Writes a frame or the remainder of one, saving whatever is left after a partial write.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a write returns at most the length of its buffer"
+    )]
     fn write(&mut self, bytes: &[u8], is_rest: bool) -> io::Result<()> {
         let mut left = bytes;
         while !left.is_empty() {
             match self.file.write(left) {
-                Ok(written) => left = left.get(written..).unwrap_or_default(),
+                Ok(written) => left = &left[written..],
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     // A frame of which nothing was written can be dropped. A partial one has to be

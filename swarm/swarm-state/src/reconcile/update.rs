@@ -126,8 +126,12 @@ struct SlotState<'a> {
 
 impl SlotState<'_> {
     /// The old tasks whose successor runs (`start-first`) or has its image.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "`superseded` counts tasks of `old`"
+    )]
     fn superseded(&self) -> &[&Task] {
-        self.old.get(..self.superseded).unwrap_or_default()
+        &self.old[..self.superseded]
     }
 
     /// Whether the update has to create a new task.

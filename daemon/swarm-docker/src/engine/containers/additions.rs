@@ -250,7 +250,8 @@ impl NetworkAddition {
 
 /// Adds the container's short ID and its host name to the `DNSNames` of one of its endpoints.
 fn add_own_names(endpoint: &mut Value, container: &Value) {
-    let short_id = container.text("/Id").get(..12).unwrap_or_default();
+    let id = container.text("/Id");
+    let short_id = id.get(..12).unwrap_or(id);
     let mut names = endpoint.items("/DNSNames").to_vec();
     for name in [short_id, container.text("/Config/Hostname")] {
         if !name.is_empty() && !names.iter().any(|known| known == name) {

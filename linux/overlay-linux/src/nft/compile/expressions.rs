@@ -112,10 +112,9 @@ impl ProgramBuilder<'_> {
             let (component, after) = rest.split_at_checked(len).ok_or(CompileError::Registers)?;
             self.push(instruction::immediate(register, component));
 
-            // Skip the padding that aligns the next component to a 4-byte register.
-            rest = after
-                .get(len.next_multiple_of(4) - len..)
-                .unwrap_or_default();
+            // Skip the padding that aligns the next component to a 4-byte register. A lone component has none.
+            let padding = len.next_multiple_of(4) - len;
+            (_, rest) = after.split_at(padding.min(after.len()));
             register += register_count(*ty);
         }
         Ok(())

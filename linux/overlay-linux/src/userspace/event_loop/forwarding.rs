@@ -1,4 +1,8 @@
 //! Forwards frames from tasks to other nodes and back.
+#![expect(
+    clippy::indexing_slicing,
+    reason = "ranges come from the batch that they index"
+)]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,9 +29,7 @@ impl EventLoop {
         let count = port.receive(&mut self.frames);
 
         for index in 0..count {
-            let Some(received) = self.frames.get(index) else {
-                break;
-            };
+            let received = self.frames.get(index);
 
             if let Some(port) = self.ports.get_mut(&id) {
                 port.stats.received_frames += 1;
@@ -58,7 +60,7 @@ impl EventLoop {
     /// Forwards the frame at `range` in the batch, which includes its offload header.
     fn forward_frame(&mut self, now: Instant, id: PortId, range: Range<usize>) {
         let base = self.frames.storage().as_ptr().addr();
-        let bytes = self.frames.storage_mut().get_mut(range).unwrap_or_default();
+        let bytes = &mut self.frames.storage_mut()[range];
         let Some((header, frame)) = bytes.split_first_chunk_mut::<{ Offload::LEN }>() else {
             return;
         };
@@ -139,9 +141,7 @@ impl EventLoop {
         self.stats.underlay.receive_calls += 1;
 
         for index in 0..count {
-            let Some(received) = self.messages.get(index) else {
-                break;
-            };
+            let received = self.messages.get(index);
 
             let stats = &mut self.stats.underlay;
             stats.received_messages += 1;
@@ -157,7 +157,7 @@ impl EventLoop {
             // Test for a super-frame first, because its `segment_len` describes the inner datagrams and must not be
             // used to split the message.
             let Range { mut start, end } = received.range();
-            let message = self.messages.storage().get(start..end).unwrap_or_default();
+            let message = &self.messages.storage()[start..end];
             if let Some(offload) = unsegmented(message, received.segment_len) {
                 self.stats.underlay.received_datagrams += 1;
                 self.stats.underlay.received_unsegmented += 1;
@@ -199,11 +199,7 @@ impl EventLoop {
         offload: Option<Offload>,
     ) {
         let base = self.messages.storage().as_ptr().addr();
-        let payload = self
-            .messages
-            .storage_mut()
-            .get_mut(range)
-            .unwrap_or_default();
+        let payload = &mut self.messages.storage_mut()[range];
 
         let (verdict, verify) = if Seal::is_encrypted(payload) {
             // `Seal` counts the error.
@@ -237,8 +233,8 @@ impl EventLoop {
             // A super-frame bypasses the coalescer, so flush that first to preserve ordering.
             if let Some(offload) = offload {
                 port.flush(self.messages.storage());
-                let frame = self.messages.storage().get(offset..offset + len);
-                port.write(offload, frame.unwrap_or_default());
+                let frame = &self.messages.storage()[offset..offset + len];
+                port.write(offload, frame);
                 continue;
             }
 

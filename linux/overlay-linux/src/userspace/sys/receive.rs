@@ -1,3 +1,8 @@
+#![expect(
+    clippy::indexing_slicing,
+    reason = "the buffers are allocated in `new` and never resized"
+)]
+
 use std::io;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -74,17 +79,17 @@ impl ReceiveBatch {
 
     /// The memory of all buffers.
     pub(in super::super) fn storage(&self) -> &[u8] {
-        self.memory.get(self.offset..).unwrap_or_default()
+        &self.memory[self.offset..]
     }
 
     /// The memory of all buffers.
     pub(in super::super) fn storage_mut(&mut self) -> &mut [u8] {
-        self.memory.get_mut(self.offset..).unwrap_or_default()
+        &mut self.memory[self.offset..]
     }
 
     /// A message of the last batch.
-    pub(in super::super) fn get(&self, index: usize) -> Option<Received> {
-        self.received.get(index).copied()
+    pub(in super::super) fn get(&self, index: usize) -> Received {
+        self.received[index]
     }
 
     /// The number of buffers.
@@ -103,6 +108,7 @@ impl ReceiveBatch {
         self.headers.clear();
         self.iovecs.clear();
 
+        assert!(self.capacity() * self.buffer_len <= self.storage().len());
         let storage = self.storage_mut().as_mut_ptr();
         for index in 0..max_messages.min(self.received.len()) {
             // SAFETY: `storage` has `received.len()` buffers of `buffer_len` bytes, and `index` is
@@ -162,7 +168,7 @@ impl ReceiveBatch {
         mut read: impl FnMut(&mut [u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let mut count = 0;
-        let storage = self.memory.get_mut(self.offset..).unwrap_or_default();
+        let storage = &mut self.memory[self.offset..];
         let buffers = storage
             .chunks_exact_mut(self.buffer_len)
             .zip(&mut self.received);
@@ -171,6 +177,7 @@ impl ReceiveBatch {
             match read(buffer) {
                 Ok(0) => break,
                 Ok(len) => {
+                    debug_assert!(len <= self.buffer_len);
                     *received = Received {
                         start: index * self.buffer_len,
                         len,

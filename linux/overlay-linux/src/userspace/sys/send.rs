@@ -68,11 +68,7 @@ impl SendBatch {
         // Take pointers only now, because the vectors may have been reallocated while growing.
         let mut iovecs = self.iovecs.as_mut_slice();
         for message in &mut self.messages {
-            let Some((own, rest)) =
-                std::mem::take(&mut iovecs).split_at_mut_checked(message.slices)
-            else {
-                break;
-            };
+            let (own, rest) = std::mem::take(&mut iovecs).split_at_mut(message.slices);
             iovecs = rest;
 
             // SAFETY: all zeros is a valid `msghdr`: null pointers with lengths of zero.
