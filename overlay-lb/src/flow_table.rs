@@ -298,6 +298,7 @@ impl FlowTable {
         };
 
         let slot = self.lines[line].slot_of(0);
+        debug_assert_eq!(flow.backend & FLAGS, 0, "the index overlaps the flags");
         let protocol = if flow.is_udp { UDP } else { 0 };
         let entry = Entry {
             fingerprint: fingerprint(hash),
@@ -307,6 +308,7 @@ impl FlowTable {
         };
         self.lines[line].set(slot, entry);
         self.count_added(flow);
+        debug_assert!(self.len <= self.max_len, "eviction must make room");
 
         Position { line, slot }
     }
@@ -365,6 +367,7 @@ impl FlowTable {
 
     fn count_removed(&mut self, position: Position) {
         let entry = self.lines[position.line].entry(position.slot);
+        debug_assert_ne!(entry.fingerprint, 0, "the position is stale");
         self.len -= 1;
         if entry.backend & UNCONFIRMED != 0 {
             self.unconfirmed_len -= 1;
@@ -503,6 +506,7 @@ impl Line {
         self.backends[slot] = entry.backend;
         self.expires[slot] = entry.expires;
 
+        debug_assert!(entry.distance <= MAX_DISTANCE);
         let shift = slot * 6;
         self.distances &= !(MAX_DISTANCE << shift);
         self.distances |= entry.distance << shift;

@@ -55,7 +55,8 @@ impl MemberList {
             self.up_with_extensions -= usize::from(old.versions.has_extensions());
             self.digest = self.digest.wrapping_sub(fingerprint(&old));
         } else if old.state == MemberState::Dead {
-            self.dead.remove(&old.name);
+            let was_listed = self.dead.remove(&old.name);
+            debug_assert!(was_listed, "every dead member is in `dead`");
         }
     }
 }

@@ -38,6 +38,7 @@ impl MemberList {
             self.replace_id(last, id);
         }
         self.entries.swap_remove(to_usize(id));
+        self.assert_counts();
     }
 
     /// Changes an id in all indexes. The entry must still be at its old position.
@@ -124,16 +125,20 @@ pub(super) fn to_usize(id: u32) -> usize {
     usize::try_from(id).unwrap_or(usize::MAX)
 }
 
+#[expect(
+    clippy::indexing_slicing,
+    reason = "the indexes hold only positions of entries"
+)]
 fn name_hash_of(entries: &[Entry], salt: u64, id: u32) -> u64 {
-    entries
-        .get(to_usize(id))
-        .map_or(0, |entry| hash_name(salt, entry.member.name.as_str()))
+    hash_name(salt, entries[to_usize(id)].member.name.as_str())
 }
 
+#[expect(
+    clippy::indexing_slicing,
+    reason = "the indexes hold only positions of entries"
+)]
 fn addr_hash_of(entries: &[Entry], salt: u64, id: u32) -> u64 {
-    entries
-        .get(to_usize(id))
-        .map_or(0, |entry| hash_addr(salt, entry.member.addr))
+    hash_addr(salt, entries[to_usize(id)].member.addr)
 }
 
 fn hash_name(salt: u64, name: &str) -> u64 {

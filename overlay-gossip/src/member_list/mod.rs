@@ -204,6 +204,19 @@ impl MemberList {
             Some(id) => self.replace(tick, id, member),
             None => self.add(tick, member, rng),
         }
+        self.assert_counts();
+    }
+
+    /// Checks, in constant time, that the indexes and totals agree with the entries.
+    fn assert_counts(&self) {
+        debug_assert_eq!(self.by_name.len(), self.entries.len());
+        debug_assert!(self.by_addr.len() <= self.entries.len());
+        debug_assert!(
+            self.entries.len() - self.probe_order.len() <= 1,
+            "every member but the local one is probed"
+        );
+        debug_assert!(self.up + self.dead.len() <= self.entries.len());
+        debug_assert!(self.up_with_extensions <= self.up);
     }
 
     fn add(&mut self, now: Tick, member: Arc<Member>, rng: &mut StdRng) {

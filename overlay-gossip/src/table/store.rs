@@ -162,10 +162,13 @@ impl Store {
             .wrapping_sub(old_share)
             .wrapping_add(share);
 
+        // A remainder in either sum would make anti-entropy see a difference that it can never repair.
         if records.records.is_empty() {
+            debug_assert_eq!(records.hash, 0);
             records_of_network.owners.remove(owner);
         }
         if records_of_network.owners.is_empty() {
+            debug_assert_eq!(records_of_network.hash, 0);
             self.networks.remove(network);
         }
 

@@ -142,6 +142,7 @@ impl AddrPool {
     pub fn end_quarantines(&mut self, clock: &QuarantineClock) {
         for queue in &mut self.queues {
             while let Some(offset) = queue.pop(clock) {
+                debug_assert!(self.used.contains(offset) && self.quarantined.contains(offset));
                 self.used.remove(offset);
                 self.quarantined.remove(offset);
             }
@@ -194,7 +195,10 @@ impl AddrPool {
     #[inline]
     pub(crate) fn allocate_offset(&mut self, avoid: &[RangeInclusive<IpAddr>]) -> Option<u128> {
         let offset = self.next_free(avoid)?;
-        self.used.insert(offset);
+        let was_free = self.used.insert(offset);
+        debug_assert!(was_free, "offset {offset} was allocated twice");
+        debug_assert!((self.low..=self.high).contains(&offset));
+
         self.cursor = if offset >= self.high {
             self.low
         } else {
@@ -244,6 +248,8 @@ impl AddrPool {
         kind: AddressKind,
         quarantine: Option<Quarantine>,
     ) {
+        debug_assert!(self.is_in_use(offset), "offset {offset} was released twice");
+
         let Some(quarantine) = quarantine else {
             self.used.remove(offset);
             return;

@@ -67,7 +67,8 @@ impl IdPool {
         let offset = self.used.next_fit(0, self.used.last(), start.into())?;
         let id = self.first + u32::try_from(offset).ok()?;
 
-        self.used.insert(offset);
+        let was_free = self.used.insert(offset);
+        debug_assert!(was_free, "{id} was allocated twice");
         self.cursor = if id == self.last { self.first } else { id + 1 };
         Some(id)
     }
@@ -121,7 +122,8 @@ impl IdPool {
     /// Frees the identifiers whose quarantine is over.
     pub fn end_quarantines(&mut self, clock: &QuarantineClock) {
         while let Some(id) = self.quarantined.pop(clock) {
-            self.free(id);
+            let was_held = self.free(id);
+            debug_assert!(was_held, "{id} was free during its quarantine");
         }
     }
 

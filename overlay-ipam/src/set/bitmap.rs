@@ -1,4 +1,8 @@
 //! A dense set of up to 2²⁴ numbers.
+#![expect(
+    clippy::indexing_slicing,
+    reason = "`NumberSet` checks the range, and a leaf is allocated with its summaries"
+)]
 
 /// A bitmap in leaves of 4,096 bits, with three levels of summaries:
 ///
@@ -45,9 +49,7 @@ impl Bitmap {
     /// Returns whether the number was absent.
     #[inline]
     pub(crate) fn insert(&mut self, n: u32) -> bool {
-        let Some(word) = self.word_mut(n >> 6) else {
-            return false;
-        };
+        let word = self.word_mut(n >> 6);
         if *word & bit(n) != 0 {
             return false;
         }
@@ -86,9 +88,7 @@ impl Bitmap {
 
     pub(crate) fn insert_range(&mut self, first: u32, last: u32) {
         for (number, mask) in masked_words(first, last) {
-            let Some(word) = self.word_mut(number) else {
-                return;
-            };
+            let word = self.word_mut(number);
 
             let added = mask & !*word;
             *word |= mask;
@@ -102,10 +102,8 @@ impl Bitmap {
     pub(crate) fn remove_range(&mut self, first: u32, last: u32) {
         for (number, mask) in masked_words(first, last) {
             let present = self.word(number) & mask;
-            if present != 0
-                && let Some(word) = self.word_mut(number)
-            {
-                *word &= !mask;
+            if present != 0 {
+                *self.word_mut(number) &= !mask;
                 self.clear_full(number);
                 self.count -= present.count_ones();
             }
@@ -180,12 +178,12 @@ impl Bitmap {
 
     /// Allocates the leaf if necessary. `None` if the number is too high.
     #[inline]
-    fn word_mut(&mut self, number: u32) -> Option<&mut u64> {
+    fn word_mut(&mut self, number: u32) -> &mut u64 {
         let leaf = index(number >> 6);
         if self.leaves.get(leaf).is_none_or(|leaf| leaf.is_empty()) {
             self.allocate_leaf(leaf);
         }
-        self.leaves.get_mut(leaf)?.get_mut(index(number & 63))
+        &mut self.leaves[leaf][index(number & 63)]
     }
 
     #[cold]
@@ -195,9 +193,7 @@ impl Bitmap {
             self.full_words.resize(leaf + 1, 0);
             self.full_leaves.resize((leaf >> 6) + 1, 0);
         }
-        if let Some(slot) = self.leaves.get_mut(leaf) {
-            *slot = vec![0; self.leaf_len].into_boxed_slice();
-        }
+        self.leaves[leaf] = vec![0; self.leaf_len].into_boxed_slice();
     }
 
     /// Marks a word as full, and propagates that up through each summary level that becomes full as a result.
@@ -206,13 +202,10 @@ impl Bitmap {
         let leaf = word >> 6;
         let group = word >> 12;
 
-        let Some(words) = self.full_words.get_mut(index(leaf)) else {
-            return;
-        };
+        let words = &mut self.full_words[index(leaf)];
         *words |= bit(word);
-        if *words == u64::MAX
-            && let Some(leaves) = self.full_leaves.get_mut(index(group))
-        {
+        if *words == u64::MAX {
+            let leaves = &mut self.full_leaves[index(group)];
             *leaves |= bit(leaf);
             if *leaves == u64::MAX {
                 self.full |= bit(group);
@@ -225,12 +218,8 @@ impl Bitmap {
         let leaf = word >> 6;
         let group = word >> 12;
 
-        if let Some(words) = self.full_words.get_mut(index(leaf)) {
-            *words &= !bit(word);
-        }
-        if let Some(leaves) = self.full_leaves.get_mut(index(group)) {
-            *leaves &= !bit(leaf);
-        }
+        self.full_words[index(leaf)] &= !bit(word);
+        self.full_leaves[index(group)] &= !bit(leaf);
         self.full &= !bit(group);
     }
 }

@@ -191,5 +191,5 @@ enum Members {
 /// Narrows a bitmap member, which is always below 2²⁴.
 #[inline]
 fn to_u32(n: u128) -> u32 {
-    u32::try_from(n).unwrap_or(u32::MAX)
+    u32::try_from(n).expect("a dense set ends at `Bitmap::LAST`")
 }

@@ -16,6 +16,7 @@ impl Interner {
     }
 
     pub(crate) fn text(&self, number: u64) -> Arc<str> {
+        debug_assert!(self.texts.contains_key(&number));
         self.texts
             .get(&number)
             .map_or_else(|| "".into(), |(text, _)| text.clone())
@@ -43,6 +44,7 @@ impl Interner {
     /// Drops a reference, forgetting the string when none are left.
     pub(crate) fn remove(&mut self, number: u64) {
         let Some((text, uses)) = self.texts.get_mut(&number) else {
+            debug_assert!(false, "text {number} was removed more often than added");
             return;
         };
 

@@ -185,7 +185,8 @@ impl Leases {
     }
 
     pub(crate) fn remove(&mut self, id: u32) {
-        let Some(entry) = self.get(id).copied() else {
+        let Some(entry) = self.get(id).copied().filter(LeaseEntry::is_used) else {
+            debug_assert!(false, "lease {id} was removed twice");
             return;
         };
         let owner = packed_owner(&entry);
@@ -290,6 +291,7 @@ impl Leases {
         if let Some(id) = self.unused
             && let Some(unused) = self.get_mut(id)
         {
+            debug_assert!(!unused.is_used(), "lease {id} is on the free list");
             let next = unused.next;
             *unused = entry;
             self.unused = (next != NO_LEASE).then_some(next);
@@ -307,9 +309,7 @@ impl Leases {
         }
 
         let full_chunks = self.chunks.len() - 1;
-        let Some(chunk) = self.chunks.last_mut() else {
-            return NO_LEASE;
-        };
+        let chunk = self.chunks.last_mut().expect("one has room, or was added");
         chunk.push(entry);
         to_id(full_chunks * CHUNK_LEN + chunk.len() - 1)
     }

@@ -118,6 +118,7 @@ impl TableBuilder {
                 self.table.fill(NO_OWNER);
                 self.take_turns();
                 self.finish();
+                debug_assert!(!self.table.contains(&NO_OWNER), "every slot needs an owner");
             }
         }
 
@@ -247,6 +248,7 @@ impl Claim {
     #[inline]
     fn attempt(&mut self, table: &mut [u32], schedule: &[f32]) -> bool {
         let Some(slot) = table.get_mut(self.permutation.slot(self.attempts) as usize) else {
+            debug_assert!(false, "the permutation leaves the table");
             return false;
         };
 

@@ -184,7 +184,8 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
             .get(key)
             .into_iter()
             .flat_map(Ids::iter)
-            .filter_map(|id| self.get(id))
+            .filter_map(|id| self.indexed(id))
+            .map(|object| &**object)
     }
 
     /// Like [`find`](Self::find), but returns handles that can be kept as snapshots.
@@ -192,8 +193,18 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
         &'a self,
         key: &Key,
     ) -> impl Iterator<Item = &'a Arc<T>> + use<'a, I, T> {
-        let ids = self.index.get(key).into_iter().flat_map(Ids::iter);
-        ids.filter_map(|id| self.objects.get(id))
+        self.index
+            .get(key)
+            .into_iter()
+            .flat_map(Ids::iter)
+            .filter_map(|id| self.indexed(id))
+    }
+
+    /// The object for an id that was found in the index.
+    fn indexed(&self, id: &I) -> Option<&Arc<T>> {
+        let object = self.objects.get(id);
+        debug_assert!(object.is_some(), "the index lists a removed object");
+        object
     }
 
     pub(crate) fn has_name(&self, name: &str) -> bool {

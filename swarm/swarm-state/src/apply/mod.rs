@@ -57,6 +57,10 @@ impl State {
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
         let value = self.dispatch(&mut changes, command)?;
+        debug_assert!(
+            self.ipam.release_seq() >= release_seq_before,
+            "an old acknowledgement would end a new quarantine"
+        );
 
         // These two depend on the allocator as a whole, so they run after every successful command.
         self.recall_where_addresses_are_scarce();

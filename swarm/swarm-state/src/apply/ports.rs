@@ -148,7 +148,9 @@ impl State {
         // Claim explicit ports first, so that they aren't picked dynamically below. `check_ports` has
         // ruled out conflicts, so an error just means that the port lies outside the pool.
         for port in spec.ingress_ports().filter(|port| port.published_port != 0) {
-            let _ = port_pool(&mut pools, port.protocol()).claim(port.published_port.into());
+            let number = port.published_port.into();
+            let claimed = port_pool(&mut pools, port.protocol()).claim(number);
+            debug_assert_eq!(claimed.is_ok(), DYNAMIC_PORTS.contains(&number));
         }
 
         let mut ports = spec.ports.clone();
@@ -219,7 +221,12 @@ fn release(pools: &mut BTreeMap<Protocol, IdPool>, endpoint: &ServiceEndpoint) {
         if port.mode() == PublishMode::Ingress
             && let Some(pool) = pools.get_mut(&port.protocol())
         {
-            pool.release(port.published_port.into());
+            let number = port.published_port.into();
+            let was_held = pool.release(number);
+            debug_assert!(
+                was_held || !DYNAMIC_PORTS.contains(&number),
+                "port {number} was published without being allocated"
+            );
         }
     }
 }

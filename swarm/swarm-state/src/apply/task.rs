@@ -62,6 +62,10 @@ impl State {
 
         // Restarts and updates are timed by the state's clock, because the node's may be wrong.
         let has_ended = self.tasks.update(&update.task, |task| {
+            debug_assert!(
+                reported.state >= task.status.state,
+                "a task never returns to an earlier state"
+            );
             task.status = reported;
             if state == TaskState::Running {
                 task.running_since.get_or_insert(self.now);
@@ -166,6 +170,10 @@ impl State {
 
         let now = self.now;
         self.change_task(changes, id, |task| {
+            debug_assert!(
+                task.status.state < TaskState::Assigned,
+                "a task is assigned only once"
+            );
             task.node_id = Some(node);
             task.status = status(now, TaskState::Assigned, "scheduler assigned task to node");
         });
