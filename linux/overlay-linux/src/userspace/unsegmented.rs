@@ -1,4 +1,8 @@
 //! Super-frames that a kernel's VXLAN device has sent without segmenting them.
+#![expect(
+    clippy::indexing_slicing,
+    reason = "`Layout::parse` has checked the offsets"
+)]
 
 use overlay_core::offload::{Offload, PartialChecksum, SegmentKind, Segmentation};
 use overlay_core::wire::{
@@ -40,14 +44,14 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
     };
 
     // The checksum field of an unsegmented packet still holds only the sum of the pseudo header.
-    let checksum = u16_at(frame, layout.transport + checksum_offset)?;
+    let checksum = u16_at(frame, layout.transport + checksum_offset);
     if checksum != pseudo_header_sum(frame, &layout)? {
         return None;
     }
 
     // CWR belongs on the first segment only, so whoever segments the frame has to be told that it is set.
-    let tcp_flags = *frame.get(layout.transport + 13)?;
-    let ecn = layout.protocol == protocol::TCP && TcpFlags::new(tcp_flags).contains(TcpFlags::CWR);
+    let ecn = layout.protocol == protocol::TCP
+        && TcpFlags::new(frame[layout.transport + 13]).contains(TcpFlags::CWR);
 
     Some(Offload {
         checksum: Some(PartialChecksum {
@@ -72,15 +76,14 @@ fn pseudo_header_sum(frame: &[u8], layout: &Layout) -> Option<u16> {
     let len = u16::try_from(layout.end - layout.transport).ok()?;
 
     let checksum = Checksum::new()
-        .add_bytes(frame.get(addresses)?)
+        .add_bytes(&frame[addresses])
         .add_u16(u16::from(layout.protocol))
         .add_u16(len);
     Some(checksum.sum())
 }
 
-fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
-    let pair = bytes.get(offset..)?.first_chunk()?;
-    Some(u16::from_be_bytes(*pair))
+fn u16_at(bytes: &[u8], offset: usize) -> u16 {
+    u16::from_be_bytes([bytes[offset], bytes[offset + 1]])
 }
 
 /// The inner MTU for an underlay MTU of 1500.
