@@ -36,6 +36,7 @@
 //! | [`userspace`] | the user-space data plane: plain or encrypted overlays without VXLAN devices |
 //! | [`keeper`] | sockets that stay open while an application restarts |
 //! | [`userns`] | user namespaces, for running without root |
+//! | [`resolv_conf`] | the settings of the DNS resolver |
 //! | [`mount`] | a task's mounts and hostname |
 //! | [`process`] | process handles that are safe against PID reuse |
 //!
@@ -56,6 +57,7 @@ pub mod notifications;
 pub mod nss;
 pub mod proc_net;
 pub mod process;
+pub mod resolv_conf;
 mod socket_option;
 pub mod sockets;
 pub mod userns;

@@ -13,7 +13,10 @@ use std::{
     path::Path,
 };
 
-use overlay_linux::mount::bind;
+use overlay_linux::{
+    mount::bind,
+    resolv_conf::{ResolvConf, Setting},
+};
 
 use crate::memory_files::{cover_with, mirror};
 
@@ -63,18 +66,10 @@ pub(crate) fn set_dns_servers(dir: &Path, servers: &[IpAddr]) -> io::Result<()> 
     let path = dir.join("resolv.conf");
     let old = io::read_to_string(io::Read::take(File::open(&path)?, MAX_RESOLV_CONF_LEN))?;
 
-    let (listed, others): (Vec<_>, Vec<_>) =
-        old.lines().partition(|line| line.starts_with("nameserver"));
-    let listed = listed
-        .iter()
-        .filter_map(|line| line.split_whitespace().nth(1)?.parse::<IpAddr>().ok());
-    if listed.eq(servers.iter().copied()) {
+    if ResolvConf::parse(&old).servers == servers {
         return Ok(());
     }
-
-    let mut lines = Vec::from_iter(servers.iter().map(|server| format!("nameserver {server}")));
-    lines.extend(others.into_iter().map(str::to_owned));
-    let new = lines.join("\n") + "\n";
+    let new = Setting::Servers.replace(&old, servers);
 
     // Truncate last, so that a resolver never sees an empty file.
     let mut file = File::options().write(true).open(path)?;

@@ -1,6 +1,8 @@
 //! Reads the host's `/etc/resolv.conf` and generates one for workloads.
 
-use std::{fs, io, net::IpAddr};
+use std::{io, net::IpAddr};
+
+use overlay_linux::resolv_conf::ResolvConf;
 
 use super::SERVER_ADDR;
 
@@ -22,7 +24,7 @@ use super::SERVER_ADDR;
 pub fn resolv_conf(search: &[String], options: &[String]) -> String {
     let mut search = search.to_vec();
     if search.is_empty() {
-        search = search_domains(&read_host_file().unwrap_or_default());
+        search = ResolvConf::of_host().unwrap_or_default().search;
     }
     search.retain(|domain| domain != ".");
 
@@ -46,51 +48,5 @@ pub fn host_servers() -> Vec<IpAddr> {
 
 /// Like [`host_servers`], but distinguishes a file that cannot be read from one that lists no server.
 pub(super) fn read_host_servers() -> io::Result<Vec<IpAddr>> {
-    Ok(servers(&read_host_file()?))
-}
-
-fn read_host_file() -> io::Result<String> {
-    match fs::read("/etc/resolv.conf") {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        Err(error) => Err(error),
-    }
-}
-
-fn servers(text: &str) -> Vec<IpAddr> {
-    // A comment may follow the address.
-    let servers = settings(text, &["nameserver"])
-        .filter_map(|value| value.split([' ', '\t', '#', ';']).next()?.parse().ok());
-    servers.take(3).collect()
-}
-
-fn search_domains(text: &str) -> Vec<String> {
-    // `domain` is the older form of `search`, which DHCP clients still write. As in the C library, the last line with
-    // either keyword wins.
-    let line = settings(text, &["search", "domain"])
-        .last()
-        .unwrap_or_default();
-    line.split_ascii_whitespace().map(str::to_owned).collect()
-}
-
-/// The values of the lines that have one of these keywords.
-fn settings<'a>(text: &'a str, keywords: &[&str]) -> impl Iterator<Item = &'a str> {
-    text.lines().filter_map(|line| {
-        let (keyword, value) = line.trim().split_once([' ', '\t'])?;
-        keywords.contains(&keyword).then(|| value.trim())
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_last_search_or_domain_line_counts() {
-        assert_eq!(search_domains("search a b\ndomain\tlan\r\n"), ["lan"]);
-        assert_eq!(
-            search_domains("domain lan\nsearch a  b\n#search c"),
-            ["a", "b"]
-        );
-    }
+    Ok(ResolvConf::of_host()?.servers)
 }

@@ -11,6 +11,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use overlay_linux::resolv_conf::ResolvConf;
 use serde_json::{Value, json};
 use swarm_io::blocking;
 
@@ -29,8 +30,7 @@ pub(super) async fn name_defaults(
     engine: &Engine,
 ) -> Result<NameDefaults, RuntimeError> {
     let mut cache = shared.names.lock().await;
-    let host = blocking(|| fs::read_to_string("/etc/resolv.conf")).await;
-    let host = parse_resolv_conf(&host.unwrap_or_default());
+    let host = defaults_in(blocking(ResolvConf::of_host).await.unwrap_or_default());
 
     let generation = shared.settings_generation.load(Ordering::Relaxed);
     let mut defaults = match &*cache {
@@ -124,30 +124,22 @@ fn read_copies(memory: &MemoryDir) -> io::Result<NameDefaults> {
 
     Ok(NameDefaults {
         host_gateway: gateway_addresses(&String::from_utf8_lossy(&hosts)),
-        ..parse_resolv_conf(&String::from_utf8_lossy(&resolv_conf))
+        ..defaults_in(ResolvConf::parse(&String::from_utf8_lossy(&resolv_conf)))
     })
 }
 
-fn parse_resolv_conf(text: &str) -> NameDefaults {
-    let mut parsed = NameDefaults::default();
-    for line in text.lines() {
-        let mut words = line.split_ascii_whitespace().map(str::to_owned);
-        match words.next().as_deref() {
-            Some("nameserver") => {
-                let server = words.next().and_then(|word| word.parse::<IpAddr>().ok());
-                parsed.servers.extend(server);
-            }
-            Some("search" | "domain") => parsed.search = words.collect(),
-            Some("options") => parsed.options.extend(words),
-            _ => {}
-        }
+fn defaults_in(mut conf: ResolvConf) -> NameDefaults {
+    // An empty list means "use the host's" to our callers, so write "no search domains" as `.`.
+    if conf.search.is_empty() {
+        conf.search.push(".".to_owned());
     }
 
-    // An empty list means "use the host's" to our callers, so write "no search domains" as `.`.
-    if parsed.search.is_empty() {
-        parsed.search.push(".".to_owned());
+    NameDefaults {
+        servers: conf.servers,
+        search: conf.search,
+        options: conf.options,
+        host_gateway: Vec::new(),
     }
-    parsed
 }
 
 fn gateway_addresses(hosts: &str) -> Vec<IpAddr> {
@@ -188,7 +180,9 @@ mod tests {
 
     #[test]
     fn only_what_differs_from_the_host_is_a_setting_of_the_engine() {
-        let host = parse_resolv_conf("nameserver 127.0.0.53\nsearch lan\noptions edns0\n");
+        let host = defaults_in(ResolvConf::parse(
+            "nameserver 127.0.0.53\nsearch lan\noptions edns0\n",
+        ));
         let seen = "# generated\nnameserver 127.0.0.53\noptions ndots:2\noptions rotate\n";
 
         let expected = NameDefaults {
@@ -196,7 +190,10 @@ mod tests {
             options: vec!["ndots:2".to_owned(), "rotate".to_owned()],
             ..NameDefaults::default()
         };
-        assert_eq!(without_inherited(parse_resolv_conf(seen), &host), expected);
+        assert_eq!(
+            without_inherited(defaults_in(ResolvConf::parse(seen)), &host),
+            expected
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use overlay_linux::resolv_conf::{ResolvConf, Setting};
 use serde_json::Value;
 use swarm_io::files;
 use swarm_node::AttachmentStatus;
@@ -71,9 +72,14 @@ pub(super) async fn replace_dns_servers(
         .await
         .map_err(cannot_write)?;
 
-    let mut content = format!("{MARKER}\n{}", nameservers(attachments));
-    for line in present.lines() {
-        if !line.starts_with("nameserver") && !line.starts_with('#') {
+    // The engine's comments describe its own servers, so they are dropped with them.
+    let servers: Vec<_> = attachments
+        .iter()
+        .map(|attachment| attachment.dns_server)
+        .collect();
+    let mut content = format!("{MARKER}\n");
+    for line in Setting::Servers.replace(&present, &servers).lines() {
+        if !line.starts_with('#') {
             let _ = writeln!(content, "{line}");
         }
     }
@@ -97,11 +103,7 @@ pub(super) async fn engine_dns_servers(record: &Record, details: &Value) -> Vec<
         Ok(_) | Err(_) => record.replaced_resolv_conf.clone(),
     };
 
-    let lines = original.iter().flat_map(|text| text.lines());
-    let servers = lines.filter_map(|line| line.strip_prefix("nameserver"));
-    servers
-        .filter_map(|server| server.trim().parse().ok())
-        .collect()
+    ResolvConf::parse(&original.unwrap_or_default()).servers
 }
 
 /// The reverse of [`replace_dns_servers`].

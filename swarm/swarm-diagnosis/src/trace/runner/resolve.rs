@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use overlay_linux::resolv_conf::ResolvConf;
 use socket2::{Domain, Socket, Type};
 use swarm_io::blocking;
 use swarm_state::TaskId;
@@ -113,51 +114,18 @@ fn answer_of(origin: &str, addresses: Vec<IpAddr>) -> Resolution {
 
 impl Resolver {
     fn new(resolv_conf: &str, environment: &[(String, String)]) -> Self {
-        let overrides = environment
-            .iter()
-            .filter_map(|(name, value)| match name.as_str() {
-                "LOCALDOMAIN" => Some(("search", value.as_str())),
-                "RES_OPTIONS" => Some(("options", value.as_str())),
-                _ => None,
-            });
-        let lines = resolv_conf
-            .lines()
-            .filter_map(|line| line.split_once([' ', '\t']));
-
-        // Name servers add up, but for the other settings the last one wins.
-        let mut resolver = Self {
-            servers: Vec::new(),
-            search: Vec::new(),
-            ndots: 1,
-            rotates: false,
-        };
-        for (keyword, value) in lines.chain(overrides) {
-            let mut words = value.split_ascii_whitespace();
-            match keyword {
-                "nameserver" => resolver
-                    .servers
-                    .extend(words.next().and_then(|word| word.parse::<IpAddr>().ok())),
-                "search" | "domain" => {
-                    resolver.search = words.take(MAX_DOMAINS).map(str::to_owned).collect()
-                }
-                "options" => {
-                    for option in words {
-                        let ndots = option
-                            .strip_prefix("ndots:")
-                            .and_then(|value| value.parse().ok());
-                        resolver.ndots = ndots.unwrap_or(resolver.ndots);
-                        resolver.rotates |= option == "rotate";
-                    }
-                }
-                _ => {}
-            }
+        let mut conf = ResolvConf::parse(resolv_conf).with_environment(environment);
+        conf.search.truncate(MAX_DOMAINS);
+        if conf.servers.is_empty() {
+            conf.servers.push([127, 0, 0, 1].into());
         }
 
-        resolver.servers.truncate(MAX_SERVERS);
-        if resolver.servers.is_empty() {
-            resolver.servers.push([127, 0, 0, 1].into());
+        Self {
+            ndots: conf.ndots(),
+            rotates: conf.options.iter().any(|option| option == "rotate"),
+            servers: conf.servers,
+            search: conf.search,
         }
-        resolver
     }
 
     /// The names to query, in order.
@@ -254,6 +222,10 @@ impl Resolver {
 }
 
 /// Asks for the addresses of both IP versions. The id of each query is its type.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 fn ask(server: IpAddr, name: &str, deadline: Instant) -> io::Result<Response> {
     let server = SocketAddr::new(server, DNS_PORT);
     let mut socket = Socket::new(Domain::for_address(server), Type::DGRAM, None)?;
@@ -276,7 +248,7 @@ fn ask(server: IpAddr, name: &str, deadline: Instant) -> io::Result<Response> {
             Err(error) => return Err(error),
         };
 
-        let mut response = match buffer.get(..len).and_then(parse_response) {
+        let mut response = match parse_response(&buffer[..len]) {
             Some(response) if pending.contains(&response.id) => response,
             Some(_) | None => return Err(io::ErrorKind::InvalidData.into()),
         };
@@ -413,8 +385,6 @@ pub fn fuzz(input: &[u8]) {
 }
 
 const TIMEOUT: Duration = Duration::from_millis(2500);
-/// `MAXNS` in glibc.
-const MAX_SERVERS: usize = 3;
 const MAX_DOMAINS: usize = 32;
 const NO_ERROR: u8 = 0;
 const NXDOMAIN: u8 = 3;

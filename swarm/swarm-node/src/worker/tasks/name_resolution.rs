@@ -3,6 +3,7 @@
 use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 
 use overlay_dataplane::dns;
+use overlay_linux::resolv_conf::Setting;
 use swarm_io::{blocking, tick};
 use swarm_state::TaskId;
 
@@ -84,24 +85,19 @@ fn override_settings(
     search: &[String],
     options: &[String],
 ) -> String {
-    let is_kept = |line: &&str| match line.split_ascii_whitespace().next() {
-        Some("nameserver") => servers.is_empty(),
-        Some("search" | "domain") => search.is_empty(),
-        Some("options") => options.is_empty(),
-        _ => true,
-    };
-    let mut lines: Vec<String> = host.lines().filter(is_kept).map(str::to_owned).collect();
-
-    lines.extend(servers.iter().map(|server| format!("nameserver {server}")));
-
-    // As in Docker, a search domain of `.` clears the list.
-    if search.iter().any(|domain| domain != ".") {
-        lines.push(format!("search {}", search.join(" ")));
+    let mut text = host.to_owned();
+    if !servers.is_empty() {
+        text = Setting::Servers.replace(&text, servers);
+    }
+    if !search.is_empty() {
+        // As in Docker, a search domain of `.` clears the list.
+        let domains: Vec<_> = search.iter().filter(|domain| *domain != ".").collect();
+        text = Setting::Search.replace(&text, &domains);
     }
     if !options.is_empty() {
-        lines.push(format!("options {}", options.join(" ")));
+        text = Setting::Options.replace(&text, options);
     }
-    lines.join("\n") + "\n"
+    text
 }
 
 /// Expands each `host-gateway NAME` line into one line per address, or leaves it alone if there are none.

@@ -1,0 +1,185 @@
+//! Reads `resolv.conf` by the rules of glibc, and replaces settings in it.
+
+use std::{fs, io, net::IpAddr};
+
+/// The settings that a resolver takes from `resolv.conf`.
+///
+/// ```
+/// use overlay_linux::resolv_conf::ResolvConf;
+///
+/// let conf = ResolvConf::parse("nameserver 192.0.2.1 # router\nsearch lan\noptions ndots:2\n");
+/// assert_eq!(conf.servers[0].to_string(), "192.0.2.1");
+/// assert_eq!(conf.search, ["lan"]);
+/// assert_eq!(conf.ndots(), 2);
+/// ```
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ResolvConf {
+    /// The first three DNS servers. Unlike glibc, this skips addresses that are not an [`IpAddr`], such as
+    /// `fe80::1%eth0`, and does not default to the local host.
+    pub servers: Vec<IpAddr>,
+    /// The domains of the last `search` or `domain` line.
+    pub search: Vec<String>,
+    /// The words of all `options` lines, in order.
+    pub options: Vec<String>,
+}
+
+/// A kind of line in `resolv.conf`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Setting {
+    /// `nameserver`.
+    Servers,
+    /// `search`, or its older form `domain`, which DHCP clients still write.
+    Search,
+    /// `options`.
+    Options,
+}
+
+impl ResolvConf {
+    /// Reads `/etc/resolv.conf`, which counts as empty if it is missing. Does blocking I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file exists but cannot be read.
+    pub fn of_host() -> io::Result<Self> {
+        match fs::read("/etc/resolv.conf") {
+            Ok(bytes) => Ok(Self::parse(&String::from_utf8_lossy(&bytes))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Parses the contents of a file, ignoring lines that do not begin with a keyword and a value.
+    #[must_use]
+    pub fn parse(text: &str) -> Self {
+        let mut conf = Self::default();
+        for (keyword, value) in text.lines().filter_map(|line| line.split_once([' ', '\t'])) {
+            let Some(first) = words(value).next() else {
+                continue;
+            };
+
+            match Setting::of(keyword) {
+                Some(Setting::Servers) => conf.servers.extend(first.parse::<IpAddr>().ok()),
+                Some(Setting::Search) if keyword == "domain" => conf.search = vec![first],
+                Some(Setting::Search) => conf.search = words(value).collect(),
+                Some(Setting::Options) => conf.options.extend(words(value)),
+                None => {}
+            }
+        }
+
+        conf.servers.truncate(MAX_SERVERS);
+        conf
+    }
+
+    /// Applies `LOCALDOMAIN` and `RES_OPTIONS` from a process's environment, which override the file.
+    #[must_use]
+    pub fn with_environment(mut self, variables: &[(String, String)]) -> Self {
+        for (name, value) in variables {
+            match name.as_str() {
+                "LOCALDOMAIN" => self.search = words(value).collect(),
+                "RES_OPTIONS" => self.options.extend(words(value)),
+                _ => {}
+            }
+        }
+        self
+    }
+
+    /// How many dots a name needs to be tried before the search domains: 1 by default, and at most 15.
+    #[must_use]
+    pub fn ndots(&self) -> usize {
+        self.options
+            .iter()
+            .rev()
+            .find_map(|option| option.strip_prefix("ndots:")?.parse::<usize>().ok())
+            .map_or(1, |ndots| ndots.min(MAX_NDOTS))
+    }
+}
+
+impl Setting {
+    /// Returns `text` without this setting's lines, and with `values`, if any, at its end. All other lines are kept.
+    #[must_use]
+    pub fn replace(self, text: &str, values: &[impl ToString]) -> String {
+        // Indented lines go too, because other resolvers than glibc's do read them.
+        let mut lines: Vec<String> = text
+            .lines()
+            .filter(|line| line.split_ascii_whitespace().next().and_then(Self::of) != Some(self))
+            .map(|line| format!("{line}\n"))
+            .collect();
+
+        let values: Vec<String> = values.iter().map(ToString::to_string).collect();
+        match self {
+            Self::Servers => lines.extend(values.iter().map(|addr| format!("nameserver {addr}\n"))),
+            Self::Search | Self::Options if values.is_empty() => {}
+            Self::Search => lines.push(format!("search {}\n", values.join(" "))),
+            Self::Options => lines.push(format!("options {}\n", values.join(" "))),
+        }
+        lines.concat()
+    }
+
+    fn of(keyword: &str) -> Option<Self> {
+        match keyword {
+            "nameserver" => Some(Self::Servers),
+            "search" | "domain" => Some(Self::Search),
+            "options" => Some(Self::Options),
+            _ => None,
+        }
+    }
+}
+
+fn words(text: &str) -> impl Iterator<Item = String> {
+    text.split_ascii_whitespace().map(str::to_owned)
+}
+
+/// `MAXNS` in glibc.
+const MAX_SERVERS: usize = 3;
+/// `RES_MAXNDOTS` in glibc.
+const MAX_NDOTS: usize = 15;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_three_valid_servers_count() {
+        let ignored = "#nameserver ::9\n nameserver ::9\nnameserver::9\nnameserver ::9#x\nnameserver fe80::1%eth0\n";
+        let valid = "nameserver ::1 # a\nnameserver\t ::2 ::9\nnameserver ::3\nnameserver ::4";
+
+        let conf = ResolvConf::parse(&format!("{ignored}{valid}"));
+        assert_eq!(
+            conf.servers,
+            ["::1", "::2", "::3"].map(|addr| addr.parse::<IpAddr>().unwrap())
+        );
+    }
+
+    #[test]
+    fn the_last_search_or_domain_line_counts() {
+        let search = |text| ResolvConf::parse(text).search;
+        assert_eq!(search("search a b\ndomain\tlan other\r\n"), ["lan"]);
+        assert_eq!(
+            search("domain lan\nsearch a  b\n#search c\nsearch "),
+            ["a", "b"]
+        );
+    }
+
+    #[test]
+    fn the_last_ndots_counts_up_to_15() {
+        let ndots = |text| ResolvConf::parse(text).ndots();
+        assert_eq!(ndots(""), 1);
+        assert_eq!(ndots("options ndots:3 ndots:0\noptions rotate"), 0);
+        assert_eq!(ndots("options ndots:99"), 15);
+    }
+
+    #[test]
+    fn replacing_a_setting_keeps_all_other_lines() {
+        let text = "# a\n nameserver ::9\ndomain lan";
+        assert_eq!(
+            Setting::Servers.replace(text, &["::1"]),
+            "# a\ndomain lan\nnameserver ::1\n"
+        );
+        assert_eq!(
+            Setting::Search.replace(text, &[""; 0]),
+            "# a\n nameserver ::9\n"
+        );
+    }
+}
