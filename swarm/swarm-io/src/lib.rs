@@ -7,11 +7,15 @@
 //! | `std::fs` | [`files`] | a slow disk must not stall heartbeats, and a read error is not a missing file |
 //! | `sleep` in an endless loop | [`tick`], [`Pacer`] | an idle node should wake up rarely, and a busy one should batch its changes |
 //! | `TcpStream::connect` | [`addresses`] | peers must see the address that a node advertises, whichever the routing table prefers |
+//!
+//! The feature `engine` adds the module of that name, a client for the host's Docker or Podman.
 #![forbid(unsafe_code)]
 
 pub mod addresses;
 mod alarm;
 mod blocking;
+#[cfg(feature = "engine")]
+pub mod engine;
 pub mod files;
 mod own_thread;
 mod pace;

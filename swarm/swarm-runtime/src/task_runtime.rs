@@ -294,3 +294,11 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         options: LogOptions,
     ) -> BoxFuture<'a, io::Result<LogReader>>;
 }
+
+/// Returns a closure that wraps an error with `what` the request was meant to do.
+pub(crate) fn engine_error<E: ToString>(what: &'static str) -> impl FnOnce(E) -> RuntimeError {
+    move |error| RuntimeError::Engine {
+        what,
+        reason: error.to_string(),
+    }
+}

@@ -3,12 +3,10 @@
 use std::{future, io};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use swarm_io::engine::{BodyReader, Client, EngineError};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::{
-    client::{ApiError, BodyReader, Client},
-    task::Container,
-};
+use super::task::Container;
 use crate::{
     log_file::MAX_LINE_LEN,
     logs::{LogEntry, LogOptions, LogReader, Stream},
@@ -24,19 +22,19 @@ pub(super) fn read(client: Client, container: Container, options: LogOptions) ->
     let entries = opened.map_ok(move |body| {
         stream::try_unfold(body, move |mut body| async move {
             let entry = next_entry(&mut body, has_tty).await?;
-            Ok::<_, ApiError>(entry.map(|entry| (entry, body)))
+            Ok::<_, EngineError>(entry.map(|entry| (entry, body)))
         })
     });
 
     // After `docker container prune` the task still exists, but has no log. That is not an error.
     let entries = entries.try_flatten().filter(|entry| {
-        let is_removed = entry.as_ref().is_err_and(ApiError::is_not_found);
+        let is_removed = entry.as_ref().is_err_and(EngineError::is_not_found);
         future::ready(!is_removed)
     });
     LogReader::new(entries.map_err(io::Error::other))
 }
 
-async fn open(client: &Client, id: &str, options: LogOptions) -> Result<BodyReader, ApiError> {
+async fn open(client: &Client, id: &str, options: LogOptions) -> Result<BodyReader, EngineError> {
     let mut request = client
         .get(&format!("/containers/{id}/logs"))
         .query("timestamps", true)
@@ -62,7 +60,7 @@ async fn open(client: &Client, id: &str, options: LogOptions) -> Result<BodyRead
 }
 
 /// Reads one log entry. With a TTY the output is a raw stream rather than multiplexed frames.
-async fn next_entry(body: &mut BodyReader, has_tty: bool) -> Result<Option<LogEntry>, ApiError> {
+async fn next_entry(body: &mut BodyReader, has_tty: bool) -> Result<Option<LogEntry>, EngineError> {
     if has_tty {
         let line = body.line(MAX_TIMESTAMP_LEN + MAX_LINE_LEN).await?;
         return Ok(line.map(|line| parse_entry(Stream::Stdout, &line)));

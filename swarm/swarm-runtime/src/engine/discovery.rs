@@ -10,8 +10,8 @@ use std::{
 };
 
 use serde::Deserialize;
+use swarm_io::engine::{ApiVersion, Client, EngineError};
 
-use super::client::{ApiError, ApiVersion, Client};
 use crate::status::EngineStatus;
 
 /// Which container engine to use. Parses from `auto`, `none`, or a socket path with or without
@@ -171,15 +171,15 @@ fn existing_default_sockets() -> Vec<&'static Path> {
 }
 
 /// Describes why the engine is unusable and how to fix it.
-pub(super) fn explain(error: &ApiError) -> String {
+pub(super) fn explain(error: &EngineError) -> String {
     let remedy = match error {
-        ApiError::Connect(source) if source.kind() == io::ErrorKind::PermissionDenied => {
+        EngineError::Connect(source) if source.kind() == io::ErrorKind::PermissionDenied => {
             "run as root, or as a member of the socket's group"
         }
-        ApiError::Connect(_) => {
+        EngineError::Connect(_) => {
             "start it with `systemctl start docker` or `systemctl start podman.socket`"
         }
-        ApiError::Timeout(_) | ApiError::Protocol(_) | ApiError::Refused { .. } => {
+        EngineError::Timeout(_) | EngineError::Protocol(_) | EngineError::Refused { .. } => {
             "see its log, or restart it"
         }
     };

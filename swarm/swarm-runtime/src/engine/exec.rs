@@ -8,11 +8,13 @@ use nix::{
 };
 use serde::Deserialize;
 use serde_json::json;
-use swarm_io::blocking;
+use swarm_io::{
+    blocking,
+    engine::{BodyReader, Client, EngineError},
+};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    client::{ApiError, BodyReader, Client},
     pause::Created,
     shared::lock,
     task::{Process, Task},
@@ -26,7 +28,7 @@ pub(super) async fn exec(
     task: &Task,
     command: &[String],
     limit: Duration,
-) -> Result<ExecOutput, ApiError> {
+) -> Result<ExecOutput, EngineError> {
     // The Engine API cannot kill an exec. If we failed to kill the previous health check ourselves,
     // don't start another until it exits, or they would pile up.
     let stuck = lock(&task.stuck_exec).clone();
@@ -67,7 +69,7 @@ pub(super) async fn exec(
 }
 
 /// Keeps the start of the output and drains the rest, so that the command never blocks on a write.
-async fn read_output(stream: &mut BodyReader, output: &mut Vec<u8>) -> Result<(), ApiError> {
+async fn read_output(stream: &mut BodyReader, output: &mut Vec<u8>) -> Result<(), EngineError> {
     while let Some((_, bytes)) = stream.frame().await? {
         let free = ExecOutput::MAX_LEN.saturating_sub(output.len());
         output.extend(bytes.iter().take(free));
@@ -77,7 +79,11 @@ async fn read_output(stream: &mut BodyReader, output: &mut Vec<u8>) -> Result<()
 
 /// Inspects an exec, retrying briefly because the engine may record the exit code only after
 /// closing the output.
-async fn final_state(client: &Client, id: &str, has_closed: bool) -> Result<ExecState, ApiError> {
+async fn final_state(
+    client: &Client,
+    id: &str,
+    has_closed: bool,
+) -> Result<ExecState, EngineError> {
     let mut retries = if has_closed { MAX_RETRIES } else { 0 };
     loop {
         let state: ExecState = client.get(&format!("/exec/{id}/json")).parse().await?;

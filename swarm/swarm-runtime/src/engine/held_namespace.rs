@@ -16,7 +16,6 @@ use swarm_io::blocking;
 use tokio::net::UnixStream;
 
 use super::{
-    client::engine_error,
     config::EngineConfig,
     discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
     memory_dir::MemoryDir,
@@ -25,7 +24,11 @@ use super::{
     shared::Shared,
     start::set_default_sysctls,
 };
-use crate::{launch::LaunchSpec, process::system_error, task_runtime::RuntimeError};
+use crate::{
+    launch::LaunchSpec,
+    process::system_error,
+    task_runtime::{RuntimeError, engine_error},
+};
 
 /// A pause container that holds a network namespace on our behalf. Other containers join the
 /// namespace with the network mode `container:ID`.

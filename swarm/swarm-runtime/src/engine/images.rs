@@ -8,17 +8,15 @@ use std::{
 };
 
 use serde::Deserialize;
-use swarm_io::files::{self, LoadError};
+use swarm_io::{
+    engine::{Client, EngineError},
+    files::{self, LoadError},
+};
 use swarm_state::spec::{HealthCheck, RegistryAuth};
 use tokio::time::Instant;
 
-use super::{
-    client::{ApiError, Client, engine_error},
-    pull::Pulls,
-    reference::Reference,
-    shared::lock,
-};
-use crate::task_runtime::RuntimeError;
+use super::{pull::Pulls, reference::Reference, shared::lock};
+use crate::task_runtime::{RuntimeError, engine_error};
 
 #[derive(Debug)]
 pub(super) struct Images {
@@ -135,7 +133,7 @@ impl Images {
     }
 
     /// Removes an image that we pulled, unless a container is using it.
-    pub(super) async fn remove(&self, client: &Client, image: &str) -> Result<(), ApiError> {
+    pub(super) async fn remove(&self, client: &Client, image: &str) -> Result<(), EngineError> {
         if !self.pulled().await.contains(image) {
             return Ok(());
         }
@@ -211,7 +209,7 @@ fn read_record(path: &Path) -> Result<BTreeSet<String>, LoadError> {
     Ok(complete.map(str::to_owned).collect())
 }
 
-async fn inspect(client: &Client, image: &str) -> Result<Option<Image>, ApiError> {
+async fn inspect(client: &Client, image: &str) -> Result<Option<Image>, EngineError> {
     client.get(&format!("/images/{image}/json")).find().await
 }
 

@@ -15,7 +15,6 @@
 //! written before a container is created, and deleted before it is removed. A directory whose
 //! files cannot be read still protects its containers, see [`recovery`].
 
-mod client;
 mod config;
 mod container_logs;
 mod create_request;

@@ -9,11 +9,13 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::json;
-use swarm_io::tick;
+use swarm_io::{
+    engine::{Client, EngineError},
+    tick,
+};
 use tokio::{sync::Notify, time::sleep};
 
 use super::{
-    client::{ApiError, Client},
     discovery::{Engine, EngineChoice, explain},
     settings,
     shared::{NODE_LABEL, Shared},
@@ -100,7 +102,7 @@ fn publish(shared: &Shared, engine: Engine) {
 
 /// Returns the error of the first failed ping. A closed event stream often means that the engine has stopped, so it
 /// triggers a ping immediately.
-async fn ping_until_failure(client: &Client, events_ended: &Notify) -> ApiError {
+async fn ping_until_failure(client: &Client, events_ended: &Notify) -> EngineError {
     loop {
         tokio::select! {
             () = sleep(PING_INTERVAL) => {}
@@ -122,7 +124,7 @@ async fn follow_events(shared: &Shared, client: &Client, ended: &Notify) -> Infa
     }
 }
 
-async fn read_events(shared: &Shared, client: &Client) -> Result<(), ApiError> {
+async fn read_events(shared: &Shared, client: &Client) -> Result<(), EngineError> {
     // We cannot filter by label, because Podman 4 omits labels from some events.
     let filters = if shared.engine().is_some_and(|engine| engine.is_podman()) {
         json!({"type": ["container"]})
@@ -154,7 +156,7 @@ async fn read_events(shared: &Shared, client: &Client) -> Result<(), ApiError> {
 
 /// Rereads the engine's settings after it has reloaded its configuration or may have restarted
 /// between two pings.
-async fn reload_settings(shared: &Shared) -> Result<(), ApiError> {
+async fn reload_settings(shared: &Shared) -> Result<(), EngineError> {
     shared.settings_generation.fetch_add(1, Ordering::Relaxed);
     if let Some(mut engine) = shared.engine() {
         settings::update(&mut engine).await?;

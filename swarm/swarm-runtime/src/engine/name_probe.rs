@@ -13,16 +13,22 @@ use std::{
 
 use overlay_linux::resolv_conf::ResolvConf;
 use serde_json::{Value, json};
-use swarm_io::blocking;
+use swarm_io::{
+    blocking,
+    engine::{EngineError, LONG_TIMEOUT},
+};
 
 use super::{
-    client::{ApiError, LONG_TIMEOUT, engine_error},
     discovery::Engine,
     memory_dir::MemoryDir,
     pause,
     shared::{CachedNames, Shared},
 };
-use crate::{name_defaults::NameDefaults, process::system_error, task_runtime::RuntimeError};
+use crate::{
+    name_defaults::NameDefaults,
+    process::system_error,
+    task_runtime::{RuntimeError, engine_error},
+};
 
 /// The engine's settings, falling back to the host's current search domains and options.
 pub(super) async fn name_defaults(
@@ -90,7 +96,7 @@ async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, Ru
         config.insert("ExtraHosts".to_owned(), json!([entry]));
     }
     let result = match run(shared, engine, &key, &with_gateway).await {
-        Err(ApiError::Refused { .. }) => run(shared, engine, &key, &body).await,
+        Err(EngineError::Refused { .. }) => run(shared, engine, &key, &body).await,
         result => result,
     };
     result.map_err(engine_error(PROBE))?;
@@ -99,7 +105,7 @@ async fn probe(shared: &Arc<Shared>, engine: &Engine) -> Result<NameDefaults, Ru
 }
 
 /// Runs the container until it exits.
-async fn run(shared: &Shared, engine: &Engine, key: &str, body: &Value) -> Result<(), ApiError> {
+async fn run(shared: &Shared, engine: &Engine, key: &str, body: &Value) -> Result<(), EngineError> {
     let client = &engine.client;
 
     // An interrupted probe may have left a container with this name.

@@ -16,17 +16,23 @@ use std::{
 use overlay_linux::netns::NetNs;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use swarm_io::blocking;
+use swarm_io::{
+    blocking,
+    engine::{Client, EngineError, LONG_TIMEOUT},
+};
 use tokio::{io::AsyncReadExt, net::UnixListener};
 
 use super::{
-    client::{ApiError, Client, LONG_TIMEOUT, engine_error},
     discovery::Engine,
     memory_dir::MemoryDir,
     pause_process::{self as process, ApiRelay, FileOwner, Instructions},
     shared::{ROLE_LABEL, Shared},
 };
-use crate::{launch::LaunchSpec, process::system_error, task_runtime::RuntimeError};
+use crate::{
+    launch::LaunchSpec,
+    process::system_error,
+    task_runtime::{RuntimeError, engine_error},
+};
 
 /// A pause container that is in the task's network namespace.
 pub(super) struct Pause {
@@ -155,7 +161,7 @@ pub(super) async fn create(
     client: &Client,
     task: &str,
     body: &Value,
-) -> Result<String, ApiError> {
+) -> Result<String, EngineError> {
     let name = name(task);
     match create_container(client, &name, body).await {
         Err(error) if error.is_not_found() => {}
@@ -185,7 +191,7 @@ pub(super) async fn create_container(
     client: &Client,
     name: &str,
     body: &Value,
-) -> Result<String, ApiError> {
+) -> Result<String, EngineError> {
     let request = client.post("/containers/create").query("name", name);
     let created: Created = request.json(body).timeout(LONG_TIMEOUT).parse().await?;
 

@@ -8,15 +8,11 @@ use std::{
 
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use serde::Deserialize;
+use swarm_io::engine::{Client, EngineError};
 use swarm_state::spec::RegistryAuth;
 use tokio::{sync::watch, time::timeout};
 
-use super::{
-    client::{ApiError, Client},
-    credentials,
-    reference::Reference,
-    shared::lock,
-};
+use super::{credentials, reference::Reference, shared::lock};
 
 /// The pulls in progress.
 #[derive(Debug, Default)]
@@ -161,7 +157,7 @@ impl Puller {
         loop {
             let next = timeout(MAX_SILENCE, messages.message::<Message>())
                 .await
-                .unwrap_or(Err(ApiError::Timeout(MAX_SILENCE)));
+                .unwrap_or(Err(EngineError::Timeout(MAX_SILENCE)));
             let Some(message) = next.map_err(|error| error.to_string())? else {
                 return Ok(());
             };

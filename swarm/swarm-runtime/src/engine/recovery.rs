@@ -10,7 +10,6 @@ use overlay_linux::netns::NetNs;
 use swarm_io::{Spawner, blocking, files::LoadError};
 
 use super::{
-    client::engine_error,
     discovery::Engine,
     memory_dir::MemoryDir,
     pause,
@@ -23,7 +22,7 @@ use crate::{
     process::system_error,
     procfs::unless_ended,
     task_dir::TaskDir,
-    task_runtime::{AdoptedTask, RuntimeError},
+    task_runtime::{AdoptedTask, RuntimeError, engine_error},
 };
 
 /// Loads the previous daemon's tasks, supervises those still running, and starts the sweeper.

@@ -15,7 +15,6 @@ use swarm_state::spec::BuiltInImage;
 use tokio::{sync::OnceCell, time::timeout};
 
 use super::{
-    client::engine_error,
     config::EngineConfig,
     container_logs,
     create_request::mounts,
@@ -39,6 +38,7 @@ use crate::{
     status::EngineStatus,
     task_runtime::{
         AdoptedTask, ExecOutput, PreparedTask, RunningTask, RuntimeError, TaskExit, TaskRuntime,
+        engine_error,
     },
 };
 

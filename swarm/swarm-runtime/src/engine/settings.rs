@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use serde::Deserialize;
-use swarm_io::files;
+use swarm_io::{engine::EngineError, files};
 
-use super::{client::ApiError, discovery::Engine};
+use super::discovery::Engine;
 use crate::status::EngineStatus;
 
 /// Asks the engine for its settings, and stores them in its status.
-pub(super) async fn update(engine: &mut Engine) -> Result<(), ApiError> {
+pub(super) async fn update(engine: &mut Engine) -> Result<(), EngineError> {
     if !engine.is_podman() {
         let request = engine.client.get("/info").timeout(TIMEOUT);
         request.parse::<Info>().await?.apply(&mut engine.status);

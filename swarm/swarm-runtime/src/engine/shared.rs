@@ -14,7 +14,6 @@ use tokio::{
 };
 
 use super::{
-    client::engine_error,
     config::EngineConfig,
     discovery::{Engine, EngineChoice},
     memory_dir::MemoryDir,
@@ -22,8 +21,10 @@ use super::{
 };
 pub(super) use crate::process::lock;
 use crate::{
-    name_defaults::NameDefaults, process::container_id, task_dir::TaskDir,
-    task_runtime::RuntimeError,
+    name_defaults::NameDefaults,
+    process::container_id,
+    task_dir::TaskDir,
+    task_runtime::{RuntimeError, engine_error},
 };
 
 /// The container label that holds the node's data directory, since several nodes can share an engine.

@@ -3,11 +3,10 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use overlay_linux::netns::NetNs;
-use swarm_io::{Spawner, blocking};
+use swarm_io::{Spawner, blocking, engine::LONG_TIMEOUT};
 use tokio::sync::oneshot;
 
 use super::{
-    client::{LONG_TIMEOUT, engine_error},
     create_request::{CreateRequest, fixed_hostname},
     discovery::Engine,
     options::Options,
@@ -21,7 +20,7 @@ use super::{
 use crate::{
     launch::LaunchSpec,
     process::system_error,
-    task_runtime::{RunningTask, RuntimeError},
+    task_runtime::{RunningTask, RuntimeError, engine_error},
 };
 
 /// Starts a task's container. An error guarantees that it is not running and never will be.

@@ -7,10 +7,10 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use nix::sys::signal::Signal;
 use serde::Deserialize;
+use swarm_io::engine::{Client, EngineError};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    client::{ApiError, Client},
     discovery::Engine,
     pause,
     shared::Shared,
@@ -109,7 +109,7 @@ async fn send_signal(shared: &Shared, task: &Task, signal: &str) {
     }
 }
 
-async fn request_signal(client: &Client, task: &Task, signal: &str) -> Result<(), ApiError> {
+async fn request_signal(client: &Client, task: &Task, signal: &str) -> Result<(), EngineError> {
     let request = client.post(&task.path("/kill")).query("signal", signal);
     request.timeout(SIGNAL_TIMEOUT).send().await.map(drop)
 }

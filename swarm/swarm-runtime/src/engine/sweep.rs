@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, thread, time::Duration};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::json;
+use swarm_io::engine::{Client, EngineError};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    client::{ApiError, Client},
     config::EngineConfig,
     discovery::{Engine, EngineChoice, FIRST_TIMEOUT},
     memory_dir::MemoryDir,
@@ -68,7 +68,7 @@ pub(crate) fn remove_containers(data_dir: &Path) {
 }
 
 /// Removes the containers of unknown tasks, and kills any still running for finished tasks.
-pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), ApiError> {
+pub(super) async fn sweep(shared: &Shared, client: &Client) -> Result<(), EngineError> {
     let containers = list(shared, client).await?;
 
     // Podman refuses to remove a pause container before its task's container.
@@ -94,14 +94,14 @@ pub(super) async fn find_container(
     shared: &Shared,
     client: &Client,
     task: &str,
-) -> Result<Option<String>, ApiError> {
+) -> Result<Option<String>, EngineError> {
     let found = list(shared, client).await?.into_iter().find(|container| {
         container.task() == Some(task) && !container.labels.contains_key(ROLE_LABEL)
     });
     Ok(found.map(|container| container.id))
 }
 
-async fn list(shared: &Shared, client: &Client) -> Result<Vec<Listed>, ApiError> {
+async fn list(shared: &Shared, client: &Client) -> Result<Vec<Listed>, EngineError> {
     let label = format!("{NODE_LABEL}={}", shared.node());
     client
         .get("/containers/json")
@@ -111,7 +111,7 @@ async fn list(shared: &Shared, client: &Client) -> Result<Vec<Listed>, ApiError>
         .await
 }
 
-async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result<(), ApiError> {
+async fn clean_up(shared: &Shared, client: &Client, container: Listed) -> Result<(), EngineError> {
     let Some(task) = container.task() else {
         return Ok(());
     };

@@ -7,13 +7,16 @@ use serde_json::{Map, Value, json};
 
 use self::mounts::HostMounts;
 use super::{
-    client::engine_error,
     discovery::Engine,
     options::{Options, Resources, remove_nulls},
     shared::Shared,
     task::Task,
 };
-use crate::{launch::LaunchSpec, process::system_error, task_runtime::RuntimeError};
+use crate::{
+    launch::LaunchSpec,
+    process::system_error,
+    task_runtime::{RuntimeError, engine_error},
+};
 
 /// Everything that the request depends on.
 pub(super) struct CreateRequest<'a> {

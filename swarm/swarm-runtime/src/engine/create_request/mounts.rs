@@ -8,10 +8,9 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use swarm_io::blocking;
+use swarm_io::{blocking, engine::ApiVersion};
 
 use crate::engine::{
-    client::{ApiVersion, engine_error},
     create_request::CreateRequest,
     discovery::Engine,
     memory_dir::MemoryDir,
@@ -22,7 +21,7 @@ use crate::engine::{
 };
 use crate::{
     process::{container_id, system_error},
-    task_runtime::RuntimeError,
+    task_runtime::{RuntimeError, engine_error},
 };
 
 /// The three `HostConfig` fields that describe mounts. We need all of them, because each supports

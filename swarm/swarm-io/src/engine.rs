@@ -1,4 +1,4 @@
-//! A minimal Engine API client. Each request has its own connection and timeout.
+//! The client for the API of Docker or Podman. Each request has its own connection and timeout.
 
 use std::{fmt, future::pending, io, path::PathBuf, time::Duration};
 
@@ -11,22 +11,22 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{net::UnixStream, time::timeout};
 
-use crate::task_runtime::RuntimeError;
-
 /// An engine's socket and the API version to use with it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Client {
-    pub(super) socket: PathBuf,
+pub struct Client {
+    /// The path of the engine's unix socket.
+    pub socket: PathBuf,
     /// `None` until it is negotiated.
-    pub(super) version: Option<ApiVersion>,
+    pub version: Option<ApiVersion>,
 }
 
 /// The minor API version, such as 41 for `1.41`.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct ApiVersion(pub(super) u32);
+pub struct ApiVersion(pub u32);
 
 /// A request that is not sent yet.
-pub(super) struct Request<'a> {
+#[expect(missing_debug_implementations, reason = "may hold credentials")]
+pub struct Request<'a> {
     client: &'a Client,
     method: Method,
     target: String,
@@ -36,7 +36,8 @@ pub(super) struct Request<'a> {
 }
 
 /// A streaming response body. Dropping it closes the connection.
-pub(super) struct BodyReader {
+#[expect(missing_debug_implementations, reason = "holds a boxed future")]
+pub struct BodyReader {
     body: Incoming,
     connection: Connection,
     buffer: BytesMut,
@@ -47,7 +48,7 @@ struct Connection(Fuse<BoxFuture<'static, ()>>);
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ApiError {
+pub enum EngineError {
     /// The request was not sent.
     #[error("cannot connect to the container engine: {0}")]
     Connect(#[source] io::Error),
@@ -59,19 +60,27 @@ pub(super) enum ApiError {
     Protocol(String),
     /// The engine rejected the request.
     #[error("{message}")]
-    Refused { status: StatusCode, message: String },
+    Refused {
+        /// Any status but 2xx.
+        status: StatusCode,
+        /// The explanation in the body.
+        message: String,
+    },
 }
 
 impl Client {
-    pub(super) fn get(&self, path: &str) -> Request<'_> {
+    /// Begins a `GET` request. The path is percent-encoded here.
+    pub fn get(&self, path: &str) -> Request<'_> {
         self.request(Method::GET, path)
     }
 
-    pub(super) fn post(&self, path: &str) -> Request<'_> {
+    /// Like [`get`](Self::get), for `POST`.
+    pub fn post(&self, path: &str) -> Request<'_> {
         self.request(Method::POST, path)
     }
 
-    pub(super) fn delete(&self, path: &str) -> Request<'_> {
+    /// Like [`get`](Self::get), for `DELETE`.
+    pub fn delete(&self, path: &str) -> Request<'_> {
         self.request(Method::DELETE, path)
     }
 
@@ -89,7 +98,8 @@ impl Client {
 }
 
 impl ApiVersion {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    /// Parses a version such as `1.41`.
+    pub fn parse(text: &str) -> Option<Self> {
         text.strip_prefix("1.")?.parse().ok().map(Self)
     }
 }
@@ -101,46 +111,51 @@ impl fmt::Display for ApiVersion {
 }
 
 impl Request<'_> {
-    pub(super) fn query(mut self, key: &str, value: impl ToString) -> Self {
+    /// Appends a parameter, percent-encoding its value.
+    pub fn query(mut self, key: &str, value: impl ToString) -> Self {
         let separator = if self.target.contains('?') { '&' } else { '?' };
         let value = percent_encode(&value.to_string());
         self.target += &format!("{separator}{key}={value}");
         self
     }
 
-    pub(super) fn header(mut self, name: &'static str, value: &str) -> Self {
+    /// Adds a header.
+    pub fn header(mut self, name: &'static str, value: &str) -> Self {
         self.headers.push((name, value.to_owned()));
         self
     }
 
-    pub(super) fn json(self, body: &Value) -> Self {
+    /// Sets a JSON body.
+    pub fn json(self, body: &Value) -> Self {
         self.body("application/json", body.to_string().into_bytes())
     }
 
-    pub(super) fn body(mut self, content_type: &str, body: Vec<u8>) -> Self {
+    /// Sets the body and its type.
+    pub fn body(mut self, content_type: &str, body: Vec<u8>) -> Self {
         self.body = body.into();
         self.header("Content-Type", content_type)
     }
 
-    pub(super) const fn timeout(mut self, timeout: Duration) -> Self {
+    /// Replaces the default timeout of 30 seconds.
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
     /// Sends the request and reads the whole response.
-    pub(super) async fn send(self) -> Result<Bytes, ApiError> {
+    pub async fn send(self) -> Result<Bytes, EngineError> {
         let limit = self.timeout;
         let answer = timeout(limit, async { self.exchange().await?.read_all().await });
-        answer.await.unwrap_or(Err(ApiError::Timeout(limit)))
+        answer.await.unwrap_or(Err(EngineError::Timeout(limit)))
     }
 
     /// Sends the request and parses the response as JSON.
-    pub(super) async fn parse<T: DeserializeOwned>(self) -> Result<T, ApiError> {
+    pub async fn parse<T: DeserializeOwned>(self) -> Result<T, EngineError> {
         serde_json::from_slice(&self.send().await?).map_err(protocol_error)
     }
 
     /// Like [`parse`](Self::parse); `None` if the object does not exist.
-    pub(super) async fn find<T: DeserializeOwned>(self) -> Result<Option<T>, ApiError> {
+    pub async fn find<T: DeserializeOwned>(self) -> Result<Option<T>, EngineError> {
         match self.parse().await {
             Err(error) if error.is_not_found() => Ok(None),
             result => result.map(Some),
@@ -148,13 +163,13 @@ impl Request<'_> {
     }
 
     /// Sends the request and streams the body. The timeout covers only the response headers.
-    pub(super) async fn stream(self) -> Result<BodyReader, ApiError> {
+    pub async fn stream(self) -> Result<BodyReader, EngineError> {
         let limit = self.timeout;
         let answer = timeout(limit, self.exchange()).await;
-        answer.unwrap_or(Err(ApiError::Timeout(limit)))
+        answer.unwrap_or(Err(EngineError::Timeout(limit)))
     }
 
-    async fn exchange(self) -> Result<BodyReader, ApiError> {
+    async fn exchange(self) -> Result<BodyReader, EngineError> {
         let mut request = hyper::Request::builder()
             .method(self.method)
             .uri(self.target)
@@ -166,7 +181,7 @@ impl Request<'_> {
 
         let socket = UnixStream::connect(&self.client.socket)
             .await
-            .map_err(ApiError::Connect)?;
+            .map_err(EngineError::Connect)?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await;
         let (mut sender, connection) = handshake.map_err(protocol_error)?;
         let mut connection = Connection(connection.map(drop).boxed().fuse());
@@ -188,7 +203,7 @@ impl Request<'_> {
         }
 
         let message = error_message(&body.read_all().await?);
-        Err(ApiError::Refused { status, message })
+        Err(EngineError::Refused { status, message })
     }
 }
 
@@ -209,7 +224,7 @@ impl Connection {
 
 impl BodyReader {
     /// Reads a line including its line feed, or `None` at EOF. Lines longer than `max_len` are split.
-    pub(super) async fn line(&mut self, max_len: usize) -> Result<Option<Bytes>, ApiError> {
+    pub async fn line(&mut self, max_len: usize) -> Result<Option<Bytes>, EngineError> {
         loop {
             if let Some(end) = self
                 .buffer
@@ -227,7 +242,7 @@ impl BodyReader {
     }
 
     /// The next message of a stream with one JSON object per line. Skips other lines.
-    pub(super) async fn message<T: DeserializeOwned>(&mut self) -> Result<Option<T>, ApiError> {
+    pub async fn message<T: DeserializeOwned>(&mut self) -> Result<Option<T>, EngineError> {
         while let Some(line) = self.line(MAX_MESSAGE_LEN).await? {
             if let Ok(message) = serde_json::from_slice(&line) {
                 return Ok(Some(message));
@@ -237,7 +252,7 @@ impl BodyReader {
     }
 
     /// Reads one frame of multiplexed container output, returning the stream number and the data.
-    pub(super) async fn frame(&mut self) -> Result<Option<(u8, Bytes)>, ApiError> {
+    pub async fn frame(&mut self) -> Result<Option<(u8, Bytes)>, EngineError> {
         loop {
             if let Some((&[stream, _, _, _, a, b, c, d], rest)) = self.buffer.split_first_chunk() {
                 let len = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -255,7 +270,7 @@ impl BodyReader {
         }
     }
 
-    async fn read_all(mut self) -> Result<Bytes, ApiError> {
+    async fn read_all(mut self) -> Result<Bytes, EngineError> {
         while self.fill().await? {
             if self.buffer.len() > MAX_ANSWER_LEN {
                 return Err(protocol_error(format!(
@@ -272,7 +287,7 @@ impl BodyReader {
     }
 
     /// Reads more of the body into the buffer. Returns `false` at EOF.
-    async fn fill(&mut self) -> Result<bool, ApiError> {
+    async fn fill(&mut self) -> Result<bool, EngineError> {
         let Some(frame) = self.connection.drive(self.body.frame()).await else {
             return Ok(false);
         };
@@ -283,22 +298,15 @@ impl BodyReader {
     }
 }
 
-impl ApiError {
-    pub(super) fn is_not_found(&self) -> bool {
+impl EngineError {
+    /// Whether the engine responded with 404.
+    pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == StatusCode::NOT_FOUND)
     }
 
     /// Whether the engine may have executed the request, or still might.
-    pub(super) const fn is_outcome_unknown(&self) -> bool {
+    pub const fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::Timeout(_) | Self::Protocol(_))
-    }
-}
-
-/// Returns a closure that wraps an error with `what` the request was meant to do.
-pub(super) fn engine_error<E: ToString>(what: &'static str) -> impl FnOnce(E) -> RuntimeError {
-    move |error| RuntimeError::Engine {
-        what,
-        reason: error.to_string(),
     }
 }
 
@@ -314,8 +322,8 @@ fn error_message(body: &[u8]) -> String {
     }
 }
 
-fn protocol_error(error: impl ToString) -> ApiError {
-    ApiError::Protocol(error.to_string())
+fn protocol_error(error: impl ToString) -> EngineError {
+    EngineError::Protocol(error.to_string())
 }
 
 fn percent_encode(text: &str) -> String {
@@ -332,7 +340,7 @@ fn percent_encode(text: &str) -> String {
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for creating or starting a container, which may involve populating a volume.
-pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(300);
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 
 const FRAME_HEADER_LEN: usize = 8;
 const MAX_MESSAGE_LEN: usize = 1 << 20;
