@@ -1,11 +1,16 @@
 //! The client for the API of Docker or Podman. Each request has its own connection and timeout.
 
-use std::{fmt, future::pending, io, path::PathBuf, time::Duration};
+use std::{error::Error, fmt, future::pending, io, path::PathBuf, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, Fuse, FutureExt};
 use http_body_util::{BodyExt, Full};
-use hyper::{Method, StatusCode, body::Incoming, header};
+use hyper::{
+    Method, Response, StatusCode,
+    body::{Body, Incoming},
+    client::conn::http1,
+    header,
+};
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -34,6 +39,10 @@ pub struct Request<'a> {
     body: Bytes,
     timeout: Duration,
 }
+
+/// A connection that is ready for one request with a body of type `B`.
+#[derive(Debug)]
+pub struct Sender<B>(http1::SendRequest<B>);
 
 /// A streaming response body. Dropping it closes the connection.
 #[expect(missing_debug_implementations, reason = "holds a boxed future")]
@@ -71,29 +80,61 @@ pub enum EngineError {
 impl Client {
     /// Begins a `GET` request. The path is percent-encoded here.
     pub fn get(&self, path: &str) -> Request<'_> {
-        self.request(Method::GET, path)
+        self.request(Method::GET, &percent_encode(path))
     }
 
     /// Like [`get`](Self::get), for `POST`.
     pub fn post(&self, path: &str) -> Request<'_> {
-        self.request(Method::POST, path)
+        self.request(Method::POST, &percent_encode(path))
     }
 
     /// Like [`get`](Self::get), for `DELETE`.
     pub fn delete(&self, path: &str) -> Request<'_> {
-        self.request(Method::DELETE, path)
+        self.request(Method::DELETE, &percent_encode(path))
     }
 
-    fn request(&self, method: Method, path: &str) -> Request<'_> {
+    /// Begins a request for a path and query that are already percent-encoded.
+    pub fn request(&self, method: Method, target: &str) -> Request<'_> {
         let prefix = self.version.map(|version| format!("/v{version}"));
         Request {
             client: self,
             method,
-            target: prefix.unwrap_or_default() + &percent_encode(path),
+            target: prefix.unwrap_or_default() + target,
             headers: Vec::new(),
             body: Bytes::new(),
             timeout: DEFAULT_TIMEOUT,
         }
+    }
+
+    /// Opens a connection for a request that is passed on as it is, and may switch protocols.
+    ///
+    /// The returned future does the I/O, so it must be polled until the response has been read.
+    pub async fn connect<B>(&self) -> Result<(Sender<B>, BoxFuture<'static, ()>), EngineError>
+    where
+        B: Body<Data = Bytes> + Send + Unpin + 'static,
+        B::Error: Error + Send + Sync,
+    {
+        let socket = UnixStream::connect(&self.socket)
+            .await
+            .map_err(EngineError::Connect)?;
+        let (sender, connection) = http1::handshake(TokioIo::new(socket))
+            .await
+            .map_err(protocol_error)?;
+        Ok((Sender(sender), connection.with_upgrades().map(drop).boxed()))
+    }
+}
+
+impl<B: Body + 'static> Sender<B> {
+    /// Sends the request and waits, without a timeout, for the response headers. Any status counts as success.
+    pub async fn send(
+        mut self,
+        mut request: hyper::Request<B>,
+    ) -> Result<Response<Incoming>, EngineError> {
+        // HTTP/1.1 requires a `Host` header even on a unix socket, and hyper's low-level client does not add one.
+        request
+            .headers_mut()
+            .insert(header::HOST, header::HeaderValue::from_static("docker"));
+        self.0.send_request(request).await.map_err(protocol_error)
     }
 }
 
@@ -172,26 +213,18 @@ impl Request<'_> {
     async fn exchange(self) -> Result<BodyReader, EngineError> {
         let mut request = hyper::Request::builder()
             .method(self.method)
-            .uri(self.target)
-            .header(header::HOST, "engine");
+            .uri(self.target);
         for (name, value) in self.headers {
             request = request.header(name, value);
         }
         let request = request.body(Full::new(self.body)).map_err(protocol_error)?;
 
-        let socket = UnixStream::connect(&self.client.socket)
-            .await
-            .map_err(EngineError::Connect)?;
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await;
-        let (mut sender, connection) = handshake.map_err(protocol_error)?;
-        let mut connection = Connection(connection.map(drop).boxed().fuse());
+        let (sender, connection) = self.client.connect().await?;
+        let mut connection = Connection(connection.fuse());
 
         // hyper does no I/O unless the connection is polled. We poll it alongside the response
         // rather than spawning it, so that dropping the request closes the socket.
-        let response = connection
-            .drive(sender.send_request(request))
-            .await
-            .map_err(protocol_error)?;
+        let response = connection.drive(sender.send(request)).await?;
         let status = response.status();
         let body = BodyReader {
             body: response.into_body(),
@@ -270,7 +303,8 @@ impl BodyReader {
         }
     }
 
-    async fn read_all(mut self) -> Result<Bytes, EngineError> {
+    /// Reads the rest of the body, up to [`MAX_ANSWER_LEN`] bytes.
+    pub async fn read_all(mut self) -> Result<Bytes, EngineError> {
         while self.fill().await? {
             if self.buffer.len() > MAX_ANSWER_LEN {
                 return Err(protocol_error(format!(
@@ -310,7 +344,8 @@ impl EngineError {
     }
 }
 
-fn error_message(body: &[u8]) -> String {
+/// The message in the body of an error response, or the beginning of that body if it has none.
+pub fn error_message(body: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Answer {
         message: String,
@@ -318,7 +353,11 @@ fn error_message(body: &[u8]) -> String {
 
     match serde_json::from_slice(body) {
         Ok(Answer { message }) => message,
-        Err(_) => String::from_utf8_lossy(body).trim().to_owned(),
+        Err(_) => String::from_utf8_lossy(body)
+            .trim()
+            .chars()
+            .take(MAX_QUOTED_LEN)
+            .collect(),
     }
 }
 
@@ -344,4 +383,6 @@ pub const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 
 const FRAME_HEADER_LEN: usize = 8;
 const MAX_MESSAGE_LEN: usize = 1 << 20;
-const MAX_ANSWER_LEN: usize = 64 << 20;
+const MAX_QUOTED_LEN: usize = 1024;
+/// The longest body that is read into memory, in bytes. For scale, a list of 10,000 containers is about 20 MB.
+pub const MAX_ANSWER_LEN: usize = 64 << 20;

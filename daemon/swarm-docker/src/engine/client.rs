@@ -1,19 +1,17 @@
-//! An HTTP client for the container engine. Every request uses its own connection, so a slow one blocks no others.
+//! The container engine as the handlers see it: requests go through [`Client`], and fail with Docker's errors.
 
 use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, Uri};
 use axum::response::Response;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use swarm_io::Spawner;
+use swarm_io::engine::{Client, EngineError, MAX_ANSWER_LEN, Sender, error_message};
 use swarm_node::runtime::EngineStatus;
-use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use crate::api::app::AppState;
@@ -24,6 +22,7 @@ use crate::api::version::ApiVersion;
 #[derive(Clone, Debug)]
 pub(crate) struct Engine {
     status: EngineStatus,
+    client: Client,
     /// Drives the connections, which can outlive their requests.
     pub(super) tasks: Spawner,
 }
@@ -31,8 +30,13 @@ pub(crate) struct Engine {
 impl AppState {
     /// Returns the node's engine, even if it is currently failing.
     pub(crate) fn engine(&self) -> Option<Engine> {
+        let status = self.node.engine()?;
         Some(Engine {
-            status: self.node.engine()?,
+            client: Client {
+                socket: status.socket.clone(),
+                version: None,
+            },
+            status,
             tasks: self.tasks.clone(),
         })
     }
@@ -90,7 +94,7 @@ impl Engine {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, ApiError> {
-        read_json(self.request(method, path, body).await?).await
+        parse_json(&self.request(method, path, body).await?)
     }
 
     /// Sends `connect` or `disconnect` for an engine network.
@@ -101,13 +105,11 @@ impl Engine {
         body: &Value,
     ) -> Result<(), ApiError> {
         let path = format!("/networks/{}/{action}", encoded(network));
-        let response = self.request(Method::POST, &path, Some(body)).await?;
 
         // Don't parse a successful response, because Podman's is not JSON.
-        if response.status().is_success() {
-            return Ok(());
-        }
-        read_json(response).await.map(drop)
+        self.request(Method::POST, &path, Some(body))
+            .await
+            .map(drop)
     }
 
     async fn request(
@@ -115,47 +117,56 @@ impl Engine {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Response, ApiError> {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(body.map_or_else(Body::empty, |json| json.to_string().into()))
-            .map_err(|_| ApiError::bad_request(format!("invalid path {}", truncated(path))))?;
+    ) -> Result<Bytes, ApiError> {
+        if path.parse::<Uri>().is_err() {
+            return Err(ApiError::bad_request(format!(
+                "invalid path {}",
+                truncated(path)
+            )));
+        }
 
-        self.send(self.connect().await?, request).await
+        let mut request = self.client.request(method, path).timeout(Duration::MAX);
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+
+        let reader = match self.while_responsive(request.stream()).await {
+            // The container has already been started or stopped.
+            Err(error) if error.status == StatusCode::NOT_MODIFIED => return Ok(Bytes::new()),
+            reader => reader?,
+        };
+        read_in_time(reader.read_all()).await
     }
 
-    pub(super) async fn connect(&self) -> Result<SendRequest<Body>, ApiError> {
-        let stream = UnixStream::connect(&self.status.socket)
+    pub(super) async fn connect(&self) -> Result<Sender<Body>, ApiError> {
+        let (sender, connection) = self
+            .client
+            .connect()
             .await
-            .map_err(|error| self.unavailable(error))?;
-
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (sender, connection) = handshake.map_err(|error| self.unavailable(error))?;
-        self.tasks
-            .spawn("engine connection", connection.with_upgrades());
+            .map_err(|error| self.api_error(error))?;
+        self.tasks.spawn("engine connection", connection);
         Ok(sender)
     }
 
-    /// Sends a request and waits for the response headers.
-    ///
-    /// No fixed timeout would do, as `docker stop` or a prune can take hours. Instead we wait for as long as
-    /// the engine responds to pings.
+    /// Sends a client's request and waits for the response headers.
     pub(super) async fn send(
         &self,
-        mut connection: SendRequest<Body>,
-        mut request: Request,
+        connection: Sender<Body>,
+        request: Request,
     ) -> Result<Response, ApiError> {
-        // HTTP/1.1 requires a `Host` header even on a unix socket, and hyper's low-level client does not add one.
-        request.headers_mut().insert(header::HOST, HOST);
+        let response = self.while_responsive(connection.send(request)).await?;
+        Ok(response.map(Body::new))
+    }
 
+    /// Waits for as long as the engine responds to pings. No fixed timeout would do, as `docker stop` or a prune can
+    /// take hours.
+    async fn while_responsive<T>(
+        &self,
+        response: impl Future<Output = Result<T, EngineError>>,
+    ) -> Result<T, ApiError> {
         tokio::select! {
-            response = connection.send_request(request) => {
-                let response = response.map_err(|error| self.unavailable(error))?;
-                Ok(response.map(Body::new))
-            }
-            () = self.until_silent() => Err(self.unavailable("it does not answer")),
+            response = response => response.map_err(|error| self.api_error(error)),
+            () = self.until_silent() => Err(self.unavailable(SILENT)),
         }
     }
 
@@ -163,20 +174,20 @@ impl Engine {
     async fn until_silent(&self) {
         loop {
             sleep(PING_INTERVAL).await;
-            if !matches!(timeout(PING_TIMEOUT, self.ping()).await, Ok(Some(()))) {
+            let ping = self.client.get("/_ping").timeout(PING_TIMEOUT).send().await;
+            if !matches!(ping, Ok(_) | Err(EngineError::Refused { .. })) {
                 return;
             }
         }
     }
 
-    async fn ping(&self) -> Option<()> {
-        let request = Request::get("/_ping")
-            .header(header::HOST, HOST)
-            .body(Body::empty())
-            .ok()?;
-
-        let mut connection = self.connect().await.ok()?;
-        connection.send_request(request).await.ok().map(drop)
+    fn api_error(&self, error: EngineError) -> ApiError {
+        match error {
+            EngineError::Connect(reason) => self.unavailable(reason),
+            EngineError::Timeout(_) => self.unavailable(SILENT),
+            EngineError::Protocol(reason) => self.unavailable(reason),
+            EngineError::Refused { status, message } => ApiError::new(status, message),
+        }
     }
 
     fn unavailable(&self, reason: impl Display) -> ApiError {
@@ -192,25 +203,25 @@ impl Engine {
 /// Reads a JSON response, treating an empty body as `null`. Engine errors keep their status and message.
 pub(crate) async fn read_json(response: Response) -> Result<Value, ApiError> {
     let status = response.status();
-    let bytes = timeout(READ_TIMEOUT, to_bytes(response.into_body(), MAX_JSON_LEN)).await;
-    let Ok(Ok(bytes)) = bytes else {
-        return Err(bad_answer("incomplete"));
-    };
-
-    let json = serde_json::from_slice::<Value>(&bytes);
+    let bytes = read_in_time(to_bytes(response.into_body(), MAX_ANSWER_LEN)).await?;
     if status.is_client_error() || status.is_server_error() {
-        let json = json.unwrap_or_default();
-        let message = match json.get("message").and_then(Value::as_str) {
-            Some(message) => message.to_owned(),
-            None => truncated(String::from_utf8_lossy(&bytes).trim()),
-        };
-        return Err(ApiError::new(status, message));
+        return Err(ApiError::new(status, error_message(&bytes)));
     }
+    parse_json(&bytes)
+}
 
+async fn read_in_time<E>(body: impl Future<Output = Result<Bytes, E>>) -> Result<Bytes, ApiError> {
+    match timeout(READ_TIMEOUT, body).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Err(_)) | Err(_) => Err(bad_answer("incomplete")),
+    }
+}
+
+fn parse_json(bytes: &[u8]) -> Result<Value, ApiError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    json.map_err(|_| bad_answer("not JSON"))
+    serde_json::from_slice(bytes).map_err(|_| bad_answer("not JSON"))
 }
 
 /// Escapes a name for a path or a query.
@@ -237,10 +248,8 @@ fn bad_answer(what: &str) -> ApiError {
     ApiError::new(StatusCode::BAD_GATEWAY, text)
 }
 
-const HOST: HeaderValue = HeaderValue::from_static("docker");
+const SILENT: &str = "it does not answer";
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for reading a JSON body once the headers have arrived.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// For scale, a list of 10,000 containers is about 20 MB.
-const MAX_JSON_LEN: usize = 64 << 20;
