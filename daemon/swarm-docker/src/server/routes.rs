@@ -6,6 +6,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{any, get, post};
 use swarm_dashboard::{metrics, web};
+use swarm_state::object::{Config, Secret};
 use swarm_state::spec::NodeRole;
 
 use crate::api::app::AppState;
@@ -14,8 +15,8 @@ use crate::{
     api::{
         events,
         handlers::{
-            attachments, backup, configs, diagnosis, ipam, logs, networks, nodes, secrets,
-            services, swarm, tasks, unsupported,
+            attachments, backup, diagnosis, ipam, logs, networks, nodes, secrets, services, swarm,
+            tasks, unsupported,
         },
     },
     engine::{self, containers, distribution},
@@ -37,8 +38,8 @@ pub(crate) fn routes(app: AppState) -> Router {
         .merge(attachment_routes())
         .merge(diagnosis_routes())
         .nest("/web", web::api(app.node.clone())) // extension
-        .route("/configs/create", post(configs::create))
-        .route("/secrets/create", post(secrets::create))
+        .route("/configs/create", post(secrets::create::<Config>))
+        .route("/secrets/create", post(secrets::create::<Secret>))
         .merge(container_routes())
         .merge(engine_routes(&app))
         .fallback(unsupported::page_not_found)
@@ -159,18 +160,18 @@ fn service_routes() -> Router<AppState> {
 
 fn secret_routes() -> Router<AppState> {
     Router::new()
-        .route("/secrets", get(secrets::list))
+        .route("/secrets", get(secrets::list::<Secret>))
         .route(
             "/secrets/{id}",
-            get(secrets::inspect).delete(secrets::remove),
+            get(secrets::inspect::<Secret>).delete(secrets::remove::<Secret>),
         )
-        .route("/secrets/{id}/update", post(secrets::update))
-        .route("/configs", get(configs::list))
+        .route("/secrets/{id}/update", post(secrets::update::<Secret>))
+        .route("/configs", get(secrets::list::<Config>))
         .route(
             "/configs/{id}",
-            get(configs::inspect).delete(configs::remove),
+            get(secrets::inspect::<Config>).delete(secrets::remove::<Config>),
         )
-        .route("/configs/{id}/update", post(configs::update))
+        .route("/configs/{id}/update", post(secrets::update::<Config>))
 }
 
 fn container_routes() -> Router<AppState> {

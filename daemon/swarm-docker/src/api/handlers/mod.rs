@@ -2,7 +2,6 @@
 
 pub(crate) mod attachments;
 pub(crate) mod backup;
-pub(crate) mod configs;
 pub(crate) mod diagnosis;
 pub(crate) mod ipam;
 pub(crate) mod logs;

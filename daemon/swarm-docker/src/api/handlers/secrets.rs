@@ -1,93 +1,122 @@
-//! Handlers for `/secrets`.
+//! Handlers for `/secrets` and `/configs`, which differ only in their types.
 
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use swarm_state::spec::{SecretSpec, is_template};
-use swarm_state::{Operation, SecretId};
+use serde::Serialize;
+use swarm_state::object::{Config, Secret};
+use swarm_state::spec::{ConfigSpec, Labels, SecretSpec, is_template};
+use swarm_state::{ConfigId, Operation, RequestError, SecretId};
 
 use crate::api::app::AppState;
 use crate::api::error::ApiError;
 use crate::api::extract::{Params, Spec};
 use crate::api::handlers::services::CreateResponse;
-use crate::api::view::SecretView;
+use crate::api::schema::Specification;
+use crate::api::view::{ConfigView, SecretView};
 
-/// `docker secret ls`.
-pub(crate) async fn list(
+/// A secret or a config.
+pub(crate) trait Kind: Clone + 'static {
+    /// What error messages call it.
+    const NAME: &str;
+    type Spec: Specification;
+    type View: Serialize;
+
+    fn all(state: &swarm_state::State) -> impl Iterator<Item = &Self>;
+    fn find<'a>(state: &'a swarm_state::State, term: &str) -> Result<&'a Self, RequestError>;
+    fn id(&self) -> &str;
+    fn spec(&self) -> Fields<'_>;
+    fn fields(spec: &Self::Spec) -> Fields<'_>;
+    fn view(&self) -> Self::View;
+    fn create(spec: Self::Spec) -> (Operation, CreateResponse);
+    fn update(&self, version: u64, labels: Labels) -> Operation;
+    fn remove(&self) -> Operation;
+}
+
+/// What the specifications of both kinds contain.
+pub(crate) struct Fields<'a> {
+    name: &'a str,
+    labels: &'a Labels,
+    data: &'a str,
+    is_template: bool,
+}
+
+/// `docker secret ls` and `docker config ls`.
+pub(crate) async fn list<K: Kind>(
     State(app): State<AppState>,
     params: Params,
-) -> Result<Json<Vec<SecretView>>, ApiError> {
+) -> Result<Json<Vec<K::View>>, ApiError> {
     let filters = params.filters(&["id", "label", "name", "names"])?;
-    let secrets = app.read(|state| {
-        let matching = state.secrets().values().filter(|secret| {
-            filters.prefix("id", secret.id.as_str())
-                && filters.prefix("name", &secret.spec.name)
-                && filters.exact("names", &secret.spec.name)
-                && filters.labels("label", &secret.spec.labels)
-        });
-        matching.map(SecretView::new).collect()
+    let views = app.read(|state| {
+        K::all(state)
+            .filter(|object| {
+                let spec = object.spec();
+                filters.prefix("id", object.id())
+                    && filters.prefix("name", spec.name)
+                    && filters.exact("names", spec.name)
+                    && filters.labels("label", spec.labels)
+            })
+            .map(K::view)
+            .collect()
     })?;
-    Ok(Json(secrets))
+    Ok(Json(views))
 }
 
-/// `docker secret inspect`. The response omits the data.
-pub(crate) async fn inspect(
+/// `inspect`. The response includes the data of a config, but never that of a secret.
+pub(crate) async fn inspect<K: Kind>(
     State(app): State<AppState>,
     Path(term): Path<String>,
-) -> Result<Json<SecretView>, ApiError> {
-    let view = app.find(|state| state.find_secret(&term).map(SecretView::new))?;
-    Ok(Json(view))
+) -> Result<Json<K::View>, ApiError> {
+    Ok(Json(app.find(|state| K::find(state, &term).map(K::view))?))
 }
 
-/// `docker secret create`.
-pub(crate) async fn create(
+/// `docker secret create` and `docker config create`.
+pub(crate) async fn create<K: Kind>(
     State(app): State<AppState>,
-    Spec(spec): Spec<SecretSpec>,
+    Spec(spec): Spec<K::Spec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
-    let id = SecretId::from_random(rand::random());
-    app.propose(Operation::CreateSecret { id, spec }).await?;
-    Ok((StatusCode::CREATED, Json(CreateResponse::new(&id))))
+    let (operation, response) = K::create(spec);
+    app.propose(operation).await?;
+    Ok((StatusCode::CREATED, Json(response)))
 }
 
-/// `POST /secrets/{id}/update`: changes the labels. The data cannot be changed.
-pub(crate) async fn update(
+/// Changes the labels. The data cannot be changed.
+pub(crate) async fn update<K: Kind>(
     State(app): State<AppState>,
     Path(term): Path<String>,
     params: Params,
-    Spec(spec): Spec<SecretSpec>,
+    Spec(spec): Spec<K::Spec>,
 ) -> Result<StatusCode, ApiError> {
-    let version = params.version("secret")?;
-    let secret = app.find(|state| state.find_secret(&term).cloned())?;
+    let version = params.version(K::NAME)?;
+    let object = app.find(|state| K::find(state, &term).cloned())?;
+    let old = object.spec();
+    let new = K::fields(&spec);
 
     // Clients cannot read a secret's data back, so empty data means "unchanged".
-    let changes_data = (!spec.data.is_empty() && spec.data != secret.spec.data)
-        || (is_template(&spec.extra) && !is_template(&secret.spec.extra));
-    if changes_data || spec.name != secret.spec.name {
-        return Err(immutable_error("secret", &secret.spec.name, changes_data));
+    let changes_data =
+        (!new.data.is_empty() && new.data != old.data) || (new.is_template && !old.is_template);
+    if changes_data || new.name != old.name {
+        return Err(immutable_error(K::NAME, old.name, changes_data));
     }
 
-    app.propose(Operation::UpdateSecret {
-        id: secret.id,
-        version,
-        labels: spec.labels,
-    })
-    .await?;
+    app.propose(object.update(version, new.labels.clone()))
+        .await?;
     Ok(StatusCode::OK)
 }
 
-/// `docker secret rm`.
-pub(crate) async fn remove(
+/// `docker secret rm` and `docker config rm`.
+pub(crate) async fn remove<K: Kind>(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<StatusCode, ApiError> {
-    let id = app.find(|state| Ok(state.find_secret(&term)?.id))?;
-    app.propose(Operation::RemoveSecret { id }).await?;
+    let operation = app.find(|state| K::find(state, &term).map(K::remove))?;
+    app.propose(operation).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// The error for changing anything but the labels of a secret or config. It extends Docker's message with
 /// advice for the usual cause: running `docker stack deploy` after editing a file.
-pub(crate) fn immutable_error(kind: &str, name: &str, changes_data: bool) -> ApiError {
+fn immutable_error(kind: &str, name: &str, changes_data: bool) -> ApiError {
     let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
     if !changes_data {
         return ApiError::bad_request(format!("{text}: a {kind} cannot be renamed"));
@@ -96,4 +125,114 @@ pub(crate) fn immutable_error(kind: &str, name: &str, changes_data: bool) -> Api
         "{text}: the {kind} {name} exists with different content, and new content needs a new name. \
          In a stack file, set `name: {name}_v2` for this {kind}"
     ))
+}
+
+impl Kind for Secret {
+    const NAME: &str = "secret";
+    type Spec = SecretSpec;
+    type View = SecretView;
+
+    fn all(state: &swarm_state::State) -> impl Iterator<Item = &Self> {
+        state.secrets().values()
+    }
+
+    fn find<'a>(state: &'a swarm_state::State, term: &str) -> Result<&'a Self, RequestError> {
+        state.find_secret(term)
+    }
+
+    fn id(&self) -> &str {
+        self.id.as_str()
+    }
+
+    fn spec(&self) -> Fields<'_> {
+        Self::fields(&self.spec)
+    }
+
+    fn fields(spec: &SecretSpec) -> Fields<'_> {
+        Fields {
+            name: &spec.name,
+            labels: &spec.labels,
+            data: &spec.data,
+            is_template: is_template(&spec.extra),
+        }
+    }
+
+    fn view(&self) -> SecretView {
+        SecretView::new(self)
+    }
+
+    fn create(spec: SecretSpec) -> (Operation, CreateResponse) {
+        let id = SecretId::from_random(rand::random());
+        (
+            Operation::CreateSecret { id, spec },
+            CreateResponse::new(&id),
+        )
+    }
+
+    fn update(&self, version: u64, labels: Labels) -> Operation {
+        Operation::UpdateSecret {
+            id: self.id,
+            version,
+            labels,
+        }
+    }
+
+    fn remove(&self) -> Operation {
+        Operation::RemoveSecret { id: self.id }
+    }
+}
+
+impl Kind for Config {
+    const NAME: &str = "config";
+    type Spec = ConfigSpec;
+    type View = ConfigView;
+
+    fn all(state: &swarm_state::State) -> impl Iterator<Item = &Self> {
+        state.configs().values()
+    }
+
+    fn find<'a>(state: &'a swarm_state::State, term: &str) -> Result<&'a Self, RequestError> {
+        state.find_config(term)
+    }
+
+    fn id(&self) -> &str {
+        self.id.as_str()
+    }
+
+    fn spec(&self) -> Fields<'_> {
+        Self::fields(&self.spec)
+    }
+
+    fn fields(spec: &ConfigSpec) -> Fields<'_> {
+        Fields {
+            name: &spec.name,
+            labels: &spec.labels,
+            data: &spec.data,
+            is_template: is_template(&spec.extra),
+        }
+    }
+
+    fn view(&self) -> ConfigView {
+        ConfigView::new(self)
+    }
+
+    fn create(spec: ConfigSpec) -> (Operation, CreateResponse) {
+        let id = ConfigId::from_random(rand::random());
+        (
+            Operation::CreateConfig { id, spec },
+            CreateResponse::new(&id),
+        )
+    }
+
+    fn update(&self, version: u64, labels: Labels) -> Operation {
+        Operation::UpdateConfig {
+            id: self.id,
+            version,
+            labels,
+        }
+    }
+
+    fn remove(&self) -> Operation {
+        Operation::RemoveConfig { id: self.id }
+    }
 }
