@@ -184,12 +184,16 @@ fn open_counters() -> io::Result<Vec<File>> {
     Ok(counters)
 }
 
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 fn read_counters(file: &File) -> String {
     let mut buffer = [0; 1024];
 
     // Reading from offset 0 makes procfs generate the contents again, so the file can stay open.
     let len = file.read_at(&mut buffer, 0).unwrap_or(0);
-    String::from_utf8_lossy(buffer.get(..len).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&buffer[..len]).into_owned()
 }
 
 fn socket_counts(counters: &str, protocol: Protocol) -> [u64; 2] {

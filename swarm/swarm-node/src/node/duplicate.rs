@@ -239,6 +239,10 @@ async fn runs_at(
 }
 
 /// Pings `member` until a gossip member with this node's name replies.
+#[expect(
+    clippy::indexing_slicing,
+    reason = "a read returns at most the length of its buffer"
+)]
 async fn ping_own_name(
     source: IpAddr,
     member: SocketAddr,
@@ -255,7 +259,7 @@ async fn ping_own_name(
     loop {
         socket.send(probe.datagram()).await?;
         if let Ok(len) = timeout(RESEND_INTERVAL, socket.recv(&mut buffer)).await
-            && probe.is_reply(buffer.get(..len?).unwrap_or_default())
+            && probe.is_reply(&buffer[..len?])
         {
             return Ok(());
         }

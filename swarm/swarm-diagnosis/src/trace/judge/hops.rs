@@ -108,7 +108,11 @@ impl<'a> Journey<'a> {
         let Fate::Lost(last, missed) = self.fate else {
             return &[];
         };
-        self.stops.get(last..=missed).unwrap_or_default()
+        let Some(gap) = self.stops.get(last..=missed) else {
+            debug_assert!(false, "the packet was lost outside its journey");
+            return &[];
+        };
+        gap
     }
 
     /// Whether the request vanished on its way to the entry node, where it may have passed through NAT.
