@@ -673,7 +673,7 @@ fn log_failure(failure: &DataPlaneFailure) {
     let error = &failure.reason;
     match &failure.object {
         FailedObject::Host | FailedObject::OtherProgram => {
-            tracing::warn!(error, "data plane failure");
+            tracing::warn!(error = failure.to_string(), "data plane failure");
         }
         // Most of these last only until the next update.
         FailedObject::Description => tracing::info!(error, "the description contradicts itself"),

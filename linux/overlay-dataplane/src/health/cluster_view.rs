@@ -1,6 +1,6 @@
 //! What only the control plane knows about the hosts and workloads in a finding.
 
-use crate::{HostId, PortKey, WorkloadId};
+use crate::{HostId, NetworkId, PortKey, WorkloadId};
 
 /// What a control plane can add to the [findings](crate::DataPlane::findings_with) of its data
 /// plane. Every method has a default.
@@ -21,6 +21,11 @@ use crate::{HostId, PortKey, WorkloadId};
 pub trait ClusterView {
     /// The name by which the operator knows a host. With `None`, findings show its id.
     fn host_name(&self, _host: &HostId) -> Option<String> {
+        None
+    }
+
+    /// The name by which the operator knows a network. With `None`, findings show its id.
+    fn network_name(&self, _network: &NetworkId) -> Option<String> {
         None
     }
 

@@ -61,6 +61,7 @@ struct End {
 
 /// The tunnels that share a finding. The details in its text are those of the first one.
 struct Group<'a> {
+    view: &'a dyn ClusterView,
     topology: &'a Topology,
     own: End,
     peers: End,
@@ -140,6 +141,7 @@ impl TunnelChecks {
         let findings = groups.into_iter().filter_map(|((symptom, cause), peers)| {
             let first = *peers.first()?;
             let group = Group {
+                view,
                 topology,
                 own: End::new(&[(&topology.host, topology.vtep)], view),
                 peers: End::new(&peers, view),
@@ -296,7 +298,7 @@ impl Group<'_> {
             .networks()
             .find(|(_, network)| network.vni == vni)
         {
-            Some((id, _)) => id.to_string(),
+            Some((id, _)) => self.view.network_name(id).unwrap_or_else(|| id.to_string()),
             None => vni.to_string(),
         }
     }

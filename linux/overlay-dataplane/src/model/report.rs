@@ -47,6 +47,8 @@ pub struct Report {
 pub struct DataPlaneFailure {
     /// What is affected.
     pub object: FailedObject,
+    /// The one network that suffers from an [outside cause](FailedObject::OtherProgram), if the others do not.
+    pub impaired_network: Option<NetworkId>,
     /// The failed operation and the kernel's error.
     pub reason: String,
     /// Whether the operation failed for lack of privileges.
@@ -211,6 +213,7 @@ impl DataPlaneFailure {
         let open_file_limit = OpenFileLimit::cause_of(&*reason);
         Self {
             object,
+            impaired_network: None,
             reason: match open_file_limit {
                 Some(limit) => format!("{reason}: {limit}"),
                 None => reason.to_string(),
@@ -248,6 +251,9 @@ impl fmt::Display for DataPlaneFailure {
             FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description => {}
             FailedObject::Network(id) => write!(f, "network {id}: ")?,
             FailedObject::Workload(id) => write!(f, "workload {id}: ")?,
+        }
+        if let Some(id) = &self.impaired_network {
+            write!(f, "network {id}: ")?;
         }
         f.write_str(&self.reason)
     }

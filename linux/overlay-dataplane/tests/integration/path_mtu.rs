@@ -68,7 +68,7 @@ fn a_path_that_is_too_small_for_ipv6_is_reported_and_carries_ipv4() {
             report
                 .failures
                 .iter()
-                .any(|failure| failure.reason.contains(text)),
+                .any(|failure| failure.to_string().contains(text)),
             "{report:?}"
         );
     }

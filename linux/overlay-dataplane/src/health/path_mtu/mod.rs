@@ -39,7 +39,7 @@ pub(crate) use self::{
     message::Message,
 };
 use crate::{
-    FailedObject, Report,
+    DataPlaneFailure, FailedObject, Report,
     model::{topology::Topology, underlay::HostIpv6},
 };
 
@@ -69,10 +69,13 @@ pub(crate) fn add_failures(report: &mut Report, topology: &Topology) {
         let needed = topology.mtu_of(network);
         if fitting < needed {
             let reason = format!(
-                "network {id}: IPv6 needs an MTU of {needed}, but only {fitting} bytes fit into the \
+                "IPv6 needs an MTU of {needed}, but only {fitting} bytes fit into the \
                  tunnels; larger IPv6 packets are lost unless IP fragments pass between the nodes"
             );
-            report.add_failure(FailedObject::OtherProgram, reason);
+            report.failures.push(DataPlaneFailure {
+                impaired_network: Some(id.clone()),
+                ..DataPlaneFailure::new(FailedObject::OtherProgram, reason)
+            });
         }
     }
 }
