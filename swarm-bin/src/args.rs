@@ -28,6 +28,7 @@ pub fn main() -> ExitCode {
     // Task helpers are this same binary, started with an internal command. In a helper, this call never returns.
     swarm_node::runtime::run_helper_process();
     signals::unblock_all();
+    swarm_docker::use_docker_wording();
 
     Cli::parse_or_exit()
         .run()

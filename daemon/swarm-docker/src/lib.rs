@@ -11,6 +11,7 @@
 //! | `server` | accepts connections and routes requests; [`WebServer`] shows the swarm in a browser |
 //! | `engine` | forwards requests to the node's container engine, and adds the overlay networks |
 //! | `api` | converts a request into an operation, or into a query whose result [`view`] turns into JSON |
+//! | `wording` | gives the node Docker's error messages, and the commands that its findings advise |
 //!
 //! Each folder imports only from those below it.
 #![forbid(unsafe_code)]
@@ -21,7 +22,9 @@ mod engine;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod server;
+mod wording;
 
 pub use api::version::{MAX_API_VERSION, MIN_API_VERSION};
 pub use api::view;
 pub use server::{Listener, MutualTls, TlsFileError, WebServer, listen, router, serve, serve_all};
+pub use wording::use_docker_wording;

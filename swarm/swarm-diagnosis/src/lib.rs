@@ -7,6 +7,7 @@
 //! | [`checks`] | collects facts about a [`LocalNode`] periodically, into its [`Diagnostics`] |
 //! | [`findings`] | turns facts and the cluster state into problems with remedies |
 //! | [`trace`] | follows one connection with real probes |
+//! | [`wording`] | has the texts that a program can replace with its own commands |
 //!
 //! The node carries the questions and answers between hosts. Their types here are part of its wire format.
 #![forbid(unsafe_code)]
@@ -26,6 +27,7 @@ mod map;
 mod report;
 pub mod trace;
 pub mod untrusted_text;
+pub mod wording;
 
 pub use diagnostics::Diagnostics;
 pub use enter::WorkloadNetwork;

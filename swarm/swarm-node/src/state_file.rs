@@ -8,6 +8,7 @@ use std::{
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use swarm_diagnosis::wording::wording;
 use swarm_io::{addresses::NodeAddresses, files};
 use swarm_state::{
     InstalledVersion, RequestError, Version, VersionError, leader::Move, object::Epoch,
@@ -169,10 +170,7 @@ pub(crate) async fn load_identity(
     match loaded {
         Ok(Some(identity)) => Ok(identity),
         Ok(None) => Err(internal("the node's certificate is missing")),
-        Err(error) if has_lost_key => {
-            let plain = format!("{error}; the key of this manager is missing or corrupt");
-            Err(internal(format!("{error}; {LOST_DATA_KEY}")).in_plain_words(plain))
-        }
+        Err(error) if has_lost_key => Err(internal(wording().lost_data_key(&error))),
         Err(error) => Err(internal(error)),
     }
 }
@@ -229,10 +227,6 @@ pub(crate) async fn delete_membership(data_dir: &Path) {
     })
     .await;
 }
-
-const LOST_DATA_KEY: &str = "the key of this locked manager is missing or damaged: restore \
-    raft/data-key.json in the data directory. Only if other managers have a leader, you can instead run \
-    `docker swarm leave --force` and join again; that erases this manager's state of the swarm";
 
 /// Writes the node's certificate and private key, which is encrypted on managers of a locked swarm.
 pub(crate) async fn save_identity(

@@ -117,11 +117,12 @@ impl State {
         }
 
         let name = &network.spec.name;
-        let text = format!(
-            "network {name} not manually attachable; use a network that was created with --attachable"
-        );
+        let text = format!("network {name} does not accept attachments");
         let error = RequestError::new(RequestErrorKind::PermissionDenied, text);
-        Err(error.in_plain_words(format!("network {name} does not accept attachments")))
+        Err(error.for_docker(format!(
+            "network {name} not manually attachable; use a network that was created with \
+             --attachable"
+        )))
     }
 
     /// The service with exactly this name or id, if attachments can join it.

@@ -166,15 +166,23 @@ impl RequestError {
     /// Creates an error whose message starts with `rpc error: code = … desc = `, like the errors of
     /// Docker's managers.
     pub fn rpc(kind: RequestErrorKind, text: impl fmt::Display) -> Self {
-        let message = format!("rpc error: code = {} desc = {text}", kind.code());
-        Self::new(kind, message).in_plain_words(text.to_string())
+        Self::new(kind, text.to_string()).for_docker_rpc(text)
     }
 
-    /// Adds an alternative message for callers that do not use the Docker CLI.
+    /// Sets the message that Docker's clients get. Everyone else still gets the [first one](Self::plain_message).
+    ///
+    /// Both travel with the error, because the leader does not know which program has asked.
     #[must_use]
-    pub fn in_plain_words(mut self, text: impl Into<String>) -> Self {
-        self.plain_message = Some(text.into());
+    pub fn for_docker(mut self, message: impl Into<String>) -> Self {
+        let own = std::mem::replace(&mut self.message, message.into());
+        self.plain_message.get_or_insert(own);
         self
+    }
+
+    /// Like [`for_docker`](Self::for_docker), with the prefix of [`rpc`](Self::rpc).
+    pub(crate) fn for_docker_rpc(self, text: impl fmt::Display) -> Self {
+        let code = self.kind.code();
+        self.for_docker(format!("rpc error: code = {code} desc = {text}"))
     }
 
     /// The message without Docker-specific wording or commands.

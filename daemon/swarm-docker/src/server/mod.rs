@@ -129,6 +129,8 @@ pub async fn serve_all(
 }
 
 async fn start(node: RawNode, notes: DetachNotes, tasks: &TaskGroup) -> AppState {
+    crate::wording::use_docker_wording();
+
     blocking(|| LazyLock::force(&system::info::OS_RELEASE)).await;
 
     let app = AppState::start(node, notes, tasks.spawner());

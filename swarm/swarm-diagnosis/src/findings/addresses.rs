@@ -3,16 +3,18 @@
 use swarm_io::addresses::{MappedAddr, NodeAddresses};
 
 use super::{Cause, Finding};
+use crate::wording::wording;
 
 /// Reports each address that may be mistyped. The control plane address is verified as soon as another node
 /// joins, so it is only reported while this node is alone.
 pub(crate) fn examine(addresses: &NodeAddresses, may_have_peers: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !addresses.control.is_confirmed && !may_have_peers {
-        findings.push(unconfirmed(addresses.control,
-                "no other node has reached it yet",
-                "If the address is mistyped, run \"docker swarm init --force-new-cluster --advertise-addr ADDRESS\", which loses nothing while this is the only node",
-            ));
+        findings.push(unconfirmed(
+            addresses.control,
+            "no other node has reached it yet",
+            &wording().correct_advertised_address(),
+        ));
     }
 
     let MappedAddr {
@@ -22,9 +24,7 @@ pub(crate) fn examine(addresses: &NodeAddresses, may_have_peers: bool) -> Vec<Fi
         findings.push(unconfirmed(
             addresses.data_path,
             "otherwise its tasks cannot reach other nodes",
-            &format!(
-                "Correct the address, or confirm it with --data-path-addr {advertised}={local}"
-            ),
+            &wording().confirm_data_path(advertised, local),
         ));
     }
     findings

@@ -3,12 +3,13 @@
 use std::{collections::BTreeSet, net::SocketAddr};
 
 use overlay_dataplane::{
-    DataPlane, DataPlaneFailure, FailedObject, HostId, PortKey, Protocol, WorkloadId,
+    DataPlane, DataPlaneFailure, FailedObject, HostId, NetworkId, PortKey, Protocol, WorkloadId,
     health::ClusterView,
 };
 use swarm_state::{Assignment, NodeId};
 
 use super::{Cause, Finding, from_data_plane};
+use crate::wording::wording;
 
 /// The cluster context that lets the data plane use names in its findings and tell a blocked tunnel from a failed host.
 pub(crate) struct SwarmView<'a> {
@@ -27,15 +28,12 @@ pub(crate) fn examine(data_plane: &DataPlane, view: &SwarmView<'_>) -> Vec<Findi
         .failures
         .iter()
         .filter(|failure| failure.object != FailedObject::Description)
-        .map(|failure| explain(failure, view.assignment));
+        .map(|failure| explain(failure, view));
 
     let findings = data_plane
         .findings_with(view)
         .into_iter()
-        .map(|mut finding| {
-            finding.problem = with_network_names(finding.problem, view.assignment);
-            from_data_plane(finding)
-        });
+        .map(from_data_plane);
     failures.chain(findings).collect()
 }
 
@@ -47,6 +45,15 @@ impl ClusterView for SwarmView<'_> {
             .iter()
             .find(|node| node.id.as_str() == host.as_str())?;
         Some(node.hostname.clone())
+    }
+
+    fn network_name(&self, id: &NetworkId) -> Option<String> {
+        let network = self
+            .assignment?
+            .networks
+            .iter()
+            .find(|network| network.id.as_str() == id.as_str())?;
+        Some(network.name.clone())
     }
 
     fn workload_name(&self, workload: &WorkloadId) -> Option<String> {
@@ -79,34 +86,33 @@ impl ClusterView for SwarmView<'_> {
 }
 
 /// Describes a failure with the names that the operator knows, instead of ids.
-fn explain(failure: &DataPlaneFailure, assignment: Option<&Assignment>) -> Finding {
-    let mut problem = with_network_names(failure.to_string(), assignment);
-    if let FailedObject::Workload(workload) = &failure.object {
-        if let Some(assigned) = assignment
-            .iter()
-            .flat_map(|assignment| &assignment.tasks)
-            .find(|task| task.task.id.as_str() == workload.as_str())
-        {
-            problem = format!("task {}: {}", assigned.task.name, failure.reason);
-        }
-    }
+fn explain(failure: &DataPlaneFailure, view: &SwarmView<'_>) -> Finding {
+    let problem = match subject(failure, view) {
+        Some(subject) => format!("{subject}: {}", failure.reason),
+        None => failure.to_string(),
+    };
 
     let remedy = if failure.permission_denied {
         "Run the daemon as root"
     } else if failure.object == FailedObject::OtherProgram {
         "Change that program or setting; the node then recovers automatically"
     } else {
-        "The node keeps retrying. If this persists, look for missing kernel modules with \"swarm-bin doctor --computer\""
+        &wording().check_kernel()
     };
     Finding::new(Cause::DataPlaneFailure, problem.clone(), remedy).about(problem)
 }
 
-fn with_network_names(mut text: String, assignment: Option<&Assignment>) -> String {
-    for network in assignment
-        .iter()
-        .flat_map(|assignment| &assignment.networks)
-    {
-        text = text.replace(network.id.as_str(), &network.name);
-    }
-    text
+/// The task or network that a failure is about, if its name is known.
+fn subject(failure: &DataPlaneFailure, view: &SwarmView<'_>) -> Option<String> {
+    let network = match &failure.object {
+        FailedObject::Workload(id) => {
+            let assigned = view.assignment?.task(id.as_str().parse().ok()?)?;
+            return Some(format!("task {}", assigned.task.name));
+        }
+        FailedObject::Network(id) => id,
+        FailedObject::Host | FailedObject::OtherProgram | FailedObject::Description => {
+            failure.impaired_network.as_ref()?
+        }
+    };
+    Some(format!("network {}", view.network_name(network)?))
 }

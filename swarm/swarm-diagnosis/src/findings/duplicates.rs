@@ -10,7 +10,7 @@ use std::{
 use swarm_state::NodeId;
 
 use super::{Cause, Finding};
-use crate::clock;
+use crate::{clock, wording::wording};
 
 /// A clone announces itself every few seconds, so one that is quiet for this long has gone away.
 const RETENTION: Duration = Duration::from_secs(15);
@@ -41,10 +41,7 @@ impl Duplicates {
                      data directory, and is refused as a duplicate"
                 ),
                 // The address is only the peer's claim, so the operator must verify it before acting.
-                format!(
-                    "Only if \"docker info\" on {copy} also says that it is a clone, run \"docker swarm \
-                     leave --force\" there, not on the original, and join it as a new node"
-                ),
+                wording().reset_clone(*copy),
             )
             .about(copy.to_string())
         });

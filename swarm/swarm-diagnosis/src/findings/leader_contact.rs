@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{Cause, Finding};
-use crate::clock;
+use crate::{clock, wording::wording};
 
 /// Elections and manager restarts finish within this time, and are not worth reporting.
 const MIN_DURATION: Duration = Duration::from_secs(4);
@@ -123,7 +123,7 @@ fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> F
             format!(
                 "this node finds no leader of the swarm; its tasks keep running, but nothing can change ({details})"
             ),
-            "More than half of the managers must run and reach each other. Start them, and repair the network between them. Only if they are lost for good, and not merely cut off, run \"docker swarm init --force-new-cluster\" on exactly one that is left; otherwise that splits the swarm",
+            wording().regain_quorum(),
         );
     }
 
@@ -131,7 +131,7 @@ fn explain(failures: &BTreeMap<SocketAddr, SessionFailure>, is_valid: bool) -> F
         return Finding::new(
             Cause::RejectedCertificate,
             format!("this node has no leader, because a certificate is rejected ({details})"),
-            "Check the clocks of the hosts. Only if the other managers have a leader, and the swarm or its certificate authority was replaced, run \"docker swarm leave\" here and join again; that stops this node's tasks",
+            wording().regain_trust(),
         );
     }
 

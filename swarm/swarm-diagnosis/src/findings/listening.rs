@@ -15,10 +15,11 @@ use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 use overlay_dataplane::health::list_names;
 use swarm_state::{
     object::TaskPort,
-    spec::{PortConfig, Protocol, PublishMode},
+    spec::{PortConfig, Protocol},
 };
 
 use super::{Cause, Finding};
+use crate::wording::wording;
 
 /// Marks a service that intentionally listens only on loopback.
 pub(crate) const LOOPBACK_LABEL: &str = "loopback-only";
@@ -120,24 +121,15 @@ impl Unreachable {
 
     fn remedy(&self, service: &str) -> String {
         let Some(port) = self.closed.first() else {
-            return format!(
-                "{LISTEN_EVERYWHERE}. If the service needs no clients, run \"docker service update -d --label-add {LOOPBACK_LABEL} {service}\""
-            );
+            return wording().allow_loopback(LISTEN_EVERYWHERE, service, LOOPBACK_LABEL);
         };
         if self.target_on_loopback().is_some() {
             return LISTEN_EVERYWHERE.to_owned();
         }
 
-        let removal = format!("--publish-rm {}", publish_option(port, target(port)));
         match self.likely_target(port) {
-            Some(likely) => format!(
-                "If {likely} is the right port, run \"docker service update -d {removal} --publish-add {} {service}\"",
-                publish_option(port, likely)
-            ),
-            None => format!(
-                "Configure the application to listen on {}, or change the target port. If it is just slow to start, give the service a health check. If the port is not needed, run \"docker service update -d {removal} {service}\"",
-                target(port)
-            ),
+            Some(likely) => wording().change_target_port(service, port, target(port), likely),
+            None => wording().open_target_port(service, port, target(port)),
         }
     }
 
@@ -209,18 +201,6 @@ fn target(port: &PortConfig) -> TaskPort {
     }
 }
 
-/// The value of `--publish-add` and `--publish-rm` for a published port with this target.
-fn publish_option(port: &PortConfig, target: TaskPort) -> String {
-    let mut option = format!("target={},protocol={}", target.number, target.protocol);
-    if port.published_port != 0 {
-        option = format!("published={},{option}", port.published_port);
-    }
-    if port.mode() == PublishMode::Host {
-        option.push_str(",mode=host");
-    }
-    option
-}
-
 /// Whether the port was probably assigned by the kernel, whose default `ip_local_port_range` starts at 32768.
 const fn is_ephemeral(port: TaskPort) -> bool {
     port.number >= 32_768
@@ -254,18 +234,14 @@ mod tests {
             (
                 &[80],
                 "0.0.0.0:80/udp 0.0.0.0:40000/udp",
-                "-add published=1,target=80,protocol=udp web",
+                "If 80/udp is the right one",
             ),
             (
                 &[80],
                 "[::]:81/tcp [::]:81/udp",
-                "-add published=1,target=81,protocol=tcp web",
+                "If 81/tcp is the right one",
             ),
-            (
-                &[80, 443],
-                "[::]:80/tcp",
-                "-d --publish-rm published=1,target=443,protocol=tcp web",
-            ),
+            (&[80, 443], "[::]:80/tcp", "to listen on 443/tcp, or change"),
             (&[], "", ""),
             (&[], "127.0.0.1:40000/tcp", ""),
             (&[], "127.0.0.1:6060/tcp 0.0.0.0:80/tcp", ""),

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::untrusted_text::printable;
 
-/// A problem of a node or of the swarm, with its remedy. `docker info` shows it as a warning.
+/// A problem of a node or of the swarm, with its remedy.
 ///
 /// It has the same fields as the findings of the data plane, but more [causes](Cause).
 pub type Finding = overlay_dataplane::Finding<Cause>;
@@ -135,18 +135,6 @@ pub(crate) fn from_data_plane(finding: overlay_dataplane::Finding) -> Finding {
     })
 }
 
-/// Replaces remedies that mention Docker or `swarm-bin` commands, which are not available to an application
-/// that embeds a node.
-pub fn in_plain_words(mut finding: Finding) -> Finding {
-    if let Some((_, remedy)) = PLAIN_REMEDIES
-        .iter()
-        .find(|remedy| remedy.0 == finding.cause)
-    {
-        (*remedy).clone_into(&mut finding.remedy);
-    }
-    finding
-}
-
 /// Truncates a finding from another node and strips its control characters.
 pub fn sanitize(finding: &mut Finding) {
     for text in [
@@ -157,32 +145,5 @@ pub fn sanitize(finding: &mut Finding) {
         *text = printable(text, MAX_TEXT_LEN);
     }
 }
-
-const PLAIN_REMEDIES: [(Cause, &str); 6] = [
-    (
-        Cause::UnconfirmedAddress,
-        "Check the address that the node advertises",
-    ),
-    (
-        Cause::NoLeader,
-        "Start the managers, and check that they reach each other and that this node reaches them",
-    ),
-    (
-        Cause::RejectedCertificate,
-        "Check the clocks of the hosts, and that the cluster has a leader",
-    ),
-    (
-        Cause::FormerManager,
-        "Start that manager: this node then becomes its worker, or leaves if it was removed",
-    ),
-    (
-        Cause::DuplicateNode,
-        "Start the clone with an empty data directory, so that it joins as a new node",
-    ),
-    (
-        Cause::DataPlaneFailure,
-        "The node keeps retrying. If this persists, check the process's privileges, the kernel's modules, and any program that the problem names",
-    ),
-];
 
 const MAX_TEXT_LEN: usize = 1000;

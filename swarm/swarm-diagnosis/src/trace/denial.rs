@@ -4,6 +4,7 @@ use overlay_dataplane::{AccessPolicy, AccessRule};
 use swarm_state::object::Service;
 
 use super::{Remedy, Step, StepKind, text::shell_word};
+use crate::wording::{Command, wording};
 
 /// A service or a single attachment, with the policy that applies to it.
 pub(super) struct Owner<'a> {
@@ -98,14 +99,24 @@ impl Denial {
             None | Some("none") => entry.clone(),
             Some(label) => format!("{label}, {entry}"),
         };
-        let label = shell_word(&format!("{}={value}", self.rule.label()));
+        let setting = format!("{}={value}", self.rule.label());
+        let label = shell_word(&setting);
         if !self.is_service {
             return Remedy::advice(format!(
                 "If this connection should be allowed, attach {} again with {label}",
                 self.owner
             ));
         }
-        let command = format!("docker service update --label-add {label} {}", self.owner);
-        Remedy::command("If this connection should be allowed", command)
+
+        let service = &self.owner;
+        match wording().command(Command::AddLabel {
+            service,
+            label: &setting,
+        }) {
+            Some(command) => Remedy::command("If this connection should be allowed", command),
+            None => Remedy::advice(format!(
+                "If this connection should be allowed, give {service} the access policy {label}"
+            )),
+        }
     }
 }

@@ -30,6 +30,8 @@ pub mod workload;
 
 use serde::{Deserialize, Serialize};
 
+use crate::wording::{Command, wording};
+
 /// The connection that `RawNode::trace` follows.
 ///
 /// ```
@@ -173,7 +175,7 @@ pub enum Outcome {
 }
 
 impl TraceRequest {
-    /// A request with the arguments of `swarm-bin trace`.
+    /// Creates a request. Both arguments are checked when the trace starts.
     pub fn new(source: impl Into<String>, destination: impl Into<String>) -> Self {
         Self {
             source: source.into(),
@@ -258,6 +260,19 @@ impl Remedy {
         }
     }
 
+    /// Advice that is complete by itself, with the program's commands for it if it has any.
+    pub(crate) fn suggest(advice: impl Into<String>, commands: &[Command<'_>]) -> Self {
+        let lines: Option<Vec<String>> = commands
+            .iter()
+            .map(|command| wording().command(*command))
+            .collect();
+        Self {
+            advice: advice.into(),
+            command: lines.map(|lines| lines.join(" && ")),
+        }
+    }
+
+    /// Advice with a command line for a shell.
     pub(crate) fn command(advice: impl Into<String>, command: impl Into<String>) -> Self {
         Self {
             advice: advice.into(),

@@ -17,6 +17,7 @@ use super::{
     text::shell_word,
     workload::{Workload, WorkloadKind, find_node},
 };
+use crate::wording::{Command, wording};
 
 /// A name of a service or an attachment in one network.
 struct Name<'a> {
@@ -209,7 +210,7 @@ impl Name<'_> {
             let reason = "its owner has not declared it ready, or its node is down".to_owned();
             return (
                 reason,
-                Remedy::command("Check its state on its node", "swarm-bin attachment ls"),
+                Remedy::suggest("Check its state on its node", &[Command::ListAttachments]),
             );
         };
 
@@ -220,7 +221,7 @@ impl Name<'_> {
             && tasks.is_empty()
         {
             let name = &service.spec.name;
-            let remedy = Remedy::command("List its replicas", format!("docker service ps {name}"));
+            let remedy = Remedy::suggest("List its replicas", &[Command::ListTasks(name)]);
             return (format!("{name} has no replica {slot}"), remedy);
         }
 
@@ -298,12 +299,14 @@ fn unknown_name(
         (_, None) => None,
     };
     if let Some(meant) = meant {
-        let command = source.trace_command(&destination.with_host(&meant));
-        return Remedy::command(format!("Use the name {meant}"), command);
+        return source.redirect(
+            format!("Use the name {meant}"),
+            &destination.with_host(&meant),
+        );
     }
 
     if !rest.contains('.') {
-        return Remedy::command("Use the name of a service", "docker service ls");
+        return Remedy::suggest("Use the name of a service", &[Command::ListServices]);
     }
     if source.is_internal(state) {
         return remedies::leave_internal_networks(state, source);
@@ -314,7 +317,7 @@ fn unknown_name(
         .as_ref()
         .is_some_and(|workload| workload.kind == WorkloadKind::Task);
     let own_servers = if is_task {
-        ", or those of the service's --dns"
+        &wording().or_service_dns()
     } else {
         ""
     };
@@ -337,17 +340,17 @@ fn check_resolver(source: &Source, destination: &Destination, resolution: &Resol
                  interface. On {}, run",
                 source.host.name
             ),
-            format!("swarm-bin enter {} -- nft list ruleset", shell_word(name)),
+            format!("{}nft list ruleset", wording().enter(&shell_word(name))),
         );
     }
 
     if resolution.is_from_search {
         let absolute = destination.with_host(&format!("{}.", destination.host));
-        return Remedy::command(
+        return source.redirect(
             format!(
                 "A search domain matches first. Set ndots:0 in {name}, or end the name with a dot"
             ),
-            source.trace_command(&absolute),
+            &absolute,
         );
     }
     Remedy::advice(format!(

@@ -18,6 +18,7 @@ use super::{
     text::list,
     workload::{Host, Workload, spread},
 };
+use crate::wording::{Command, wording};
 
 /// The path that a connection should take.
 #[derive(Clone, Debug)]
@@ -194,10 +195,13 @@ impl Path {
         if vip_owner.is_none() && workloads.is_empty() {
             let configured = format!("{addr} is in network {name}");
             let observed = "no service, running task or attachment has this address";
-            let remedy = Remedy::command(
-                "Use a name, because task addresses change. To look this one up, run",
-                format!("swarm-bin ipam explain {addr}"),
-            );
+            let remedy = match wording().command(Command::ExplainAddress(addr)) {
+                Some(command) => Remedy::command(
+                    "Use a name, because task addresses change. To look this one up, run",
+                    command,
+                ),
+                None => Remedy::advice("Use a name, because the addresses of workloads change"),
+            };
             let step = Step::new(StepKind::Network, &configured).seen(observed);
             return Err(Box::new(step.failed(remedy)));
         }
@@ -289,9 +293,12 @@ impl Path {
             let name = &service.spec.name;
             let label = PublishOn::LABEL;
             let configured = format!("the label {label} opens the ports of {name} only at {limit}");
-            let remedy = Remedy::command(
+            let remedy = Remedy::suggest(
                 "Connect to such an address, or open the ports at all addresses",
-                format!("docker service update --label-rm {label} {name}"),
+                &[Command::RemoveLabel {
+                    service: name,
+                    label,
+                }],
             );
             self.restrict(StepKind::Port, &configured, remedy);
         }
@@ -330,10 +337,9 @@ impl Path {
             service.spec.name, self.entry.name
         );
         let remedy = match workloads.first() {
-            Some(first) => Remedy::command(
+            Some(first) => self.source.redirect(
                 format!("Connect to the node of a task: {}", list(workloads)),
-                self.source
-                    .trace_command(&self.destination.with_host(&first.host.name)),
+                &self.destination.with_host(&first.host.name),
             ),
             None => remedies::explain_tasks(state, service).1,
         };
@@ -369,13 +375,9 @@ impl Path {
                     "; {service} publishes its port {target} as {published}/{}",
                     meant.protocol
                 );
-                Remedy::command("Use the published port", self.source.trace_command(&meant))
+                self.source.redirect("Use the published port", &meant)
             }
-            None => Remedy::advice(format!(
-                "Publish the port with \"docker service update --publish-add \
-                     {port}:TARGET/{protocol} SERVICE\", or check the process on {} that should listen there",
-                self.entry.name
-            )),
+            None => Remedy::advice(wording().publish_port(port, protocol, &self.entry.name)),
         };
         self.restrict(StepKind::Port, &configured, remedy);
     }
@@ -387,9 +389,9 @@ impl Path {
             self.addr.ip(),
             self.source.name()
         );
-        let remedy = Remedy::command(
+        let remedy = Remedy::suggest(
             "For a process on the host, use the node's address. For a service, use its name",
-            "docker service ls",
+            &[Command::ListServices],
         );
         self.restrict(StepKind::Network, &configured, remedy);
     }

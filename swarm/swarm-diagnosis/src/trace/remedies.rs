@@ -9,9 +9,10 @@ use super::{
     Remedy,
     destination::Destination,
     source::Source,
-    text::{is_plain, list, shell_word},
+    text::{is_plain, list},
     workload::{Host, Workload, WorkloadKind},
 };
+use crate::wording::{Command, wording};
 
 /// Lets the source reach a destination that is only in another network, or in none.
 pub(super) fn share_network(
@@ -49,10 +50,10 @@ pub(super) fn share_network(
             .any(|target| target.target == network.id.as_str())
         {
             let advice = format!("Wait until the update of {own_name} has replaced this task");
-            return Remedy::command(advice, format!("docker service ps {own_name}"));
+            return Remedy::suggest(advice, &[Command::ListTasks(own_name)]);
         }
         let advice = format!("Connect {own_name} to network {name}");
-        return Remedy::command(advice, network_add(name, own_name));
+        return Remedy::suggest(advice, &[network_add(name, own_name)]);
     }
 
     match (service, source.networks(state).first(), own_service) {
@@ -60,7 +61,7 @@ pub(super) fn share_network(
             let service = &service.spec.name;
             let network = &network.spec.name;
             let advice = format!("Connect {service} to network {network}");
-            Remedy::command(advice, network_add(network, service))
+            Remedy::suggest(advice, &[network_add(network, service)])
         }
         (Some(service), None, Some(own)) => {
             let network = format!("{}-net", service.spec.name);
@@ -69,7 +70,7 @@ pub(super) fn share_network(
             if own.id != service.id {
                 commands.push(network_add(&network, &own.spec.name));
             }
-            Remedy::command("Connect both services to a network", commands.join(" && "))
+            Remedy::suggest("Connect both services to a network", &commands)
         }
         _ => Remedy::advice("Connect both ends to one overlay network"),
     }
@@ -82,23 +83,18 @@ fn attach_source(
     network: &Network,
     service: Option<&Service>,
 ) -> Remedy {
-    let advice = format!(
-        "Attach {} to network {} too, which must be attachable: a container with the command \
-         \"network connect\" of Docker or Podman, a namespace with \"swarm-bin attachment add\"",
-        source.name(),
-        network.spec.name
-    );
+    let advice = wording().attach_too(source.name(), &network.spec.name);
 
     let own_networks = source.networks(state);
     let Some((service, own)) = service.zip(own_networks.first()) else {
         return Remedy::advice(advice);
     };
-    Remedy::command(
+    Remedy::suggest(
         format!(
             "{advice}. Or connect {} to network {}",
             service.spec.name, own.spec.name
         ),
-        network_add(&own.spec.name, &service.spec.name),
+        &[network_add(&own.spec.name, &service.spec.name)],
     )
 }
 
@@ -112,14 +108,14 @@ pub(super) fn leave_internal_networks(state: &State, source: &Source) -> Remedy 
     let network = format!("{}-egress", service.spec.name);
     let mut commands = network_create(state, &network);
     commands.push(network_add(&network, &service.spec.name));
-    Remedy::command(advice, commands.join(" && "))
+    Remedy::suggest(advice, &commands)
 }
 
 /// The remedy for a node that does not answer the managers.
 pub(crate) fn check_node(name: &str) -> Remedy {
-    Remedy::command(
+    Remedy::suggest(
         format!("Check that {name} and its daemon are running"),
-        "docker node ls",
+        &[Command::ListNodes],
     )
 }
 
@@ -130,7 +126,7 @@ pub(super) fn check_gossip(workload: &Workload, other: &Host) -> Remedy {
          nodes are up, and that 7946/tcp and 7946/udp get through between them",
         other.name
     );
-    Remedy::command(advice, "swarm-bin doctor")
+    Remedy::suggest(advice, &[Command::Diagnose])
 }
 
 /// Why the tasks of a service receive no connections according to the cluster state, and what to do.
@@ -138,11 +134,11 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
     let name = &service.spec.name;
     if !service.spec.has_image() {
         let advice = "Start a container as its member, or make a drained one ready on its node";
-        let remedy = Remedy::command(advice, format!("docker service ps {name}"));
+        let remedy = Remedy::suggest(advice, &[Command::ListTasks(name)]);
         return (format!("{name} has no member that is ready"), remedy);
     }
     if service.spec.replicas() == Some(0) {
-        let remedy = Remedy::command("Start a task", format!("docker service scale {name}=1"));
+        let remedy = Remedy::suggest("Start a task", &[Command::StartTask(name)]);
         return (format!("{name} is scaled to 0"), remedy);
     }
 
@@ -170,11 +166,11 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
     }
 
     let remedy = if last_failure.is_some_and(|task| task.status.state == TaskState::Failed) {
-        let command = format!("docker service logs --tail 20 {name}");
-        Remedy::command("Check its logs for the reason", command)
+        let command = Command::ShowLogs(name);
+        Remedy::suggest("Check its logs for the reason", &[command])
     } else {
-        let command = format!("docker service ps --no-trunc {name}");
-        Remedy::command("Find out what keeps its tasks from running", command)
+        let command = Command::ShowTaskErrors(name);
+        Remedy::suggest("Find out what keeps its tasks from running", &[command])
     };
     (list(reasons), remedy)
 }
@@ -183,36 +179,43 @@ pub(super) fn explain_tasks(state: &State, service: &Service) -> (String, Remedy
 /// the service has such an address.
 pub(super) fn listen_everywhere(service: &Service, port: u16) -> Option<String> {
     let container = service.spec.task_template.container_spec.as_ref()?;
-    let option = replace_loopback(&container.args, &container.env, port)?;
-    Some(format!(
-        "docker service update {option} {}",
-        service.spec.name
-    ))
+    let change = replace_loopback(&container.args, &container.env, port)?;
+    let service = &service.spec.name;
+    wording().command(match &change {
+        Change::Variable(variable) => Command::SetVariable { service, variable },
+        Change::Arguments(arguments) => Command::SetArguments { service, arguments },
+    })
 }
 
-fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<String> {
+#[derive(Debug, Eq, PartialEq)]
+enum Change {
+    Variable(String),
+    Arguments(String),
+}
+
+fn replace_loopback(args: &[String], env: &[String], port: u16) -> Option<Change> {
     let mut options = Vec::new();
     for variable in env
         .iter()
         .filter_map(|variable| without_loopback(variable, port))
     {
-        options.push(format!("--env-add {}", shell_word(&variable)));
+        options.push(Change::Variable(variable));
     }
     for (index, arg) in args.iter().enumerate() {
         if let Some(new) = without_loopback(arg, port) {
             let mut words = args.to_vec();
             words.splice(index..=index, [new]);
 
-            // `--args` takes all arguments as one string, so give up if any of them would need quoting.
+            // The command takes all arguments as one string, so give up if any of them would need quoting.
             if !words.iter().all(|word| is_plain(word)) {
                 return None;
             }
-            options.push(format!("--args {}", shell_word(&words.join(" "))));
+            options.push(Change::Arguments(words.join(" ")));
         }
     }
 
     // With several candidates, we cannot tell which one is the listen address.
-    let [option] = <[String; 1]>::try_from(options).ok()?;
+    let [option] = <[Change; 1]>::try_from(options).ok()?;
     Some(option)
 }
 
@@ -236,12 +239,12 @@ fn use_node_address(
         return explain_tasks(state, service).1;
     };
 
-    Remedy::command(
+    source.redirect(
         format!(
             "{} is in the network host, and has no name in DNS. Use the address of a task's node",
             service.spec.name
         ),
-        source.trace_command(&destination.with_host(&addr.to_string())),
+        &destination.with_host(&addr.to_string()),
     )
 }
 
@@ -264,17 +267,21 @@ fn use_published_port(
     });
 
     let Some(published) = published else {
-        return Remedy::command(
+        return Remedy::suggest(
             format!("Publish the port of {name}, and connect to a node's address"),
-            format!("docker service update --publish-add {port}:{port}/{protocol} {name}"),
+            &[Command::Publish {
+                service: name,
+                port,
+                protocol,
+            }],
         );
     };
     let at_node = destination
         .with_host(&source.host.name)
         .with_port(published.published_port);
-    Remedy::command(
+    source.redirect(
         format!("Connect to the published port of {name} at a node's address"),
-        source.trace_command(&at_node),
+        &at_node,
     )
 }
 
@@ -288,7 +295,7 @@ fn service_of<'a>(state: &'a State, source: &Source) -> Option<&'a Service> {
 }
 
 /// The command that creates a network, unless it already exists.
-fn network_create(state: &State, name: &str) -> Vec<String> {
+fn network_create<'a>(state: &State, name: &'a str) -> Vec<Command<'a>> {
     if state
         .networks()
         .values()
@@ -296,12 +303,11 @@ fn network_create(state: &State, name: &str) -> Vec<String> {
     {
         return Vec::new();
     }
-    vec![format!("docker network create -d overlay {name}")]
+    vec![Command::CreateNetwork(name)]
 }
 
-fn network_add(network: &str, service: &str) -> String {
-    let network = shell_word(network);
-    format!("docker service update --network-add {network} {service}")
+const fn network_add<'a>(network: &'a str, service: &'a str) -> Command<'a> {
+    Command::Connect { service, network }
 }
 
 #[cfg(test)]
@@ -311,15 +317,21 @@ mod tests {
     #[test]
     fn a_loopback_address_is_replaced_only_if_it_is_the_only_one() {
         let by_argument = option("serve --bind=localhost:80", "DB=localhost:5432");
-        assert_eq!(by_argument.unwrap(), "--args 'serve --bind=0.0.0.0:80'");
+        assert_eq!(
+            by_argument.unwrap(),
+            Change::Arguments("serve --bind=0.0.0.0:80".into())
+        );
         let by_variable = option("", "HOST=127.0.0.1");
-        assert_eq!(by_variable.unwrap(), "--env-add HOST=0.0.0.0");
+        assert_eq!(
+            by_variable.unwrap(),
+            Change::Variable("HOST=0.0.0.0".into())
+        );
 
         assert_eq!(option("", "HOST=127.0.0.1 DB=localhost"), None);
         assert_eq!(option("serve", "URL=http://localhost"), None);
     }
 
-    fn option(args: &str, env: &str) -> Option<String> {
+    fn option(args: &str, env: &str) -> Option<Change> {
         replace_loopback(&words(args), &words(env), 80)
     }
 

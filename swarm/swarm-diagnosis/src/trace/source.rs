@@ -5,12 +5,13 @@ use std::{collections::BTreeSet, fmt, net::IpAddr};
 use swarm_state::{NetworkId, RequestError, RequestErrorKind, State, TaskId, object::Network};
 
 use super::{
-    Step, StepKind,
+    Remedy, Step, StepKind,
     destination::Destination,
     spelling::nearest,
-    text::{list, printable, shell_word},
+    text::{list, printable},
     workload::{Host, Workload, WorkloadKind, find_node},
 };
+use crate::wording::{Command, wording};
 
 /// One place from which probes are sent.
 #[derive(Clone, Debug)]
@@ -168,10 +169,16 @@ impl Source {
             .on(host)
     }
 
-    /// The command that traces from here to another destination.
-    pub(super) fn trace_command(&self, destination: &Destination) -> String {
-        let destination = shell_word(&destination.to_string());
-        format!("swarm-bin trace {} {destination}", shell_word(&self.term))
+    /// Advises connecting from here to another destination.
+    pub(super) fn redirect(&self, advice: impl fmt::Display, destination: &Destination) -> Remedy {
+        let destination = &destination.to_string();
+        match wording().command(Command::Trace {
+            source: &self.term,
+            destination,
+        }) {
+            Some(command) => Remedy::command(advice.to_string(), command),
+            None => Remedy::advice(format!("{advice} (try {destination})")),
+        }
     }
 }
 
@@ -211,10 +218,7 @@ fn not_found(state: &State, term: &str) -> RequestError {
         .values()
         .map(|service| service.spec.name.as_str());
     let text = match nearest(term, services) {
-        Some(service) if service == term => format!(
-            "service {term} has no running task that could connect; \
-             \"docker service ps --no-trunc {term}\" shows why"
-        ),
+        Some(service) if service == term => wording().source_not_running(term),
         Some(service) => format!("source {term:?} not found; did you mean service {service}?"),
         None => format!(
             "source {term:?} not found; specify a service, a running task, an attachment, a node, or \

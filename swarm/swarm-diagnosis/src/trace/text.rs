@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+pub(super) use crate::untrusted_text::{is_plain, shell_word};
+
 /// Joins items with commas. A long list is cut short with "and N more".
 pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
@@ -17,22 +19,6 @@ pub(super) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
 /// One line of limited length, without the control characters that a terminal would obey.
 pub(super) fn printable(text: &str) -> String {
     crate::untrusted_text::printable(text, MAX_CHARACTERS)
-}
-
-/// Whether a shell and `nft` read this text as one word without a special meaning.
-pub(super) fn is_plain(text: &str) -> bool {
-    !text.is_empty()
-        && text
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/=".contains(&byte))
-}
-
-/// The text as one argument of a shell command.
-pub(super) fn shell_word(text: &str) -> String {
-    if is_plain(text) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 const MAX_LISTED: usize = 4;

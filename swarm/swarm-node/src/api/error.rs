@@ -1,5 +1,6 @@
 //! The one error type of the stable API.
 
+use swarm_diagnosis::wording::wording;
 use swarm_state::{RequestError, RequestErrorKind};
 
 use crate::node::StartError;
@@ -90,7 +91,7 @@ impl Error {
             Raw::Closed => ErrorKind::Closed,
             Raw::Internal => ErrorKind::Internal,
         };
-        Self::new(kind, error.plain_message())
+        Self::new(kind, wording().message(&error))
     }
 
     pub(super) fn from_start(error: StartError) -> Self {

@@ -1,6 +1,6 @@
 //! The public handle to a node.
 
-use swarm_diagnosis::findings::{Finding, in_plain_words};
+use swarm_diagnosis::findings::Finding;
 
 use super::{
     Attachment, Error, LeaveOptions, Status, Ticket,
@@ -122,11 +122,7 @@ impl Node {
     /// list is empty on a healthy node. Available in every state.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        self.raw
-            .findings()
-            .into_iter()
-            .map(in_plain_words)
-            .collect()
+        self.raw.findings()
     }
 
     /// Subscribes to changes to peers, networks, services, attachments and findings. The stream starts with

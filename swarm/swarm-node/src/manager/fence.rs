@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use swarm_diagnosis::findings::{Cause, Finding};
+use swarm_diagnosis::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 use swarm_state::{NodeId, Version, VersionError};
 
 use super::raft_member::ManagerCore;
@@ -34,12 +37,11 @@ impl ManagerCore {
             Cause::FormerManager,
             format!(
                 "this node is a former manager and has no authority: at {}, the manager at \
-                 {successor} continued the swarm with --force-new-cluster or from a backup",
-                newest.since
+                 {successor} continued the swarm {} or from a backup",
+                newest.since,
+                wording().by_forcing_new_cluster()
             ),
-            "Start that manager: this node then becomes its worker, or leaves if it was removed. Only \
-             if that manager and all that it has promoted are lost for good, run \"docker swarm init \
-             --force-new-cluster\" on exactly one former manager, which discards their changes",
+            wording().follow_successor(),
         ))
     }
 

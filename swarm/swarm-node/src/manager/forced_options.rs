@@ -2,6 +2,7 @@
 //! rejected, never ignored. Clients send zero, `false` or nothing for an option that was not given.
 
 use serde_json::Value;
+use swarm_diagnosis::wording::{Setting, wording};
 use swarm_state::{
     Operation, RequestError,
     object::Cluster,
@@ -38,18 +39,18 @@ pub(crate) fn check_options(
     if *data_path_port != 0
         && cluster.is_none_or(|cluster| cluster.data_path_port != *data_path_port)
     {
-        return Err(unchangeable("--data-path-port"));
+        return Err(unchangeable(Setting::DataPathPort));
     }
     if !default_pools.is_empty()
         && cluster.is_none_or(|cluster| cluster.default_pools != *default_pools)
     {
-        return Err(unchangeable("--default-addr-pool"));
+        return Err(unchangeable(Setting::AddressPool));
     }
 
     // The Docker CLI sends its default even if the option was not given.
     let has_subnet_size = ![0, DEFAULT_SUBNET_SIZE].contains(subnet_size);
     if has_subnet_size && cluster.is_none_or(|cluster| cluster.subnet_size != *subnet_size) {
-        return Err(unchangeable("--default-addr-pool-mask-length"));
+        return Err(unchangeable(Setting::SubnetSize));
     }
     Ok(())
 }
@@ -66,20 +67,13 @@ pub(crate) async fn apply_options(
     };
 
     applied.await.map_err(|error| {
-        let text = format!(
-            "this node is now the only manager, but not all options were applied: {}; set them \
-             with \"docker swarm update\" and \"docker node update\"",
-            error.message
-        );
+        let text = wording().options_not_applied(&wording().message(&error));
         RequestError::new(error.kind, text)
     })
 }
 
-fn unchangeable(option: &str) -> RequestError {
-    invalid_argument(format!(
-        "{option} cannot be changed with --force-new-cluster, because the networks of the swarm \
-         depend on it; leave the option out"
-    ))
+fn unchangeable(setting: Setting) -> RequestError {
+    invalid_argument(wording().unchangeable(&wording().setting(setting)))
 }
 
 async fn update_cluster(

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use overlay_raft::Role;
+use swarm_diagnosis::wording::wording;
 use swarm_state::{
     Operation, Reply, RequestError, RequestErrorKind, TaskId,
     leader::{Input, Output},
@@ -29,9 +30,9 @@ impl FailedCommand {
 
         // Any leader change can interrupt a command, and persistent causes are reported as findings.
         if error.kind == RequestErrorKind::Unavailable {
-            tracing::info!(%command, error = %error.message, "a leader command was interrupted");
+            tracing::info!(%command, error = %wording().message(&error), "a leader command was interrupted");
         } else {
-            tracing::warn!(%command, error = %error.message, "a leader command failed");
+            tracing::warn!(%command, error = %wording().message(&error), "a leader command failed");
         }
     }
 }

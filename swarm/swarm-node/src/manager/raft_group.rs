@@ -6,6 +6,7 @@ use overlay_raft::{
     MemberId, RedbLog, ResumeError, Role, StoreError,
     tokio::{Start, StartError},
 };
+use swarm_diagnosis::wording::wording;
 use swarm_io::files;
 use swarm_state::{
     NodeId, Operation, RequestError, RequestErrorKind, State, object::Epoch, spec::NodeRole,
@@ -219,12 +220,7 @@ async fn continue_as_worker(
         .await
         .unwrap_or_else(|| state.has_other_managers());
     if !has_others {
-        return Err(unavailable(format!(
-            "the Raft log of the swarm's only manager is missing or damaged in {} ({error}); \
-             check that its disk is mounted. Otherwise keep a copy of the data directory, and then \
-             restore this directory, or a backup with `swarm-bin restore`, which loses later changes",
-            dir.display()
-        )));
+        return Err(unavailable(wording().lost_raft_log(&dir.display(), &error)));
     }
 
     tracing::error!(
@@ -258,7 +254,7 @@ async fn announce_address(manager: Arc<ManagerCore>, member: RaftMember) {
         if let Err(error) = manager.propose(member.set_manager(manager.node)).await {
             tracing::warn!(
                 addr = %member.addr,
-                error = %error.message,
+                error = %wording().message(&error),
                 "cannot store the new address of this manager; trying again"
             );
             sleep(ANNOUNCE_INTERVAL).await;
@@ -438,7 +434,7 @@ async fn request_membership(
     for _ in 0..MAX_REQUESTS {
         match request(credentials, peer, join).await {
             Some(ControlReply::Done) => return Ok(()),
-            Some(ControlReply::Rejected(error)) => reason = error.message,
+            Some(ControlReply::Rejected(error)) => reason = wording().message(&error),
             _ => {}
         }
         sleep(REQUEST_INTERVAL).await;

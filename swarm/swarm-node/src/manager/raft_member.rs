@@ -13,7 +13,7 @@ use overlay_raft::{
     tokio::{FatalError, Raft, Start, StartError},
 };
 use rustls::{ServerConfig, pki_types::CertificateDer};
-use swarm_diagnosis::findings::duplicates::Duplicates;
+use swarm_diagnosis::{findings::duplicates::Duplicates, wording::request_error};
 use swarm_io::Spawner;
 use swarm_state::{
     Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
@@ -437,10 +437,6 @@ pub(super) fn propose_error(error: &ProposeError) -> RequestError {
 const HANGING: &str = "the disk of this manager hangs or is full, or the manager is stuck; use \
     another manager. A change that was requested may still be made";
 
-/// Docker's message verbatim, including the gRPC code.
 fn no_leader() -> RequestError {
-    let text = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible \
-        that too few managers are online. Make sure more than half of the managers are online.";
-    RequestError::new(RequestErrorKind::Unavailable, text)
-        .in_plain_words("the cluster has no leader; more than half of its managers must be online")
+    request_error(RequestErrorKind::Unavailable, |words| words.no_leader())
 }

@@ -10,6 +10,7 @@ use std::{
 use ipnet::IpNet;
 use overlay_dataplane::host::gateway_candidates;
 use ring::digest;
+use swarm_diagnosis::wording::wording;
 use swarm_state::{
     NewNode, NodeId, Operation, RequestError, RequestErrorKind, State, Timestamp, object::Cluster,
     spec::NodeRole,
@@ -454,7 +455,7 @@ fn refuse(reason: &str) -> IssueReply {
 
 fn refuse_because(error: RequestError) -> IssueReply {
     IssueReply::Refused {
-        reason: error.message.clone(),
+        reason: wording().message(&error),
         cause: Some(error),
     }
 }

@@ -8,7 +8,9 @@ use std::{
 };
 
 use overlay_raft::Role;
-use swarm_diagnosis::{findings::status_message::MAX_MESSAGE_LEN, untrusted_text::printable};
+use swarm_diagnosis::{
+    findings::status_message::MAX_MESSAGE_LEN, untrusted_text::printable, wording::wording,
+};
 use swarm_io::Pacer;
 use swarm_state::{
     NodeId, NodeStatusUpdate, Operation, RequestError, RequestErrorKind, State,
@@ -106,7 +108,7 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         return;
     }
     if let Err(error) = clean_description(&mut description) {
-        tracing::warn!(%node, error = %error.message, "cannot register the node");
+        tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
         return;
     }
 
@@ -160,7 +162,9 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
             };
             end.log(node);
         }
-        Err(error) => tracing::warn!(%node, error = %error.message, "cannot register the node"),
+        Err(error) => {
+            tracing::warn!(%node, error = %wording().message(&error), "cannot register the node")
+        }
     }
 
     manager.node_requests.close(session);
@@ -340,7 +344,7 @@ async fn report_routes(manager: &ManagerCore, node: NodeId, networks: HostNetwor
 
     let report = Operation::ReportRoutes { node, networks };
     if let Err(error) = manager.propose(report).await {
-        tracing::warn!(%node, error = %error.message, "ignoring the node's routes");
+        tracing::warn!(%node, error = %wording().message(&error), "ignoring the node's routes");
     }
 }
 

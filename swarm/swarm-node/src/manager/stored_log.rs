@@ -6,6 +6,7 @@ use overlay_raft::{
     Entry, LogStore as _, MemberChange, Members, Payload, RestoreError, Snapshot, StoreError,
 };
 use serde_json::{Value, json};
+use swarm_diagnosis::wording::wording;
 
 use super::{MemberContext, snapshot_to_json};
 use crate::{
@@ -25,8 +26,7 @@ pub enum ReadLogError {
     },
     /// The log is encrypted with the unlock key of the swarm.
     #[error(
-        "the log is encrypted with the unlock key, which `docker swarm unlock-key` prints on \
-         another manager"
+        "{}", wording().locked_log()
     )]
     Locked,
     /// The unlock key is malformed.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use overlay_dataplane::host::external_interfaces;
 use overlay_linux::link::{Interface, Netlink};
+use swarm_diagnosis::wording::{Setting, wording};
 use swarm_io::{
     addresses::{MappedAddr, NodeAddresses},
     blocking,
@@ -45,28 +46,9 @@ impl<'a> From<&'a JoinRequest> for AddressOptions<'a> {
     }
 }
 
-/// What an address option is called in the Docker CLI and in the stable API.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct OptionName {
-    flag: &'static str,
-    method: &'static str,
-}
-
-pub(super) const ADVERTISE: OptionName = OptionName {
-    flag: "--advertise-addr",
-    method: "`Builder::advertise`",
-};
-pub(super) const DATA_PATH: OptionName = OptionName {
-    flag: "--data-path-addr",
-    method: "`Builder::data_path`",
-};
-
-impl OptionName {
-    /// Builds the error "`advice` with OPTION", naming the option as each API spells it.
-    pub(super) fn is_needed(self, advice: &str) -> RequestError {
-        invalid_argument(format!("{advice} with {}", self.flag))
-            .in_plain_words(format!("{advice} with {}", self.method))
-    }
+/// Builds the error "`advice` with SETTING".
+pub(super) fn needs_setting(setting: Setting, advice: &str) -> RequestError {
+    invalid_argument(format!("{advice} with {}", wording().setting(setting)))
 }
 
 /// Resolves the options on this host.
@@ -129,11 +111,14 @@ pub(super) fn confirm(
 ) -> Result<(), RequestError> {
     let former = addresses.control;
     if seen != former.advertised && !options.advertise.is_empty() {
-        return Err(ADVERTISE.is_needed(&format!(
-            "this node advertises {}, but its connections from {} arrive at the manager from \
+        return Err(needs_setting(
+            Setting::Advertise,
+            &format!(
+                "this node advertises {}, but its connections from {} arrive at the manager from \
              {seen}. Other nodes would not recognise its packets - specify {seen}",
-            former.advertised, former.local
-        )));
+                former.advertised, former.local
+            ),
+        ));
     }
 
     addresses.control.advertised = seen;
@@ -516,15 +501,20 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
         "could not choose an IP address to advertise since this system has multiple addresses";
     match candidates.as_slice() {
         [(_, ip)] => Ok(*ip),
-        [] => Err(ADVERTISE.is_needed(&format!(
-            "could not find the system's IP address - {remedy}"
-        ))),
-        [(first, a), (second, b), ..] if first == second => Err(ADVERTISE.is_needed(&format!(
-            "{several} on interface {first} ({a} and {b}) - {remedy}"
-        ))),
-        [(first, a), (second, b), ..] => Err(ADVERTISE.is_needed(&format!(
-            "{several} on different interfaces ({a} on {first} and {b} on {second}) - {remedy}"
-        ))),
+        [] => Err(needs_setting(
+            Setting::Advertise,
+            &format!("could not find the system's IP address - {remedy}"),
+        )),
+        [(first, a), (second, b), ..] if first == second => Err(needs_setting(
+            Setting::Advertise,
+            &format!("{several} on interface {first} ({a} and {b}) - {remedy}"),
+        )),
+        [(first, a), (second, b), ..] => Err(needs_setting(
+            Setting::Advertise,
+            &format!(
+                "{several} on different interfaces ({a} on {first} and {b} on {second}) - {remedy}"
+            ),
+        )),
     }
 }
 

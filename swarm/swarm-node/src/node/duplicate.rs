@@ -20,7 +20,10 @@ use std::{
 use futures_util::future::join_all;
 use overlay_dataplane::wait_for_presence;
 use overlay_gossip::{Config, NameProbe, NodeName, Profile};
-use swarm_diagnosis::findings::{Cause, Finding};
+use swarm_diagnosis::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 use swarm_io::files;
 use swarm_state::{Assignment, RequestError};
 use tokio::{
@@ -67,7 +70,7 @@ impl RawNode {
             && let Some(saved) = worker::load_assignment(&config.data_dir, node).await
             && !saved.is_for(state.addresses.control.advertised)
         {
-            let waiting = describe_waiting(former);
+            let waiting = wording().suspected_clone(former);
             let time_limit = if self.has_failed_with(&waiting) {
                 SILENCE_TIMEOUT
             } else {
@@ -84,8 +87,7 @@ impl RawNode {
                 save_verdict(&config.data_dir, former).await;
                 original = Some(former);
             } else if has_network {
-                let plain = format!("this host seems to be a clone of the node at {former}");
-                return Err(unavailable(waiting).in_plain_words(plain));
+                return Err(unavailable(waiting));
             }
         }
 
@@ -100,7 +102,7 @@ impl RawNode {
             let report = self.unowned().report_clone(original, credentials.clone());
             self.inner.tasks.spawn("clone report", report);
         }
-        Err(unavailable(finding.to_string()).in_plain_words(finding.problem))
+        Err(unavailable(finding.to_string()))
     }
 
     /// `None` if this host is not known to be a clone.
@@ -145,22 +147,7 @@ fn describe(data_dir: &Path, original: IpAddr) -> Finding {
             "this host is a clone of the node at {original}: it has a copy of that node's data \
              directory, and is refused as a duplicate"
         ),
-        format!(
-            "Run \"docker swarm leave --force\" here, and join as a new node; the original keeps its \
-             state. Only if the original is gone for good and this host should replace it, delete {} \
-             instead",
-            verdict_file(data_dir).display()
-        ),
-    )
-}
-
-fn describe_waiting(original: IpAddr) -> String {
-    format!(
-        "this host seems to be a clone of the node at {original}: it has a copy of that node's \
-         data directory, and that host still has the node's networks, although its daemon does \
-         not answer. If this host should replace the original, turn the original off; the node then \
-         starts by itself. Only if the original runs again and has its data directory, run \
-         \"docker swarm leave --force\" here, and join as a new node"
+        wording().reset_this_clone(&verdict_file(data_dir).display()),
     )
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::{Stream, StreamExt, stream};
 use overlay_dataplane::Phase;
-use swarm_diagnosis::findings::{Cause, Finding, in_plain_words};
+use swarm_diagnosis::findings::{Cause, Finding};
 use swarm_state::Assignment;
 use tokio::time::{Instant, timeout};
 
@@ -205,7 +205,7 @@ impl Subscription {
         new.findings.clear();
         for finding in self.node.findings() {
             let key = (finding.cause, finding.object.clone());
-            new.findings.insert(key, in_plain_words(finding));
+            new.findings.insert(key, finding);
         }
 
         let old = std::mem::replace(&mut self.reported, new);

@@ -3,6 +3,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use swarm_diagnosis::wording::wording;
 use swarm_io::{TaskFailure, files};
 use swarm_state::RequestError;
 use tokio::time::sleep;
@@ -85,7 +86,7 @@ impl RawNode {
             Occasion::NewRole => match change_role(&self.launch(), node).await {
                 Ok(changed) => self.activate(changed),
                 Err(error) => {
-                    let error = error.message;
+                    let error = wording().message(&error);
                     tracing::warn!(node = %node.node_id, error, "cannot change the node's role");
 
                     // If the node has stopped, the new role was persisted but failed to start.

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, host};
+use swarm_diagnosis::wording::wording;
 use swarm_io::{blocking, files};
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
@@ -80,8 +81,7 @@ impl RawNode {
 
     async fn save_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
         if !matches!(self.membership(), Membership::Inactive) {
-            let text = "docker_gwbridge cannot be changed while the node is in a swarm; \
-                it can be set before \"docker swarm init\" or \"docker swarm join\"";
+            let text = wording().gateway_in_use();
             return Err(RequestError::new(RequestErrorKind::PermissionDenied, text));
         }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use ipnet::{IpNet, Ipv4Net};
+use swarm_diagnosis::wording::{Setting, wording};
 use swarm_io::addresses::NodeAddresses;
 use swarm_state::{RequestError, RequestErrorKind, Version, spec::Availability};
 use tokio::{net::lookup_host, time::sleep};
@@ -15,7 +16,7 @@ use tokio::{net::lookup_host, time::sleep};
 use super::{
     Membership, RawNode,
     active::ActiveNode,
-    advertise::{self, ADVERTISE, AddressOptions, DATA_PATH},
+    advertise::{self, AddressOptions},
 };
 use crate::{
     clock,
@@ -57,13 +58,10 @@ impl From<RequestError> for JoinError {
 impl From<JoinError> for RequestError {
     fn from(error: JoinError) -> Self {
         match error {
-            JoinError::Unreachable { local } => unavailable(timeout_text(local)).in_plain_words(
-                "no manager answers; the node keeps trying to join in the background",
-            ),
-            JoinError::Busy => unavailable(format!("{JOIN_TIMEOUT} {MANAGER_IS_BUSY}"))
-                .in_plain_words(
-                    "the manager is busy; the node keeps trying to join in the background",
-                ),
+            JoinError::Unreachable { local } => unavailable(timeout_text(local)),
+            JoinError::Busy => {
+                unavailable(format!("{} {MANAGER_IS_BUSY}", wording().join_timeout()))
+            }
             JoinError::Rejected(error) => error,
             JoinError::Failed(mut error) => {
                 // A program that retried automatically would add a node to the swarm each time.
@@ -350,11 +348,8 @@ impl Enrollment<'_> {
                      {source} ({error})",
                     location.manager
                 );
-                let text = format!(
-                    "{problem}. Check the routes and firewalls between them. If that address \
-                     is mistyped, \"docker info\" on the manager says how to correct it"
-                );
-                return Err(unavailable(text).in_plain_words(problem).into());
+                let text = wording().unreachable_manager(&problem);
+                return Err(unavailable(text).into());
             }
         };
 
@@ -378,17 +373,20 @@ const fn target(addresses: &NodeAddresses, location: &Location) -> DialTarget {
 /// Checks that our addresses match the swarm's IP versions, because neither gossip nor the tunnels can mix them.
 fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(), RequestError> {
     let pairs = [
-        (ADVERTISE, addresses.control, location.manager.ip()),
-        (DATA_PATH, addresses.data_path, location.data_path),
+        (Setting::Advertise, addresses.control, location.manager.ip()),
+        (Setting::DataPath, addresses.data_path, location.data_path),
     ];
 
     for (option, own, of_manager) in pairs {
         if own.advertised.is_ipv4() != of_manager.is_ipv4() {
-            return Err(option.is_needed(&format!(
-                "this node's address {} has a different IP version from the manager's {of_manager} - \
+            return Err(advertise::needs_setting(
+                option,
+                &format!(
+                    "this node's address {} has a different IP version from the manager's {of_manager} - \
                  specify one of that version",
-                own.advertised
-            )));
+                    own.advertised
+                ),
+            ));
         }
     }
     Ok(())
@@ -398,36 +396,30 @@ fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(
 /// that routes such an address locally cannot reply to us at all, so it has no way to report the conflict
 /// itself.
 fn timeout_text(local: IpAddr) -> String {
-    for (subnet, network) in DEFAULT_SUBNETS {
+    let timeout = wording().join_timeout();
+    let defaults = [
+        (DEFAULT_INGRESS, "ingress".to_owned()),
+        (DEFAULT_GATEWAY, wording().gateway_bridge()),
+    ];
+
+    for (subnet, network) in defaults {
         if IpNet::V4(subnet).contains(&local) {
             return format!(
-                "{JOIN_TIMEOUT} This node's address {local} is in the default subnet of \
+                "{timeout} This node's address {local} is in the default subnet of \
                  {network}: if the manager uses {subnet} for it, give {network} another subnet."
             );
         }
     }
-    JOIN_TIMEOUT.to_owned()
+    timeout
 }
-
-const JOIN_TIMEOUT: &str = "Timeout was reached before node joined. The attempt to join the swarm \
-    will continue in the background. Use the \"docker info\" command to see the current swarm \
-    status of your node.";
 
 const MANAGER_IS_BUSY: &str =
     "The manager accepts connections, but is too busy to answer or is not running.";
 
-const DEFAULT_SUBNETS: [(Ipv4Net, &str); 2] = [
-    (
-        Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 24),
-        "ingress",
-    ),
-    (
-        Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 0), 16),
-        "docker_gwbridge",
-    ),
-];
+const DEFAULT_INGRESS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 24);
+const DEFAULT_GATEWAY: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 0), 16);
 
-/// Maps an enrollment failure to the error kind and message that Docker uses.
+/// Maps an enrollment failure to the error kind that Docker uses.
 fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> JoinError {
     if error.is_overload() {
         tracing::info!(%manager, %error, "the manager is busy");
@@ -448,19 +440,10 @@ fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> Joi
         EnrollmentError::Dial(error @ DialError::Protocol { .. }) => {
             RequestError::new(RequestErrorKind::NeedsOperator, error.to_string()).into()
         }
-        EnrollmentError::Dial(error) => {
-            let text =
-                format!("connection error: desc = \"transport: Error while dialing {error}\"");
-            let plain = format!("cannot connect to the manager at {manager}: {error}");
-            RequestError::rpc(RequestErrorKind::Unavailable, text)
-                .in_plain_words(plain)
-                .into()
-        }
+        EnrollmentError::Dial(error) => unavailable(wording().cannot_dial(manager, &error)).into(),
         EnrollmentError::Refused { reason, cause } => match cause {
             Some(cause) if cause.kind == RequestErrorKind::Unavailable => cause.into(),
-            Some(cause) => invalid_argument(reason)
-                .in_plain_words(cause.plain_message())
-                .into(),
+            Some(cause) => invalid_argument(wording().message(&cause)).into(),
             None => invalid_argument(reason).into(),
         },
         error @ EnrollmentError::Frame(FrameError::Io(_)) => unavailable(error.to_string()).into(),

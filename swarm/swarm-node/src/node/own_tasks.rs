@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use swarm_diagnosis::wording::wording;
 use swarm_state::{
     AssignedTask, RequestError, RequestErrorKind, State, TaskId,
     object::{ContainerStatus, Task},
@@ -125,10 +126,7 @@ impl RawNode {
         });
 
         let Ok(Some(answer)) = answer.await? else {
-            return Err(unavailable(format!(
-                "cannot start task {task} again: the leader of the swarm has not confirmed it; try \
-                 again, or use `docker service update --force`"
-            )));
+            return Err(unavailable(wording().restart_not_confirmed(&task)));
         };
         answer.map(drop)
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use swarm_diagnosis::wording::wording;
 use swarm_state::{InstalledVersion, Version};
 use tokio::time::sleep;
 
@@ -45,7 +46,7 @@ impl RawNode {
             Ok(Some(node)) => self.activate(node),
             Ok(None) => self.set_membership(Membership::Inactive),
             Err(ResumeError::Locked) => {
-                tracing::warn!("this manager is locked; unlock it with \"docker swarm unlock\"");
+                tracing::warn!("{}", wording().started_locked());
                 self.set_membership(Membership::Locked);
                 self.start_standby().await;
             }
@@ -53,7 +54,7 @@ impl RawNode {
                 // The attempt is repeated every second, so each reason is logged only once.
                 if !self.has_failed_with(&error.message) {
                     tracing::error!(
-                        reason = error.message,
+                        reason = wording().message(&error),
                         "cannot resume the node's membership; trying again every second"
                     );
                 }

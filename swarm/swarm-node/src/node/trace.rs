@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use swarm_diagnosis::{Trace, TraceRequest, WorkloadNetwork, trace::workload::Workload};
+use swarm_diagnosis::{
+    Trace, TraceRequest, WorkloadNetwork, trace::workload::Workload, wording::wording,
+};
 use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
 
 use super::RawNode;
@@ -20,7 +22,7 @@ impl RawNode {
         if self.active().is_some_and(|node| node.manager.is_none()) {
             return Err(RequestError::new(
                 RequestErrorKind::NotManager,
-                TRACE_ON_WORKER,
+                wording().trace_on_worker(),
             ));
         }
 
@@ -50,20 +52,10 @@ impl RawNode {
         let nodes = on_manager.unwrap_or_else(|_| node.worker.peers_with_workload(term));
 
         let text = if nodes.is_empty() {
-            format!(
-                "no running task, service or attachment {term:?} on this node; on a manager, \
-                 \"docker service ps SERVICE\" shows the tasks and their nodes"
-            )
+            wording().no_such_workload(term)
         } else {
-            format!(
-                "{term} does not run on this node, but on {}. Run the command there; in the demo, \
-                 name the socket of that node: -H unix://…/NODE/docker.sock",
-                nodes.join(", ")
-            )
+            wording().workload_elsewhere(term, &nodes.join(", "))
         };
         Err(RequestError::new(RequestErrorKind::NotFound, text))
     }
 }
-
-const TRACE_ON_WORKER: &str = "This node is a worker. A trace opens connections from the tasks of \
-    other nodes, which only managers may request. Run this command on a manager.";

@@ -318,7 +318,7 @@ fn restarted_managers_of_a_locked_swarm_need_the_unlock_key() {
     fs::remove_file(cluster.nodes[1].dir.path().join("raft/data-key.json")).unwrap();
     cluster.restart_daemon(1);
     let error = cluster.nodes[1].handle.local_status().error;
-    assert!(error.contains("swarm leave --force"), "{error}");
+    assert!(error.contains("missing or corrupt"), "{error}");
 }
 
 /// Whether the keys on a manager's disk are encrypted with the unlock key.

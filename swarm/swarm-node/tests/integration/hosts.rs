@@ -61,10 +61,7 @@ fn swarm_that_cannot_start_is_not_replaced() {
         .map(|error| error.message)
     });
     for error in errors {
-        assert!(
-            error.contains("cannot start") && error.contains("docker swarm leave --force"),
-            "{error}"
-        );
+        assert!(error.contains("cannot resume its membership"), "{error}");
     }
     drop(listener);
     let handle = &cluster.nodes[0].handle;

@@ -79,7 +79,7 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     assert!(
         force(&cluster, 0)
             .unwrap_err()
-            .contains("Worker nodes can't be used")
+            .contains("this node is a worker")
     );
 }
 

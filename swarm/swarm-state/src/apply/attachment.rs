@@ -273,12 +273,14 @@ impl State {
             .node(node)
             .is_none_or(|node| node.role != NodeRole::Manager)
         {
-            let text = format!(
-                "only a manager can expose network {}, because it is not attachable; use a \
-                 manager, or a network that was created with --attachable",
-                network.spec.name
+            let name = &network.spec.name;
+            let problem =
+                format!("only a manager can expose network {name}, because it is not attachable");
+            return Err(
+                RequestError::new(refusal.kind, &problem).for_docker(format!(
+                    "{problem}; use a manager, or a network that was created with --attachable"
+                )),
             );
-            return Err(RequestError::new(refusal.kind, text));
         }
         Ok(network)
     }

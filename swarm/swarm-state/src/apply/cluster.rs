@@ -26,7 +26,8 @@ impl State {
         if self.cluster.is_some() {
             return Err(RequestError::new(
                 RequestErrorKind::AlreadyInSwarm,
-                ALREADY_IN_SWARM,
+                "this node already belongs to a cluster").for_docker("This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm \
+                 and join another one."
             ));
         }
 
@@ -217,8 +218,8 @@ fn explain_full_pools(error: RequestError) -> RequestError {
     }
 
     let problem = "this host uses every address of the swarm's pools";
-    invalid_argument(format!("{problem}; give others with --default-addr-pool"))
-        .in_plain_words(format!("{problem}; set `ClusterOptions::address_pool`"))
+    invalid_argument(format!("{problem}; set `ClusterOptions::address_pool`"))
+        .for_docker_rpc(format!("{problem}; give others with --default-addr-pool"))
 }
 
 /// The address pools of the cluster ([`DEFAULT_POOLS`] if it names none), and a unique local IPv6 prefix.
@@ -315,8 +316,6 @@ const QUARANTINE: QuarantineTimes = QuarantineTimes {
     vip_ms: 60_000,
     subnet_ms: 60_000,
 };
-
-const ALREADY_IN_SWARM: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 
 #[cfg(test)]
 mod tests {

@@ -27,12 +27,12 @@ impl State {
             .ok_or_else(|| not_found(ObjectKind::Network, id))?;
         let name = network.spec.name.clone();
         let Some(keys) = &mut network.keys else {
-            let text =
-                format!("network {name} is not encrypted: it was created without --opt encrypted");
-            return Err(RequestError::new(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
+            let text = format!("network {name} is not encrypted");
+            return Err(
+                RequestError::new(RequestErrorKind::FailedPrecondition, text).for_docker(format!(
+                    "network {name} is not encrypted: it was created without --opt encrypted"
+                )),
+            );
         };
 
         let grace = grace.unwrap_or(KeyRotation::DEFAULT_GRACE);
@@ -174,7 +174,8 @@ pub(super) fn data_plane_and_cipher(
         .map(|name| name.parse::<Cipher>().unwrap_or_default());
 
     if data_plane == DataPlaneMode::Kernel && cipher.is_some() {
-        return Err(invalid_option(ENCRYPTED_KERNEL));
+        return Err(invalid_option("encrypted networks need the user-space data plane").for_docker("encrypted networks need the user-space data plane: leave out --opt plane=kernel, or \
+                 --opt encrypted"));
     }
     Ok((data_plane, cipher))
 }
@@ -215,5 +216,3 @@ pub(super) fn no_random_bytes() -> RequestError {
     let text = "the command contains no random bytes for the new key";
     RequestError::new(RequestErrorKind::Internal, text)
 }
-
-const ENCRYPTED_KERNEL: &str = "encrypted networks need the user-space data plane: leave out --opt plane=kernel, or --opt encrypted";

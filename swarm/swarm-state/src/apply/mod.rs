@@ -207,7 +207,9 @@ fn not_found(kind: ObjectKind, id: impl fmt::Display) -> RequestError {
 }
 
 fn no_swarm() -> RequestError {
-    let text = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" \
-                to connect this node to swarm and try again.";
-    RequestError::new(RequestErrorKind::Unavailable, text)
+    let text = "the cluster has not been created yet";
+    RequestError::new(RequestErrorKind::Unavailable, text).for_docker(
+        "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" \
+         to connect this node to swarm and try again.",
+    )
 }

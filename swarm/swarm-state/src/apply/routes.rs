@@ -48,11 +48,11 @@ impl State {
                 )));
             }
             if let Some((gateway, node)) = self.gateway_at(*addr) {
-                return Err(failed_precondition(format!(
-                    "the node's address {addr} is in the subnet {gateway} of docker_gwbridge on \
-                     node {node}: give this node another address. If that node is a worker, it can \
-                     instead leave, {MOVE_GATEWAY}, and join again"
-                )));
+                return Err(failed_precondition(format!("the node's address {addr} is in the subnet {gateway} of the gateway bridge on node \
+                     {node}: give this node another address")).for_docker_rpc(format!("the node's address {addr} is in the subnet {gateway} of docker_gwbridge on node \
+                     {node}: give this node another address. If that node is a worker, it can instead \
+                     leave, select another subnet with \"docker network create --subnet SUBNET \
+                     docker_gwbridge\", and join again")));
             }
         }
 
@@ -60,8 +60,13 @@ impl State {
             && self.is_used_by_swarm(gateway)
         {
             return Err(failed_precondition(format!(
+                "the subnet {gateway} of the node's gateway bridge overlaps with a network or the \
+                 address of a node: give one of them another subnet"
+            ))
+            .for_docker_rpc(format!(
                 "the subnet {gateway} of the node's docker_gwbridge overlaps with a network or the \
-                 address of a node: {MOVE_GATEWAY}"
+                 address of a node: select another subnet with \"docker network create --subnet \
+                 SUBNET docker_gwbridge\""
             )));
         }
         Ok(())
@@ -278,6 +283,3 @@ fn is_default(net: IpNet) -> bool {
 
 /// 240.0.0.0/4. Hosts cannot use it, but the swarm's networks can.
 const RESERVED: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4));
-
-const MOVE_GATEWAY: &str =
-    "select another subnet with \"docker network create --subnet SUBNET docker_gwbridge\"";

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use overlay_dataplane::health::list_names;
 
-use crate::findings::{Cause, Finding};
+use crate::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 
 /// A port of the control plane. The data plane explains the faults of its tunnels itself.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -94,11 +97,15 @@ fn silent(peers: &[Endpoint<'_>], tunnel_port: u16, gossip_port: u16) -> Finding
         "no answer at all from {names}: the host or its daemon has failed, or is cut off. \
          Its tasks are not replaced yet, because the swarm has a long heartbeat period"
     );
-    let remedy = format!(
-        "Check that the host and its daemon are running, and that {tunnel_port}/udp, {gossip_port}/udp and {gossip_port}/tcp get through between all nodes. \
-         To replace the tasks of failed nodes sooner, run \"docker swarm update --dispatcher-heartbeat 5s\""
+    let checks = format!(
+        "Check that the host and its daemon are running, and that {tunnel_port}/udp, {gossip_port}/udp and {gossip_port}/tcp get through between all nodes"
     );
-    Finding::new(Cause::SilentNode, problem, remedy).about(names)
+    Finding::new(
+        Cause::SilentNode,
+        problem,
+        wording().check_silent_node(&checks),
+    )
+    .about(names)
 }
 
 fn addresses(ends: &[Endpoint<'_>]) -> String {

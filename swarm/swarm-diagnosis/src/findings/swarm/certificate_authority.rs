@@ -3,7 +3,10 @@
 use overlay_dataplane::health::list_names;
 use swarm_state::{State, spec::NodeState};
 
-use crate::findings::{Cause, Finding};
+use crate::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 
 pub(super) fn examine(
     state: &State,
@@ -31,7 +34,7 @@ fn former_managers(state: &State) -> Option<Finding> {
             "former managers may still have the key of the swarm's certificate authority: {}",
             list_names(nodes)
         ),
-        "Replace it with \"docker swarm ca --rotate\"",
+        wording().replace_authority(),
     );
     Some(finding.into_note())
 }
@@ -63,6 +66,6 @@ fn delayed_rotation(state: &State, public_key: fn(&str) -> String) -> Option<Fin
             "the old certificate authority is trusted until these nodes have new certificates: {}",
             list_names(delaying)
         ),
-        "Start them. Only if they are gone for good, remove them with \"docker node rm\"",
+        wording().unblock_rotation(),
     ))
 }

@@ -3,7 +3,10 @@
 use overlay_dataplane::health::list_names;
 use swarm_state::{State, spec::ServiceSpec};
 
-use crate::findings::{Cause, Finding};
+use crate::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 
 /// One note for all of these services that publish a port through an unencrypted ingress network
 /// although they are attached to an encrypted one.
@@ -29,11 +32,7 @@ pub fn unencrypted_ingress<'a>(
     );
 
     // The ingress network cannot be removed while a service publishes a port through it.
-    let remedy = format!(
-        "Publish the ports with mode=host, or encrypt the ingress network: remove the published \
-         ports of all services, run \"docker network rm {name}\" and \
-         \"docker network create -d overlay --ingress --opt encrypted {name}\", then publish them again"
-    );
+    let remedy = wording().encrypt_ingress(name);
     Some(Finding::new(Cause::UnencryptedIngress, problem, remedy).into_note())
 }
 

@@ -13,6 +13,7 @@ use overlay_dataplane::health::list_names;
 use swarm_state::{NodeId, State, Timestamp};
 
 use super::{Cause, Finding};
+use crate::wording::wording;
 
 pub use ingress::unencrypted_ingress;
 pub use nodes::{LEFT, nodes_with_findings, silent_nodes};
@@ -64,9 +65,7 @@ fn full_networks(state: &State, clock: Timestamp) -> Vec<Finding> {
                     "network {name} has no free address in {}, so further tasks cannot start in it",
                     list_names(subnets)
                 ),
-                format!(
-                    "Add a subnet with \"swarm-bin network grow {name} SUBNET\", or remove tasks"
-                ),
+                wording().grow_network(name),
             );
             findings.push(finding.about(name));
         }
@@ -76,7 +75,7 @@ fn full_networks(state: &State, clock: Timestamp) -> Vec<Finding> {
 
 fn route_conflicts(state: &State) -> impl Iterator<Item = Finding> {
     state.route_conflicts().into_iter().map(|conflict| {
-        let remedy = "Remove that network and create it again with another --subnet";
+        let remedy = wording().change_subnet();
         Finding::new(Cause::RouteConflict, conflict.to_string(), remedy).about(conflict.to_string())
     })
 }

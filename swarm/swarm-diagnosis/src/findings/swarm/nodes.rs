@@ -9,7 +9,10 @@ use swarm_state::{
     spec::{Availability, NodeRole, NodeState},
 };
 
-use crate::findings::{Cause, Finding};
+use crate::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 
 /// Why a node is down.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -48,7 +51,7 @@ pub fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> {
     Some(Finding::new(
         Cause::SilentNode,
         format!("no answer from {names}: the daemon may be restarting, stuck or cut off"),
-        "Try again in a moment. If this persists, run \"swarm-bin doctor\" there, and read the daemon's log",
+        wording().examine_silent_node(),
     ))
 }
 
@@ -65,7 +68,7 @@ pub fn nodes_with_findings(state: &State, own: NodeId) -> Option<Finding> {
     Some(Finding::new(
         Cause::OtherNodes,
         format!("other nodes report problems: {names}"),
-        "Run \"swarm-bin doctor\" to see them",
+        wording().see_other_findings(),
     ))
 }
 
@@ -85,16 +88,16 @@ fn absence(node: &Node, running: &BTreeSet<NodeId>) -> Absence {
 
 fn down_nodes(state: &State, absence: Absence, nodes: &[&Node]) -> Finding {
     let names = list_names(nodes.iter().map(|node| node.display_name()));
-    let command = removal_command(state, nodes);
+    let step = removal_step(state, nodes);
     let (subject, removal) = if nodes.len() == 1 {
         (
             format!("node {names} is down"),
-            format!("If it is gone for good, run \"{command}\""),
+            format!("If it is gone for good, {step}"),
         )
     } else {
         (
             format!("nodes {names} are down"),
-            format!("If they are gone for good, run \"{command}\""),
+            format!("If they are gone for good, {step}"),
         )
     };
 
@@ -111,7 +114,7 @@ fn down_nodes(state: &State, absence: Absence, nodes: &[&Node]) -> Finding {
         Absence::CutOff => Finding::new(
             Cause::NodeDown,
             format!("{subject}: the daemon responds to gossip, but has no session with the leader"),
-            "The cause is unknown. Check that the node can reach every manager's port (2377/tcp by default); \"swarm-bin doctor\" on that node shows what it sees",
+            wording().examine_cut_off_node(),
         ),
         Absence::Intended => {
             let problem = format!("{subject} after leaving the swarm or being drained");
@@ -121,23 +124,16 @@ fn down_nodes(state: &State, absence: Absence, nodes: &[&Node]) -> Finding {
     finding.about(names)
 }
 
-/// The command that removes the first few of these nodes, demoting any managers first.
-fn removal_command(state: &State, nodes: &[&Node]) -> String {
+/// The step that removes the first few of these nodes, demoting any managers first.
+fn removal_step(state: &State, nodes: &[&Node]) -> String {
     let nodes = nodes.get(..MAX_ARGUMENTS).unwrap_or(nodes);
-    let removal = format!("docker node rm {}", arguments(state, nodes));
 
     let mut managers = nodes.to_vec();
     managers.retain(|node| node.spec.role == NodeRole::Manager);
-    if managers.is_empty() {
-        return removal;
-    }
-    format!(
-        "docker node demote {} && {removal}",
-        arguments(state, &managers)
-    )
+    wording().remove_nodes(&arguments(state, nodes), &arguments(state, &managers))
 }
 
-/// The arguments that identify these nodes to `docker node`.
+/// The arguments that identify these nodes in a command.
 fn arguments(state: &State, nodes: &[&Node]) -> String {
     let words = nodes.iter().map(|node| {
         // Fall back to the id if the name is ambiguous, as after a rejoin, or is unsafe to paste into a
@@ -179,10 +175,7 @@ fn quorum_at_risk(state: &State) -> Option<Finding> {
             "only {running} of {total} managers run, without {}: if one more fails, the swarm loses its quorum and cannot be changed",
             list_names(down.iter().map(|node| node.display_name()))
         ),
-        format!(
-            "Start the missing managers. If they are gone for good, run \"docker node demote {}\" and promote other nodes",
-            arguments(state, &down)
-        ),
+        wording().replace_managers(&arguments(state, &down)),
     ))
 }
 

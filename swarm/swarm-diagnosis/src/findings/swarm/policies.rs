@@ -3,7 +3,10 @@
 use overlay_dataplane::health::list_names;
 use swarm_state::State;
 
-use crate::findings::{Cause, Finding};
+use crate::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 
 /// Such a name is allowed, because services can be created in any order. But a typing error would
 /// lock out a client, and whoever creates a service with that name would get its access.
@@ -17,8 +20,11 @@ pub(super) fn unknown_clients(state: &State) -> impl Iterator<Item = Finding> {
         let name = &service.spec.name;
         let finding = Finding::new(
             Cause::UnknownClient,
-            format!("the label allow-from of service {name} names {}, but there is no such service", list_names(unknown)),
-            format!("Create the service, or correct the label with \"docker service update --label-add allow-from=SERVICES {name}\""),
+            format!(
+                "the label allow-from of service {name} names {}, but there is no such service",
+                list_names(unknown)
+            ),
+            wording().correct_policy(name),
         );
         Some(finding.about(name))
     })

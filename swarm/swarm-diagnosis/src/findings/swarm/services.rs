@@ -8,7 +8,10 @@ use swarm_state::{
     spec::ServiceMode,
 };
 
-use crate::findings::{Cause, Finding};
+use crate::{
+    findings::{Cause, Finding},
+    wording::wording,
+};
 
 /// A task may wait this long for a node or an address, as during an update.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -69,10 +72,7 @@ fn missing_replicas(state: &State, service: &Service, now: Timestamp) -> Option<
     let reason = reason?;
 
     let name = &service.spec.name;
-    let mut remedy = format!("See \"docker service ps --no-trunc {name}\"");
-    if reason.is_application {
-        remedy += &format!(" and \"docker service logs {name}\"");
-    }
+    let remedy = wording().examine_tasks(name, reason.is_application);
     let finding = Finding::new(
         Cause::MissingReplicas,
         format!(
@@ -210,7 +210,7 @@ fn no_matching_node(state: &State, service: &Service, now: Timestamp) -> Option<
     let finding = Finding::new(
         Cause::MissingReplicas,
         format!("global service {name} has no task, because no active node meets its constraints"),
-        format!("Compare \"docker service inspect {name}\" with the labels of the nodes"),
+        wording().compare_constraints(name),
     );
     Some(finding.about(name).into_note())
 }
@@ -225,9 +225,7 @@ fn paused_update(service: &Service) -> Option<Finding> {
     let finding = Finding::new(
         Cause::PausedUpdate,
         format!("service {name} is only partly updated: {}", status.message),
-        format!(
-            "Correct the service and update it again, or run \"docker service rollback {name}\""
-        ),
+        wording().resume_update(name),
     );
     Some(finding.about(name))
 }

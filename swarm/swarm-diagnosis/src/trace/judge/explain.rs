@@ -12,13 +12,16 @@ use super::{
     Evidence, Question, Topic,
     hops::{Journey, Stop},
 };
-use crate::trace::{
-    Checkpoint, Direction, Remedy,
-    cause::Cause,
-    path::{Path, Route},
-    probe::{Filter, Header, HostPacket, PacketKind, Passage, Reply, Tap},
-    remedies,
-    text::{is_plain, list, shell_word},
+use crate::{
+    trace::{
+        Checkpoint, Direction, Remedy,
+        cause::Cause,
+        path::{Path, Route},
+        probe::{Filter, Header, HostPacket, PacketKind, Passage, Reply, Tap},
+        remedies,
+        text::{is_plain, list, shell_word},
+    },
+    wording::wording,
 };
 
 /// Returns the questions about a lost packet for the hosts between its last sighting and the first stop that missed it.
@@ -277,7 +280,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
             "Check that a server listens at {to} for this IP version, and that no firewall rejects the connection"
         )
     } else if has_left_swarm && path.destination.protocol == Protocol::Udp {
-        "The server may simply ignore the test datagram. Send a real request with \"swarm-bin enter\"".to_owned()
+        wording().send_real_request()
     } else if has_left_swarm {
         format!(
             "Check {pattern}the server at {to}, and the routes and firewalls between it and {place} in both directions"
@@ -302,9 +305,8 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
             "If the service has only just changed, try again. Otherwise check the firewall inside {place}"
         )
     } else if is_in_one_workload {
-        return check_own_firewall(evidence, last, missed).unwrap_or_else(|| {
-            Remedy::advice(format!("Check the routes, neighbours and tc filters inside {place}, using \"swarm-bin enter\""))
-        });
+        return check_own_firewall(evidence, last, missed)
+            .unwrap_or_else(|| Remedy::advice(wording().check_inside(&place)));
     } else {
         format!(
             "Check the firewall, routes, tc filters and eBPF programs of {}",
@@ -378,7 +380,7 @@ fn check_own_firewall(evidence: &Evidence, last: &Stop<'_>, missed: &Stop<'_>) -
 fn enter(stop: &Stop<'_>) -> String {
     let prefix = stop
         .workload
-        .map(|workload| format!("swarm-bin enter {} -- ", shell_word(&workload.name)));
+        .map(|workload| wording().enter(&shell_word(&workload.name)));
     prefix.unwrap_or_default()
 }
 

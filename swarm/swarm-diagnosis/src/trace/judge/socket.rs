@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use swarm_state::spec::{PortConfig, Protocol};
 
 use super::Evidence;
-use crate::trace::{Remedy, Step, StepKind, destination::Destination, path::Backend, text::list};
+use crate::{
+    trace::{Remedy, Step, StepKind, destination::Destination, path::Backend, text::list},
+    wording::Command,
+};
 
 pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     let configured = format!(
@@ -140,9 +143,9 @@ fn explain(evidence: &Evidence, backend: &Backend) -> (String, Remedy) {
         path.target_port
     );
     let remedy = match &path.service {
-        Some(service) => Remedy::command(
+        Some(service) => Remedy::suggest(
             format!("{advice}. Its logs may show why it does not"),
-            format!("docker service logs --tail 20 {}", service.name),
+            &[Command::ShowLogs(&service.name)],
         ),
         None => Remedy::advice(advice),
     };
@@ -199,11 +202,11 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
         && open.contains(&(protocol, published.target_port))
     {
         let meant = path.destination.with_port(published.target_port);
-        return Some(Remedy::command(
+        return Some(path.source.redirect(
             format!(
                 "{port} is the published port, which is only open on the nodes. Use the target port"
             ),
-            path.source.trace_command(&meant),
+            &meant,
         ));
     }
 
@@ -215,22 +218,19 @@ fn use_other_port(evidence: &Evidence, open: &BTreeSet<(Protocol, u16)>) -> Opti
             ..path.destination.clone()
         },
     };
-    let command = path.source.trace_command(&meant);
-    Some(Remedy::command("Use a port that it listens on", command))
+    Some(
+        path.source
+            .redirect("Use a port that it listens on", &meant),
+    )
 }
 
 fn republish(service: &str, published: &PortConfig, target: u16) -> Remedy {
-    let unchanged = format!(
-        "published={},protocol={},mode={}",
-        published.published_port,
-        published.protocol(),
-        published.mode()
-    );
-    let old = format!("{unchanged},target={}", published.target_port);
-    let new = format!("{unchanged},target={target}");
-
-    Remedy::command(
+    Remedy::suggest(
         "Publish the port that it listens on",
-        format!("docker service update --publish-rm {old} --publish-add {new} {service}"),
+        &[Command::ChangeTarget {
+            service,
+            port: published,
+            target,
+        }],
     )
 }

@@ -162,7 +162,7 @@ fn a_firewall_is_suspected_only_for_a_packet_that_it_filters() {
     lose_request(&mut evidence);
     assert_eq!(
         command(&evidence, StepKind::Request),
-        "swarm-bin enter db.2 -- nft insert rule inet own input tcp dport 5432 accept"
+        "nsenter --net=NETNS_OF_db.2 nft insert rule inet own input tcp dport 5432 accept"
     );
 }
 

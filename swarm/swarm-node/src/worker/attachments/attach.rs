@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use swarm_diagnosis::wording::wording;
 use swarm_io::blocking;
 use swarm_state::{Assignment, AttachRequest, NetworkId, RequestError, RequestErrorKind, TaskId};
 use tokio::time::{sleep, timeout};
@@ -215,7 +216,7 @@ async fn wait_for_grant(
         match refusal {
             Some(error) if error.kind != RequestErrorKind::Unavailable => return Err(error),
             Some(error) if is_late => {
-                let text = format!("{}; try again", error.message);
+                let text = format!("{}; try again", wording().message(&error));
                 return Err(RequestError::new(error.kind, text));
             }
             // Fall back only when there is no leader, since a leader might reject the request. The workload's

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use swarm_diagnosis::wording::wording;
 use swarm_state::{
     Assignment, AttachRequest, Id, RequestError, RequestErrorKind, TaskId,
     worker::{GrantChange, VoidGrants},
@@ -180,7 +181,11 @@ fn handle_refusal(attachments: &Attachments, id: TaskId, error: RequestError) ->
         if state.status.is_some() {
             if state.refusal.as_ref() != Some(&error) {
                 let attachment = &entry.options.name;
-                tracing::warn!(attachment, %error, "the managers rejected a running attachment");
+                tracing::warn!(
+                    attachment,
+                    error = wording().message(&error),
+                    "the managers rejected a running attachment"
+                );
             }
             pause = if error.kind == RequestErrorKind::Unavailable {
                 SLOW_RETRY_INTERVAL

@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use overlay_dataplane::NetNs;
+use swarm_diagnosis::wording::wording;
 use swarm_io::blocking;
 use swarm_state::{
     AssignedTask, TaskId,
@@ -135,7 +136,7 @@ pub(super) async fn start(
         );
         connect(&tasks.network, assigned.task.id, workload)
             .await
-            .map_err(|error| error.message)?;
+            .map_err(|error| wording().message(&error))?;
         introduce(&tasks.cluster, &tasks.network, assigned.task.id).await;
     }
 

@@ -14,7 +14,7 @@ use swarm_node::{
 };
 use test_harness::wait_until;
 
-use super::{Machine, Sandbox, TIMEOUT, cancel, web};
+use super::{Machine, Sandbox, TIMEOUT, cancel, web, wording::is_for_the_daemon};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Situation {
@@ -270,9 +270,7 @@ impl<'a> Subject<'a> {
                     expected(situation, needs).contains(&kind(result.clone())),
                     "{name} in {situation:?}: {result:?}"
                 );
-                for word in ["docker", "rpc error", " --"] {
-                    assert!(!message.contains(word), "{name}: {message}");
-                }
+                assert!(!is_for_the_daemon(&message), "{name}: {message}");
 
                 if !result.as_ref().is_err_and(Error::is_retryable) {
                     assert!(!message.contains("try again"), "{name}: {message}");

@@ -4,6 +4,7 @@ mod contracts;
 mod guide;
 mod life;
 mod objects;
+mod wording;
 
 use std::{path::PathBuf, time::Duration};
 
