@@ -6,7 +6,7 @@ use swarm_state::TaskId;
 use tokio::sync::watch;
 
 use super::{
-    Link, LocalNode, NodeReport,
+    LinkReport, LocalNode, NodeReport,
     checks::{port_probes::BlockedPorts, socket_checks},
     findings::{
         Finding, addresses,
@@ -90,14 +90,18 @@ impl Diagnostics {
         findings
     }
 
-    fn links(&self) -> Vec<Link> {
+    fn links(&self) -> Vec<LinkReport> {
         let data_plane = &self.node.data_plane;
         let sent_bytes = data_plane.sent_bytes();
 
         let mut links = Vec::new();
         for (host, tunnel) in data_plane.tunnels() {
             if let Ok(peer) = host.as_str().parse() {
-                links.push(Link::new(peer, &tunnel, sent_bytes.get(&host).copied()));
+                links.push(LinkReport::new(
+                    peer,
+                    &tunnel,
+                    sent_bytes.get(&host).copied(),
+                ));
             }
         }
         links

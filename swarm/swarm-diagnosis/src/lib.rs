@@ -31,10 +31,10 @@ pub mod wording;
 
 pub use diagnostics::Diagnostics;
 pub use enter::WorkloadNetwork;
-pub use link::{Link, LinkState};
+pub use link::{LinkReport, LinkState};
 pub use local_node::LocalNode;
 pub use map::{ConnectionMap, MapEntry, MapPeer, MapService};
-pub use report::{Diagnosis, NodeDiagnosis, NodeReport};
+pub use report::{ClusterReport, NodeAnswer, NodeReport};
 pub use trace::{Checkpoint, Loss, Outcome, Step, StepKind, Trace, TraceRequest};
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use swarm_state::NodeId;
 /// The tunnel to another node, as the probes of this node see it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct Link {
+pub struct LinkReport {
     /// The node at the other end.
     pub peer: NodeId,
     /// Whether packets pass.
@@ -40,7 +40,7 @@ pub enum LinkState {
     Silent,
 }
 
-impl Link {
+impl LinkReport {
     pub(crate) fn new(peer: NodeId, tunnel: &Tunnel, sent_bytes: Option<u64>) -> Self {
         let round_trip = tunnel.round_trip;
         Self {

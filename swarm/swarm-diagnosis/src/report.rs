@@ -1,9 +1,9 @@
 //! What the nodes of a swarm observe: their findings and the links between them.
 //!
 //! ```text
-//!   RawNode::diagnose ──▶ leader ── question, in each session ──▶ nodes
+//!   Node::diagnose ──▶ leader ── question, in each session ──▶ nodes
 //!                        │ ◀──────────── NodeReport ────────────┘
-//!        Diagnosis ◀─────┘
+//!    ClusterReport ◀─────┘
 //! ```
 //!
 //! Nothing is stored: each diagnosis asks the nodes again.
@@ -12,22 +12,22 @@ use serde::{Deserialize, Serialize};
 use swarm_state::NodeId;
 
 use crate::{
-    Link,
+    LinkReport,
     findings::{self, Finding},
 };
 
-/// The state of a whole swarm, from `RawNode::diagnose`.
+/// The state of a whole swarm, from which `Node::diagnose` makes its result.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct Diagnosis {
+pub struct ClusterReport {
     /// All nodes, ordered by their names.
-    pub nodes: Vec<NodeDiagnosis>,
+    pub nodes: Vec<NodeAnswer>,
     /// The problems that the managers see, and that no node reports about itself.
     pub swarm_findings: Vec<Finding>,
 }
 
-/// One node in a [`Diagnosis`].
+/// One node in a [`ClusterReport`].
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct NodeDiagnosis {
+pub struct NodeAnswer {
     /// The node's id.
     pub id: NodeId,
     /// Its host name.
@@ -42,7 +42,7 @@ pub struct NodeReport {
     /// Its current problems.
     pub findings: Vec<Finding>,
     /// Its tunnels to the other nodes.
-    pub links: Vec<Link>,
+    pub links: Vec<LinkReport>,
 }
 
 impl NodeReport {
@@ -56,10 +56,10 @@ impl NodeReport {
     }
 }
 
-impl Diagnosis {
+impl ClusterReport {
     /// All findings, each with the node that reports it. A healthy swarm has at most
     /// [notes](crate::findings::Severity::Note).
-    pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeDiagnosis>, &Finding)> {
+    pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeAnswer>, &Finding)> {
         let of_swarm = self.swarm_findings.iter().map(|finding| (None, finding));
         let of_nodes = self.nodes.iter().flat_map(|node| {
             let findings = node.report.iter().flat_map(|report| &report.findings);

@@ -69,7 +69,9 @@ mod worker;
 
 #[cfg(feature = "manager")]
 pub use api::ClusterOptions;
-pub use api::{Attachment, Builder, Error, ErrorKind, LeaveOptions, Node, State, Status, Ticket};
+pub use api::{
+    Attachment, Builder, Error, ErrorKind, LeaveOptions, Node, State, Status, Ticket, diagnosis,
+};
 pub use model::{
     HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Protocol, Role, Service,
     ServiceOptions, ServicePort,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use swarm_node::unstable::diagnosis::{Link, LinkState};
+use swarm_node::unstable::diagnosis::{LinkReport, LinkState};
 use swarm_node::unstable::{DataPlaneStats, NodeStats, Traffic};
 use swarm_state::Assignment;
 
@@ -28,7 +28,7 @@ pub(super) fn write(out: &mut Writer<'_>, stats: &NodeStats) -> fmt::Result {
 
 pub(super) fn write_links(
     out: &mut Writer<'_>,
-    links: &[Link],
+    links: &[LinkReport],
     assignment: &Assignment,
 ) -> fmt::Result {
     let names: BTreeMap<_, _> = assignment

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use serde::Serialize;
-use swarm_node::unstable::diagnosis::{Diagnosis, LinkState, NodeDiagnosis};
+use swarm_node::unstable::diagnosis::{ClusterReport, LinkState, NodeAnswer};
 use swarm_node::{
     Finding,
     unstable::{NodeId, RawNode},
@@ -106,7 +106,7 @@ impl DiagnosisView {
         }
     }
 
-    fn of_swarm(diagnosis: &Diagnosis) -> Self {
+    fn of_swarm(diagnosis: &ClusterReport) -> Self {
         let findings = diagnosis.findings().map(|(node, finding)| FindingView {
             node: node.map(|node| node.name.clone()),
             finding: finding.clone(),
@@ -123,7 +123,7 @@ impl DiagnosisView {
     }
 }
 
-fn link_row(node: &NodeDiagnosis, peers: &[NodeId]) -> Option<Vec<Option<LinkView>>> {
+fn link_row(node: &NodeAnswer, peers: &[NodeId]) -> Option<Vec<Option<LinkView>>> {
     let mut by_peer = BTreeMap::new();
     for link in &node.report.as_ref()?.links {
         let view = LinkView(link.state, link.round_trip_us, link.mtu, link.sent_bytes);

@@ -32,11 +32,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::wording::{Command, wording};
 
-/// The connection that `RawNode::trace` follows.
+/// The connection that `Node::trace` follows.
 ///
 /// ```
-/// use swarm_diagnosis::TraceRequest;
-///
+/// # use swarm_diagnosis::TraceRequest;
 /// let inside = TraceRequest::new("web", "db:5432");
 /// let from_outside = TraceRequest::new("203.0.113.9", "node01:53/udp");
 /// ```
@@ -44,7 +43,7 @@ use crate::wording::{Command, wording};
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct TraceRequest {
-    /// A service, a task, an attachment, a node, or the address of a client.
+    /// A service, a task, an attachment (by name, owner or id), a node, or the address of a client.
     pub source: String,
     /// `NAME:PORT`, `ADDRESS:PORT` or `[IPV6]:PORT`, followed by `/udp` for UDP.
     pub destination: String,

@@ -1,8 +1,9 @@
 //! The stable API: a thin layer that turns typed options into [`RawNode`](crate::node::RawNode) requests, and
-//! Docker-style errors into ones that make sense without Docker.
+//! their results into types that hide the cluster state.
 
 mod attachment;
 mod builder;
+pub mod diagnosis;
 mod error;
 mod membership;
 mod node;

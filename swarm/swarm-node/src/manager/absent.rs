@@ -3,8 +3,10 @@
 
 use std::{error::Error, future::pending, net::SocketAddr, path::Path, sync::Arc};
 
-use swarm_diagnosis::findings::Finding;
-use swarm_state::{Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole};
+use swarm_diagnosis::{ClusterReport, Trace, TraceRequest, findings::Finding};
+use swarm_state::{
+    NodeId, Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole,
+};
 
 use crate::{
     config::NodeConfig,
@@ -44,6 +46,18 @@ impl Manager {
     }
 
     pub(crate) fn data_key(&self) -> DataKey {
+        match *self {}
+    }
+
+    pub(crate) fn cluster_findings(&self, _: NodeId) -> Vec<Finding> {
+        match *self {}
+    }
+
+    pub(crate) async fn diagnose(&self) -> Result<ClusterReport, RequestError> {
+        match *self {}
+    }
+
+    pub(crate) async fn trace(&self, _: &TraceRequest) -> Result<Trace, RequestError> {
         match *self {}
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use swarm_diagnosis::{
-    ConnectionMap, Diagnosis, NodeDiagnosis,
+    ClusterReport, ConnectionMap, NodeAnswer,
     findings::{Finding, sanitize, swarm},
     trace::{
         Trace, TraceRequest,
@@ -21,9 +21,9 @@ use crate::{
 };
 
 impl ManagerCore {
-    pub(crate) async fn diagnose(&self) -> Result<Diagnosis, RequestError> {
-        let mut nodes: Vec<NodeDiagnosis> = self.read(|state| {
-            let nodes = state.nodes().values().map(|node| NodeDiagnosis {
+    pub(crate) async fn diagnose(&self) -> Result<ClusterReport, RequestError> {
+        let mut nodes: Vec<NodeAnswer> = self.read(|state| {
+            let nodes = state.nodes().values().map(|node| NodeAnswer {
                 id: node.id,
                 name: node.display_name().to_owned(),
                 report: None,
@@ -48,7 +48,7 @@ impl ManagerCore {
         let mut swarm_findings = self.swarm_findings();
         swarm_findings.extend(self.read(|state| swarm::silent_nodes(state, &silent)));
 
-        Ok(Diagnosis {
+        Ok(ClusterReport {
             nodes,
             swarm_findings,
         })
@@ -68,6 +68,18 @@ impl ManagerCore {
 
     pub(crate) async fn trace(&self, request: &TraceRequest) -> Result<Trace, RequestError> {
         Tracer(self).trace(request).await
+    }
+
+    /// Also names the nodes other than `own` that have findings. Without a leader the state may be stale, so
+    /// nothing is reported.
+    pub(crate) fn cluster_findings(&self, own: NodeId) -> Vec<Finding> {
+        if self.leader().is_none() {
+            return Vec::new();
+        }
+
+        let mut findings = self.swarm_findings();
+        findings.extend(self.read(|state| swarm::nodes_with_findings(state, own)));
+        findings
     }
 
     /// Returns the problems that can be derived from the cluster state.

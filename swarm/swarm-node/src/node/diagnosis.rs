@@ -2,19 +2,13 @@
 
 use std::time::Duration;
 
-use swarm_diagnosis::{
-    ConnectionMap, Diagnosis, NodeReport,
-    findings::{Finding, swarm},
-};
-use swarm_state::{
-    RequestError,
-    spec::{NodeRole, ServiceSpec},
-};
+use swarm_diagnosis::{ClusterReport, Trace, TraceRequest, findings::Finding, wording::wording};
+use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
 use tokio::time::timeout;
 
 use super::RawNode;
 use crate::{
-    errors::{not_in_swarm, unavailable},
+    errors::unavailable,
     rpc::session::{Request, Response},
 };
 
@@ -28,51 +22,40 @@ impl RawNode {
         let Some(node) = self.active() else {
             return Vec::new();
         };
-        let Some(manager) = node
-            .manager
+        node.manager
             .as_ref()
-            .filter(|manager| manager.leader().is_some())
-        else {
-            return Vec::new();
-        };
-
-        let mut findings = manager.swarm_findings();
-        findings.extend(manager.read(|state| swarm::nodes_with_findings(state, node.node_id)));
-        findings
+            .map(|manager| manager.cluster_findings(node.node_id))
+            .unwrap_or_default()
     }
 
-    /// Warns if a service with this specification would use an encrypted network, but publish ports
-    /// through an ingress network that is not encrypted. Always `None` on a worker.
-    pub fn unencrypted_ingress(&self, service: &ServiceSpec) -> Option<Finding> {
-        self.read(|state| swarm::unencrypted_ingress(state, [service]))
-            .ok()?
-    }
+    /// Follows a connection with real probes: see [`Node::trace`](crate::Node::trace).
+    pub async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
+        self.wait_for_role(NodeRole::Manager).await;
+        let node = self.require_active().map_err(|error| {
+            // Docker has one text for most of the states in which a node does not run.
+            if matches!(
+                error.kind,
+                RequestErrorKind::NeedsOperator | RequestErrorKind::Closed
+            ) {
+                return error;
+            }
+            error.for_docker(wording().no_swarm())
+        })?;
 
-    /// Returns this node's own observations, without contacting other nodes.
-    #[must_use]
-    pub fn report(&self) -> NodeReport {
-        let of_worker = self.active().map(|node| node.worker.diagnostics().report());
-        NodeReport {
-            findings: self.findings(),
-            ..of_worker.unwrap_or_default()
+        match &node.manager {
+            Some(manager) => manager.trace(&request).await,
+            None => Err(RequestError::new(
+                RequestErrorKind::NotManager,
+                wording().trace_on_worker(),
+            )),
         }
     }
 
-    /// Asks all nodes which connections they have seen. It takes at most about 4 s.
-    ///
-    /// # Errors
-    /// This node is not a manager, or there is no leader.
-    pub async fn map(&self) -> Result<ConnectionMap, RequestError> {
-        self.wait_for_role(NodeRole::Manager).await;
-        self.manager()?.map().await
-    }
-
-    /// Asks all nodes of the swarm what they observe. Works on every node, and takes at most 8 s.
-    ///
-    /// # Errors
-    /// This node is not in a swarm or cannot reach the leader. [`report`](Self::report) has the details.
-    pub async fn diagnose(&self) -> Result<Diagnosis, RequestError> {
-        let node = self.active().ok_or_else(not_in_swarm)?;
+    /// Asks all nodes what they observe: see [`Node::diagnose`](crate::Node::diagnose).
+    pub async fn diagnose(&self) -> Result<ClusterReport, RequestError> {
+        let node = self
+            .require_active()
+            .map_err(|error| error.for_docker(wording().not_in_swarm()))?;
 
         let asked = async {
             if let Some(manager) = &node.manager {

@@ -16,7 +16,6 @@ mod attachments;
 mod catalog;
 mod certificate;
 mod data_dir;
-#[cfg(feature = "unstable")]
 mod diagnosis;
 mod duplicate;
 mod events;
@@ -31,6 +30,8 @@ mod gateway;
 mod host_service;
 #[cfg(feature = "manager")]
 mod init;
+#[cfg(feature = "unstable")]
+mod inspection;
 mod join;
 mod leave;
 mod life;
@@ -51,8 +52,6 @@ mod standby;
 mod stats;
 #[cfg(feature = "unstable")]
 mod status;
-#[cfg(feature = "unstable")]
-mod trace;
 #[cfg(feature = "unstable")]
 mod unlock;
 

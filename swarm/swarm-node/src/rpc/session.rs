@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use swarm_diagnosis::Diagnosis;
+use swarm_diagnosis::ClusterReport;
 use swarm_state::{
     Assignment, AssignmentChanges, AttachRequest, Command, NetworkId, RequestError, TaskId,
     TaskStatusUpdate, Timestamp,
@@ -180,7 +180,7 @@ pub(crate) enum Response {
     },
     Images(Vec<String>),
     Tasks(Vec<TaskId>),
-    Diagnosis(Diagnosis),
+    Diagnosis(ClusterReport),
     /// The attachments that were not created. The others follow in the assignment.
     Refused(Vec<(TaskId, RequestError)>),
 }

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use serde::Serialize;
 use swarm_node::unstable::diagnosis::{
-    ConnectionMap, Diagnosis, NodeReport, Trace, TraceRequest, WorkloadNetwork,
+    ClusterReport, ConnectionMap, NodeReport, Trace, TraceRequest, WorkloadNetwork,
 };
 
 use crate::api::app::AppState;
@@ -22,7 +22,7 @@ pub(crate) struct NodeReportView {
 }
 
 /// What all nodes of the swarm observe.
-pub(crate) async fn swarm(State(app): State<AppState>) -> Result<Json<Diagnosis>, ApiError> {
+pub(crate) async fn swarm(State(app): State<AppState>) -> Result<Json<ClusterReport>, ApiError> {
     Ok(Json(app.node.diagnose().await?))
 }
 

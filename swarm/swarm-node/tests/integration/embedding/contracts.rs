@@ -10,7 +10,7 @@ use futures_util::{
 use overlay_lab::Lab;
 use swarm_node::{
     Attachment, ClusterOptions, Error, ErrorKind, Id, LeaveOptions, NetworkOptions, Node, Role,
-    ServiceOptions, State, Ticket,
+    ServiceOptions, State, Ticket, diagnosis::TraceRequest,
 };
 use test_harness::wait_until;
 
@@ -300,6 +300,12 @@ impl<'a> Subject<'a> {
             call("remove_peer", ManagerAndLeader, node.remove_peer(unknown)),
             call("existing network", Leader, network("app")),
             call("new network", ManagerAndLeader, network("batch")),
+            call("diagnose", Leader, node.diagnose()),
+            call(
+                "trace",
+                ManagerAndLeader,
+                node.trace(TraceRequest::new("host1", "192.0.2.1:9")),
+            ),
             call("networks", Leader, node.networks()),
             call("missing network", Leader, node.remove_network("none")),
             call(

@@ -13,7 +13,7 @@ use overlay_lab::{Guest, Lab};
 use overlay_linux::{mount, netns::NetNs};
 use swarm_node::{
     AttachOptions, Attachment, ClusterOptions, Error, Event, LeaveOptions, NetworkOptions, Node,
-    Service, ServiceOptions, Ticket,
+    Service, ServiceOptions, Ticket, diagnosis::TraceRequest,
 };
 use test_harness::{require_tun, scaled, wait_until};
 use tokio::runtime::Runtime;
@@ -73,6 +73,11 @@ fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
         let peer = connected.unwrap().and_then(|stream| stream.peer_addr());
         peer.is_ok_and(|peer| web.virtual_ips.contains(&peer.ip()))
     });
+
+    let report = tokio
+        .block_on(troubleshoot(&node, "web", "web:81"))
+        .unwrap();
+    assert!(report.last().unwrap().contains("try web:80"), "{report:?}");
 
     tokio.block_on(stop(attachment, || drop(server))).unwrap();
     assert_eq!(
@@ -163,6 +168,21 @@ async fn clean_up(node: &Node, is_running: impl Fn(&str) -> bool) -> Result<(), 
         }
     }
     Ok(())
+}
+
+async fn troubleshoot(node: &Node, from: &str, to: &str) -> Result<Vec<String>, Error> {
+    let mut lines = Vec::new();
+    for (reporter, finding) in node.diagnose().await?.findings() {
+        let place = reporter.map_or("cluster", |reporter| &reporter.name);
+        lines.push(format!("{place}: {finding}"));
+    }
+
+    let trace = node.trace(TraceRequest::new(from, to)).await?;
+    if let Some(step) = trace.failure() {
+        lines.push(format!("{:?}: {}", step.kind, step.observed));
+        lines.extend(step.remedy.clone());
+    }
+    Ok(lines)
 }
 
 async fn watch(node: Node, log: impl Fn(String)) {

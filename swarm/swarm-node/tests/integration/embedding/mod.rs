@@ -1,6 +1,7 @@
 //! The stable API, as a program that embeds a node sees it.
 
 mod contracts;
+mod diagnosis;
 mod guide;
 mod life;
 mod objects;

@@ -1,33 +1,46 @@
-//! On-demand inspection of a single connection or workload.
+//! The diagnostics that only the daemon offers: the map of connections, and a way into a workload's network.
 
 use std::collections::BTreeSet;
 
 use swarm_diagnosis::{
-    Trace, TraceRequest, WorkloadNetwork, trace::workload::Workload, wording::wording,
+    ConnectionMap, NodeReport, WorkloadNetwork,
+    findings::{Finding, swarm},
+    trace::workload::Workload,
+    wording::wording,
 };
-use swarm_state::{RequestError, RequestErrorKind, spec::NodeRole};
+use swarm_state::{
+    RequestError, RequestErrorKind,
+    spec::{NodeRole, ServiceSpec},
+};
 
 use super::RawNode;
 use crate::errors::not_in_swarm;
 
 impl RawNode {
-    /// Follows a connection with real probes, up to the reply or the step that fails. The backends
-    /// see connections without data, or datagrams of white space. It has up to six rounds of at most 4 s.
+    /// Warns if a service with this specification would use an encrypted network, but publish ports
+    /// through an ingress network that is not encrypted. Always `None` on a worker.
+    pub fn unencrypted_ingress(&self, service: &ServiceSpec) -> Option<Finding> {
+        self.read(|state| swarm::unencrypted_ingress(state, [service]))
+            .ok()?
+    }
+
+    /// Returns this node's own observations, without contacting other nodes.
+    #[must_use]
+    pub fn report(&self) -> NodeReport {
+        let of_worker = self.active().map(|node| node.worker.diagnostics().report());
+        NodeReport {
+            findings: self.findings(),
+            ..of_worker.unwrap_or_default()
+        }
+    }
+
+    /// Asks all nodes which connections they have seen. It takes at most about 4 s.
     ///
     /// # Errors
-    /// The request is invalid, its source does not exist, this node is not a manager, or there is no leader.
-    /// A failing connection is reported in the trace, not as an error.
-    pub async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
+    /// This node is not a manager, or there is no leader.
+    pub async fn map(&self) -> Result<ConnectionMap, RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
-        if self.active().is_some_and(|node| node.manager.is_none()) {
-            return Err(RequestError::new(
-                RequestErrorKind::NotManager,
-                wording().trace_on_worker(),
-            ));
-        }
-
-        let manager = self.manager()?;
-        manager.trace(&request).await
+        self.manager()?.map().await
     }
 
     /// Returns a local workload's network so that a process can [enter](WorkloadNetwork::enter) it. `term` is
