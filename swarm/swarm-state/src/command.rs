@@ -15,6 +15,7 @@ use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
     NodeState, SecretSpec, ServiceSpec, SwarmSpec,
 };
+use crate::store::Batch;
 use crate::{AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
 
 /// An entry of the replicated log, in JSON.
@@ -360,6 +361,11 @@ pub enum Operation {
     },
     RemoveConfig {
         id: ConfigId,
+    },
+    /// Changes the embedding program's store. Propose it only after
+    /// [`State::check_store_support`](crate::State::check_store_support).
+    WriteStore {
+        batch: Batch,
     },
     /// Advances the state's clock.
     Tick {},

@@ -24,6 +24,7 @@
 //! | [`object`] | the objects of the state |
 //! | [`Command`], [`Operation`], [`PlanStep`] | changes |
 //! | [`State`] | the replicated state, with its queries |
+//! | [`store`] | the embedding program's keys and values |
 //! | [`reconcile`] | the next steps towards the desired state |
 //! | [`Assignment`] | the work of one node |
 //! | [`leader`] | the decisions of the leader: failed nodes, proposals, assignments |
@@ -48,6 +49,7 @@ pub mod reconcile;
 mod reply;
 pub mod spec;
 mod state;
+pub mod store;
 mod stored_tasks;
 mod table;
 mod time;

@@ -27,6 +27,8 @@ pub enum ReplyValue {
     SkippedCount(usize),
     /// The attachments that were not created, with the reasons.
     Refused(Vec<(TaskId, RequestError)>),
+    /// The store's revision after a write.
+    Revision(u64),
 }
 
 /// A changed object.

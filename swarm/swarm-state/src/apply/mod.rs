@@ -18,6 +18,7 @@ mod reservation;
 mod routes;
 mod secret;
 mod service;
+mod store;
 mod task;
 
 use std::fmt;
@@ -178,6 +179,7 @@ impl State {
             } => self.update_config(changes, *id, *version, labels),
             RemoveConfig { id } => self.remove_config(changes, *id),
 
+            WriteStore { batch } => self.write_store(batch),
             Tick {} => Ok(self.tick()),
         }
     }

@@ -248,6 +248,7 @@ impl State {
         self.release_all(node_owner(id));
         self.set_host_networks(id, &HostNetworks::default());
         self.detached_networks.remove(&id);
+        self.store.remove_area(id);
         self.nodes.remove(&id);
 
         // Lock the node out, since its certificate is still valid and it has the current keys.
@@ -346,6 +347,7 @@ impl State {
             cluster.replaced_managers.remove(&manager);
             cluster.epoch = epoch;
         }
+        self.store.enter(epoch);
 
         // What we know about the nodes may be as old as a backup, so each has to register again before it
         // counts as ready.

@@ -57,6 +57,9 @@ pub struct NodeDescription {
     /// such field.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub supports_reservations: bool,
+    /// The same for [`Operation::WriteStore`](crate::Operation::WriteStore).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub supports_store: bool,
     /// The version of the node's formats and protocols. Docker has no such field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub installed: Option<InstalledVersion>,

@@ -19,6 +19,7 @@ use crate::object::{
 };
 use crate::recent_changes::RecentChanges;
 use crate::spec::Protocol;
+use crate::store::Store;
 use crate::stored_tasks;
 use crate::table::Table;
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
@@ -63,6 +64,8 @@ pub struct State {
     pub(crate) former_attachments: FormerAttachments,
     pub(crate) secrets: Table<SecretId, Secret>,
     pub(crate) configs: Table<ConfigId, Config>,
+    #[serde(default, skip_serializing_if = "Store::is_unused")]
+    pub(crate) store: Store,
     /// Removed nodes, whose certificates are not accepted.
     pub(crate) removed_nodes: BTreeSet<NodeId>,
     /// The addresses and their owners.
@@ -108,6 +111,7 @@ impl State {
             former_attachments: FormerAttachments::default(),
             secrets: Table::new(),
             configs: Table::new(),
+            store: Store::default(),
             removed_nodes: BTreeSet::new(),
             ipam: Ipam::default(),
             host_networks: BTreeMap::new(),
@@ -135,6 +139,7 @@ impl State {
             former_attachments: self.former_attachments.clone(),
             secrets: self.secrets.without_index(),
             configs: self.configs.without_index(),
+            store: self.store.clone(),
             removed_nodes: self.removed_nodes.clone(),
             ipam: self.ipam.clone(),
             host_networks: self.host_networks.clone(),
@@ -158,7 +163,13 @@ impl State {
     ///
     /// The input is not a snapshot, or its format is too new.
     pub fn from_json(snapshot: &[u8]) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice(snapshot)
+        let mut state: Self = serde_json::from_slice(snapshot)?;
+
+        // A version without the store may have begun the epoch and written this snapshot.
+        if let Some(cluster) = &state.cluster {
+            state.store.enter(cluster.epoch);
+        }
+        Ok(state)
     }
 
     /// Index of the last entry that was applied.
@@ -232,6 +243,11 @@ impl State {
         &self.configs
     }
 
+    /// The embedding program's keys and values.
+    pub const fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// The address allocator.
     pub const fn ipam(&self) -> &Ipam {
         &self.ipam
@@ -245,10 +261,12 @@ impl State {
 
 /// Increase this whenever the state gains a field that older managers must not ignore. They stop when
 /// they receive a snapshot in a newer format.
-const SNAPSHOT_FORMAT: u32 = RESERVATIONS_FORMAT;
+const SNAPSHOT_FORMAT: u32 = STORE_FORMAT;
 const FIRST_FORMAT: u32 = 1;
 /// Only used once the first reservation exists, so that older managers can keep up during an upgrade.
 pub(crate) const RESERVATIONS_FORMAT: u32 = 2;
+/// Likewise, only used after the first write to the store.
+pub(crate) const STORE_FORMAT: u32 = 3;
 
 fn check_format<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     match u32::deserialize(deserializer)? {

@@ -37,5 +37,6 @@ mod rejections;
 mod reservations;
 mod routes;
 mod snapshots;
+mod store;
 mod updates;
 mod worker_session;

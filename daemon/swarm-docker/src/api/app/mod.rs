@@ -85,6 +85,7 @@ pub(crate) fn warning(reply: Reply) -> Option<String> {
         ReplyValue::Warning(_)
         | ReplyValue::Done
         | ReplyValue::SkippedCount(_)
+        | ReplyValue::Revision(_)
         | ReplyValue::Refused(_) => None,
     }
 }

@@ -64,6 +64,7 @@ impl NodeView {
             spec: node.spec.clone(),
             description: NodeDescription {
                 supports_reservations: false, // only of interest to the managers
+                supports_store: false,
                 installed: None,
                 ..node.description.clone()
             },

@@ -1,0 +1,264 @@
+//! The embedding program's store: atomic writes, limits, permissions, and the copies that follow it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use proptest::prelude::*;
+use swarm_state::object::Epoch;
+use swarm_state::store::{
+    Area, Batch, Condition, KEY_OVERHEAD, MAX_KEY_LEN, MAX_PRIVATE_SIZE, MAX_SHARED_SIZE,
+    MAX_VALUE_LEN, Store, WriteBudget,
+};
+use swarm_state::{InstalledVersion, Operation, RequestErrorKind as Kind, State};
+
+use crate::support::World;
+
+proptest! {
+    #[test]
+    fn the_store_and_a_workers_copy_match_a_model(
+        steps in prop::collection::vec((0..6_usize, any::<Option<u8>>(), 0..8_u8), 1..60),
+    ) {
+        let mut world = World::new(2);
+        let worker = world.nodes[1];
+        let prefixes = [String::new(), Area::prefix(worker), Area::prefix(world.nodes[0])];
+        let mut visible = BTreeMap::new();
+        let mut copy = Store::default();
+
+        for (number, value, action) in steps {
+            let key = format!("{}{number}", prefixes[number % 3]);
+            let mut batch = Batch::default();
+            batch.writes.insert(key.as_str().into(), value.map(|byte| [byte][..].into()));
+            write(&mut world, batch).unwrap();
+            match value {
+                Some(byte) if number % 3 != 2 => visible.insert(key, byte),
+                _ => visible.remove(&key),
+            };
+
+            // A manager that starts from a snapshot has no history.
+            if action == 0 {
+                let restored = State::from_json(&world.state.to_json()).unwrap();
+                prop_assert_eq!(&restored, &world.state);
+                world.state = restored;
+            }
+            if action > 4 {
+                let known = Some(copy.revision());
+                copy.update(world.state.store().changes_since(known, |key| Area::is_visible(key, worker)));
+                let copied = copy.list("").map(|(key, entry)| (key.to_string(), entry.value.0[0]));
+                prop_assert_eq!(&BTreeMap::from_iter(copied), &visible);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_batch_applies_completely_or_not_at_all() {
+    let mut world = World::new(1);
+    let first = write(&mut world, put(["a"], 1)).unwrap();
+
+    for stale in [None, Some(first + 1)] {
+        let batch = guarded(put(["a", "b"], 2), "a", stale);
+        assert_eq!(write(&mut world, batch), Err(Kind::OutOfSequence));
+    }
+    let batch = guarded(put(["a", "b"], 2), "a", Some(first));
+    assert_eq!(write(&mut world, batch), Ok(first + 1));
+    assert_eq!(world.state.store().get("b").unwrap().revision, first + 1);
+}
+
+#[test]
+fn malformed_and_oversized_batches_are_rejected() {
+    let mut world = World::new(1);
+    for batch in [
+        put([""], 0),
+        put(["a\n"], 0),
+        put(["private/web/password"], 0),
+        put(["k".repeat(MAX_KEY_LEN + 1)], 0),
+        put(["a"], MAX_VALUE_LEN + 1),
+        put(0..4, MAX_VALUE_LEN),
+        put(0..10_000, 0),
+    ] {
+        assert_eq!(write(&mut world, batch), Err(Kind::InvalidArgument));
+    }
+    write(&mut world, put(["k".repeat(MAX_KEY_LEN)], MAX_VALUE_LEN)).unwrap();
+}
+
+#[test]
+fn each_area_has_its_own_quota() {
+    let mut world = World::new(1);
+    let private = Area::prefix(world.nodes[0]);
+
+    for (prefix, quota) in [(private.as_str(), MAX_PRIVATE_SIZE), ("", MAX_SHARED_SIZE)] {
+        let key = |number: usize| format!("{prefix}{number:03}");
+        let len = MAX_VALUE_LEN - KEY_OVERHEAD - key(0).len();
+        for number in 0..quota / MAX_VALUE_LEN {
+            write(&mut world, put([key(number)], len)).unwrap();
+        }
+
+        let mut batch = put([key(999)], 0);
+        assert_eq!(
+            write(&mut world, batch.clone()),
+            Err(Kind::ResourceExhausted)
+        );
+        batch.writes.insert(key(0).into(), None);
+        write(&mut world, batch).unwrap();
+    }
+}
+
+#[test]
+fn a_worker_is_confined_to_its_area_which_goes_with_it() {
+    let mut world = World::new(2);
+    let worker = world.nodes[1];
+    let own = put([Area::prefix(worker) + "status"], 1);
+    let foreign = Area::prefix(world.nodes[0]) + "password";
+
+    guarded(own.clone(), "jobs/web", None)
+        .check_for_worker(worker)
+        .unwrap();
+    for batch in [
+        put(["jobs/web"], 1),
+        put([&foreign], 1),
+        guarded(own.clone(), &foreign, None),
+        in_term(own.clone(), u64::MAX),
+    ] {
+        let error = batch.check_for_worker(worker).unwrap_err();
+        assert_eq!(error.kind, Kind::PermissionDenied);
+    }
+
+    write(&mut world, own.clone()).unwrap();
+    world.ok(Operation::RemoveNode {
+        id: worker,
+        force: true,
+    });
+    assert_eq!(world.state.store().list("").count(), 0);
+    assert_eq!(write(&mut world, own), Err(Kind::NotFound));
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the start of a virtual clock")]
+fn a_flooding_worker_is_slowed_down_and_others_are_not() {
+    let world = World::new(2);
+    for (size, allowed) in [(1, 1000), (125_000, 20)] {
+        let mut budget = WriteBudget::default();
+        let start = Instant::now();
+        let mut now = start;
+        let mut written = 0;
+
+        while now < start + Duration::from_secs(9) {
+            match budget.spend(now, world.nodes[0], size) {
+                Ok(()) => written += 1,
+                Err(later) => now = later,
+            }
+            assert!(written <= allowed);
+        }
+        assert_eq!(written, allowed);
+        assert_eq!(budget.spend(now, world.nodes[1], size), Ok(()));
+    }
+}
+
+#[test]
+fn a_restore_reuses_no_revision_and_forgets_the_terms() {
+    let mut world = World::new(1);
+    write(&mut world, in_term(put(["kept"], 1), 7)).unwrap();
+    assert_eq!(
+        write(&mut world, in_term(put(["late"], 1), 6)),
+        Err(Kind::NotManager)
+    );
+    let backup = world.state.clone();
+
+    let lost = write(&mut world, put(["lost"], 1)).unwrap();
+    let mut copy = world.state.store().clone();
+
+    world.state = backup;
+    let addr = "192.168.99.200:2377".parse().unwrap();
+    world.ok(Operation::ForceNewCluster {
+        node: world.nodes[0],
+        raft_id: 1,
+        addr,
+        epoch: Epoch::default().next(world.now, addr),
+    });
+    assert!(write(&mut world, in_term(put(["new"], 1), 1)).unwrap() > lost);
+
+    copy.update(world.state.store().changes_since(Some(lost), |_| true));
+    assert!(copy.list("").map(|(key, _)| &**key).eq(["kept", "new"]));
+}
+
+#[test]
+fn a_copy_that_is_further_behind_than_the_history_gets_everything_in_pages() {
+    let mut world = World::new(1);
+    let known = write(&mut world, put(["first"], 1)).unwrap();
+    for start in [0, 6000, 12_000] {
+        write(&mut world, put(start..start + 6000, 1)).unwrap();
+    }
+
+    let store = world.state.store();
+    assert_eq!(
+        store.changes_since(Some(known + 1), |_| true).keys.len(),
+        12_000
+    );
+
+    let changes = store.changes_since(Some(known), |_| true);
+    assert!(changes.is_complete && changes.keys.len() == 18_001);
+    let pages = changes.clone().into_pages();
+    assert!(pages.len() > 1);
+    assert!(
+        pages
+            .into_iter()
+            .flat_map(|page| page.keys)
+            .eq(changes.keys)
+    );
+}
+
+#[test]
+fn the_store_waits_for_the_last_manager_to_be_upgraded() {
+    let mut world = World::new(2);
+    let manager = world.state.node(world.nodes[0]).unwrap().clone();
+
+    for (supports_store, expected) in [(false, Err(Kind::FailedPrecondition)), (true, Ok(()))] {
+        let mut description = Box::new(manager.description.clone());
+        description.installed = Some(InstalledVersion::current(world.now));
+        description.supports_store = supports_store;
+        world.ok(Operation::RegisterNode {
+            id: manager.id,
+            description,
+            addr: manager.status.addr.unwrap(),
+            data_path_addr: None,
+        });
+
+        let support = world.state.check_store_support();
+        assert_eq!(support.map_err(|error| error.kind), expected);
+    }
+}
+
+fn put(keys: impl IntoIterator<Item: ToString>, len: usize) -> Batch {
+    let mut batch = Batch::default();
+    for key in keys {
+        batch
+            .writes
+            .insert(key.to_string().into(), Some(vec![7; len][..].into()));
+    }
+    batch
+}
+
+fn guarded(mut batch: Batch, key: &str, revision: Option<u64>) -> Batch {
+    batch.conditions.push(Condition {
+        key: key.into(),
+        revision,
+    });
+    batch
+}
+
+fn in_term(batch: Batch, term: u64) -> Batch {
+    Batch {
+        term: Some(term),
+        ..batch
+    }
+}
+
+/// Returns the new revision, and checks that a rejected batch has changed nothing.
+fn write(world: &mut World, batch: Batch) -> Result<u64, Kind> {
+    let before = world.state.store().clone();
+    if let Err(error) = world.apply(Operation::WriteStore { batch }) {
+        assert_eq!(*world.state.store(), before);
+        return Err(error.kind);
+    }
+    Ok(world.state.store().revision())
+}
