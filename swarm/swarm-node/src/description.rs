@@ -41,6 +41,7 @@ impl NodeConfig {
             container_engine: self.container_engine(),
             has_no_runtime: !self.has_runtime(),
             supports_reservations: true,
+            supports_store: true,
             ..NodeDescription::default()
         }
     }

@@ -71,6 +71,7 @@ mod worker;
 pub use api::ClusterOptions;
 pub use api::{
     Attachment, Builder, Error, ErrorKind, LeaveOptions, Node, State, Status, Ticket, diagnosis,
+    store,
 };
 pub use model::{
     HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Protocol, Role, Service,

@@ -35,6 +35,10 @@ pub enum ErrorKind {
     ResourceExhausted,
     /// The call needs a manager, and this node is a worker.
     NotManager,
+    /// A write to the [store](crate::store) requires a leadership that has ended.
+    NotLeader,
+    /// A key in the [store](crate::store) has changed since you read it.
+    Conflict,
     /// The node is not in a cluster.
     NotInCluster,
     /// The node belongs to another cluster, or is joining one.

@@ -9,6 +9,7 @@ mod membership;
 mod node;
 mod options;
 mod status;
+pub mod store;
 mod ticket;
 
 pub use attachment::Attachment;

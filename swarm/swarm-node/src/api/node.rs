@@ -5,6 +5,7 @@ use swarm_diagnosis::findings::Finding;
 use super::{
     Attachment, Error, LeaveOptions, Status, Ticket,
     membership::{self, Addresses},
+    store::{Leadership, Store},
 };
 use crate::{
     model::{Id, Network, NetworkOptions, Peer, Role, Service, ServiceOptions},
@@ -189,6 +190,39 @@ impl Node {
     pub async fn remove_peer(&self, peer: Id) -> Result<(), Error> {
         let result = self.raw.remove_peer(peer).await;
         result.map_err(Error::from_request)
+    }
+}
+
+/// Your program's own state.
+impl Node {
+    /// Returns a handle to the cluster's key-value store. Available in every state.
+    #[must_use]
+    pub fn store(&self) -> Store {
+        Store::new(&self.raw)
+    }
+
+    /// Waits until this node is the leader of the managers. A worker waits too, since it may be promoted.
+    ///
+    /// ```no_run
+    /// # async fn schedule(_: &swarm_node::store::Leadership) {}
+    /// # async fn example(node: swarm_node::Node) -> Result<(), swarm_node::Error> {
+    /// loop {
+    ///     let leadership = node.leadership().await?;
+    ///     tokio::select! {
+    ///         () = leadership.lost() => {}
+    ///         () = schedule(&leadership) => {}
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// - **Repeating** and **cancelling:** safe, because it has no influence on elections.
+    /// - **Needs:** a cluster, but it also waits while the node is joining or cannot run.
+    ///
+    /// # Errors
+    /// Fails only if the precondition above is not met.
+    pub async fn leadership(&self) -> Result<Leadership, Error> {
+        Leadership::acquire(&self.raw).await
     }
 }
 

@@ -5,13 +5,17 @@ use std::{error::Error, future::pending, net::SocketAddr, path::Path, sync::Arc}
 
 use swarm_diagnosis::{ClusterReport, Trace, TraceRequest, findings::Finding};
 use swarm_state::{
-    NodeId, Operation, Reply, RequestError, RequestErrorKind, State, spec::NodeRole,
+    NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
+    spec::NodeRole,
+    store::{Batch, Store},
 };
+use tokio::sync::watch;
 
 use crate::{
     config::NodeConfig,
     credentials::Credentials,
     launch::{Launch, ResumeError},
+    model::Term,
     security::{DataKey, NodeIdentity},
     state_file::StateFile,
     worker::Worker,
@@ -38,6 +42,26 @@ impl Manager {
     }
 
     pub(crate) async fn submit(&self, _: &Worker, _: Operation) -> Result<Reply, RequestError> {
+        match *self {}
+    }
+
+    pub(crate) fn read_store<R>(&self, _: impl FnOnce(&Store, bool) -> R) -> Option<R> {
+        match *self {}
+    }
+
+    pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
+        match *self {}
+    }
+
+    pub(crate) async fn write_store(&self, _: Batch, _: Option<Term>) -> Result<u64, RequestError> {
+        match *self {}
+    }
+
+    pub(crate) fn leading_term(&self) -> Option<Term> {
+        match *self {}
+    }
+
+    pub(crate) fn watch_raft(&self) -> watch::Receiver<()> {
         match *self {}
     }
 

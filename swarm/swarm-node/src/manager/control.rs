@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_raft::{MemberId, ProposeError};
-use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
+use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind, State};
 use tokio::time::timeout;
 
 use super::{
@@ -41,10 +41,22 @@ pub(super) async fn serve(
                 LeaderReply::NotSent | LeaderReply::Unknown => ControlReply::NotLeader,
             }
         }
+        // Such a member would count towards the quorum, and then stop at the first write to the store.
+        ControlRequest::JoinRaft {
+            supports_store: false,
+            ..
+        } if manager.read(State::uses_store) => {
+            let text = "this node is too old to be a manager, because the cluster uses the store; upgrade it";
+            ControlReply::Rejected(RequestError::rpc(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ))
+        }
         ControlRequest::JoinRaft {
             node,
             raft_id,
             addr,
+            ..
         } => reply_to(add_member(&manager, node, raft_id, addr).await),
         ControlRequest::LeaveRaft { node } => reply_to(remove_member(&manager, node).await),
     };

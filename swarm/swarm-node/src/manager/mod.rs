@@ -42,6 +42,9 @@ mod server;
 mod session;
 pub(crate) mod sole_member;
 mod state_machine;
+mod store;
+mod store_feed;
+mod store_throttle;
 #[cfg(feature = "unstable")]
 pub(crate) mod stored_log;
 pub(crate) mod temporary_states;

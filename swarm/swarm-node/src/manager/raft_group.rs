@@ -133,6 +133,7 @@ impl RaftMember {
             node,
             raft_id: self.id.get(),
             addr: self.addr.to_string(),
+            supports_store: true,
         }
     }
 }

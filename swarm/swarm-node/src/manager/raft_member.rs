@@ -29,6 +29,7 @@ use tokio::{
 use super::{
     node_requests::NodeRequests,
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
+    store_throttle::StoreThrottle,
 };
 use crate::{
     clock,
@@ -73,6 +74,7 @@ pub(crate) struct ManagerCore {
     pub(crate) duplicates: Duplicates,
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) node_requests: NodeRequests,
+    pub(super) store_throttle: StoreThrottle,
     /// A follower's connection to the leader for task logs, if one is open.
     pub(super) leader_logs: Mutex<Option<WeakLogClient>>,
     /// The leader state machine. Lock order: the cluster state first, then this (see [`decide`](Self::decide)).
@@ -146,6 +148,7 @@ impl ManagerCore {
             duplicates: Duplicates::default(),
             address_book: Mutex::default(),
             node_requests: NodeRequests::default(),
+            store_throttle: StoreThrottle::new(),
             leader_logs: Mutex::default(),
             decisions: Mutex::new(Leader::new(config.node, clock::instant())),
             gossip: OnceLock::new(),

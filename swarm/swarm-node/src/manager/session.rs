@@ -26,7 +26,7 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 
-use super::{raft_member::ManagerCore, worker_requests};
+use super::{raft_member::ManagerCore, store_feed::StoreFeed, worker_requests};
 use crate::{
     clock,
     rpc::{
@@ -129,46 +129,58 @@ pub(super) async fn serve(manager: Arc<ManagerCore>, mut connection: Connection,
         }
     };
 
-    let (logs, log_requests, log_batches) = LogClient::new();
-    let messages = manager.node_requests.open(session, logs);
-
-    // From here on the session is open, so every path has to reach the cleanup at the end.
     let register = Operation::RegisterNode {
         id: node,
         description,
         addr,
         data_path_addr,
     };
+    run(&manager, connection, session, register, routes).await;
+
+    manager.node_requests.close(session);
+    report(&manager, Input::Closed(session));
+}
+
+/// Registers the node of an open session, and exchanges messages until the session ends.
+async fn run(
+    manager: &ManagerCore,
+    mut connection: Connection,
+    session: SessionId,
+    register: Operation,
+    routes: Option<HostNetworks>,
+) {
+    let node = session.node();
+    let (logs, log_requests, log_batches) = LogClient::new();
+    let messages = manager.node_requests.open(session, logs);
+
     let registered = tokio::select! {
         registered = manager.propose(register) => registered,
         error = keep_alive(&mut connection) => Err(RequestError::new(RequestErrorKind::Unavailable, error.to_string())),
     };
-    match registered {
-        Ok(_) => {
-            tracing::info!(%node, %addr, "session started");
-
-            // Store the routes before sending an assignment, because the node's subnets must not overlap them.
-            if let Some(routes) = routes {
-                report_routes(&manager, node, routes).await;
-            }
-
-            let (reader, writer) = connection.split();
-            let (requests, inbox) = mpsc::channel(1);
-            let (responses, outbox) = mpsc::channel(1);
-            let end = tokio::select! {
-                Err(end) = read_loop(&manager, reader, session, requests, log_batches) => end,
-                Err(end) = write_loop(&manager, writer, session, messages, outbox, log_requests) => end,
-                () = answer_loop(&manager, node, inbox, responses) => SessionEnd::Stopping,
-            };
-            end.log(node);
-        }
-        Err(error) => {
-            tracing::warn!(%node, error = %wording().message(&error), "cannot register the node")
-        }
+    if let Err(error) = registered {
+        tracing::warn!(%node, error = %wording().message(&error), "cannot register the node");
+        return;
     }
 
-    manager.node_requests.close(session);
-    report(&manager, Input::Closed(session));
+    let addr = manager.read(|state| state.node(node)?.status.addr);
+    tracing::info!(%node, addr = addr.map(tracing::field::display), "session started");
+
+    // Store the routes before sending an assignment, because the node's subnets must not overlap them.
+    if let Some(routes) = routes {
+        report_routes(manager, node, routes).await;
+    }
+
+    let (reader, writer) = connection.split();
+    let (requests, inbox) = mpsc::channel(1);
+    let (responses, outbox) = mpsc::channel(1);
+    let feed = StoreFeed::default();
+    let end = tokio::select! {
+        Err(end) = read_loop(manager, reader, session, requests, log_batches, &feed) => end,
+        Err(end) = write_loop(manager, writer, session, messages, outbox, log_requests) => end,
+        Some(never) = feed.serve(manager, node, responses.clone()) => match never {},
+        () = answer_loop(manager, node, &feed, inbox, responses) => SessionEnd::Stopping,
+    };
+    end.log(node);
 }
 
 /// Returns whether the node is known to belong to the swarm. A removed node is told so.
@@ -230,6 +242,7 @@ async fn read_loop(
     session: SessionId,
     requests: mpsc::Sender<Request>,
     logs: LogInbox,
+    feed: &StoreFeed,
 ) -> Result<Infallible, SessionEnd> {
     let node = session.node();
     let mut last_route_report = clock::instant();
@@ -275,6 +288,7 @@ async fn read_loop(
             WorkerMessage::Answer { request, answer } => {
                 manager.node_requests.deliver_answer(node, request, answer);
             }
+            WorkerMessage::FollowStore { known } => feed.request(known),
             WorkerMessage::Logs(batch) => logs.deliver(batch),
         }
     }
@@ -285,11 +299,12 @@ async fn read_loop(
 async fn answer_loop(
     manager: &ManagerCore,
     node: NodeId,
+    feed: &StoreFeed,
     mut requests: mpsc::Receiver<Request>,
     responses: mpsc::Sender<LeaderMessage>,
 ) {
     while let Some(request) = requests.recv().await {
-        let response = worker_requests::answer(manager, node, request).await;
+        let response = worker_requests::answer(manager, node, feed, request).await;
         let _ = responses.send(LeaderMessage::Response(response)).await;
     }
 }
@@ -358,7 +373,12 @@ async fn write_loop(
 ) -> Result<Infallible, SessionEnd> {
     // The state's time never goes backwards, so it can be ahead of this manager's clock.
     let time = manager.read(State::now).max(clock::now());
-    writer.send(&LeaderMessage::Registered { time }).await?;
+    writer
+        .send(&LeaderMessage::Registered {
+            time,
+            has_store: true,
+        })
+        .await?;
 
     let mut status = manager.raft.status();
     let mut pacer = Pacer::default();

@@ -1,13 +1,13 @@
 //! Handles the requests that a worker sends over its session. A worker may only change its own attachments
-//! and restart its own tasks. What it can look up is limited too: attachable networks and services, and
-//! findings.
+//! and its area of the store, and restart its own tasks. What it can look up is limited too: attachable
+//! networks and services, and findings.
 
 use swarm_state::{
     AttachRequest, NetworkId, NodeId, Operation, ReplyValue, RequestError, RequestErrorKind,
     TaskId, object::AttachmentReport, reconcile,
 };
 
-use super::raft_member::ManagerCore;
+use super::{raft_member::ManagerCore, store_feed::StoreFeed};
 use crate::{
     clock,
     model::{Catalog, Network, Service},
@@ -17,6 +17,7 @@ use crate::{
 pub(super) async fn answer(
     manager: &ManagerCore,
     node: NodeId,
+    feed: &StoreFeed,
     request: Request,
 ) -> Result<Response, RequestError> {
     // The state may be stale if we have only just been elected or have lost the quorum.
@@ -55,6 +56,15 @@ pub(super) async fn answer(
             manager.read(|state| tasks.retain(|task| state.task(*task).is_none()));
             Ok(Response::Tasks(tasks))
         }
+        Request::SyncStore => {
+            let revision = manager.sync_store().await?;
+            feed.flush();
+            Ok(Response::Revision(revision))
+        }
+        Request::WriteStore(batch) => manager
+            .write_store_for(node, batch)
+            .await
+            .map(Response::Revision),
         Request::StartAgain(task) => start_again(manager, node, task).await,
         Request::Diagnose => Ok(Response::Diagnosis(manager.diagnose().await?)),
         Request::Reserve { dormant, spares } => reserve(manager, node, dormant, spares).await,

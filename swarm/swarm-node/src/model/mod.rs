@@ -7,6 +7,7 @@ mod network;
 mod peer;
 mod protocol;
 mod service;
+mod term;
 
 pub(crate) use catalog::Catalog;
 pub use host_port::HostPort;
@@ -15,3 +16,4 @@ pub use network::{Network, NetworkOptions};
 pub use peer::{Peer, Role};
 pub use protocol::Protocol;
 pub use service::{Member, Service, ServiceOptions, ServicePort};
+pub(crate) use term::Term;

@@ -13,6 +13,7 @@ use crate::{
     errors::internal,
     launch::Launch,
     manager::Manager,
+    model::Role,
     state_file::{StateFile, save_identity},
     worker::{self, Worker},
 };
@@ -75,10 +76,18 @@ impl ActiveNode {
         let mut managers = Vec::from_iter(manager.as_ref().map(|_| state.manager_addr()));
         managers.extend(state.manager_addresses());
 
+        let role = Role::of(manager.is_some());
         let identity = Arc::clone(&credentials.identity);
         let config = state.worker_config(&launch.config);
         let health_changes = launch.health_changes.clone();
-        let started = worker::start(config, credentials, managers, health_changes, &launch.alarm);
+        let started = worker::start(
+            config,
+            credentials,
+            managers,
+            role,
+            health_changes,
+            &launch.alarm,
+        );
         let worker = match started.await {
             Ok(worker) => worker,
             Err(error) => {

@@ -52,6 +52,7 @@ mod standby;
 mod stats;
 #[cfg(feature = "unstable")]
 mod status;
+mod store;
 #[cfg(feature = "unstable")]
 mod unlock;
 
@@ -63,7 +64,11 @@ use swarm_io::{Alarm, Spawner};
 use swarm_state::{Change, RequestError};
 use tokio::sync::{self, broadcast, watch};
 
-pub(crate) use self::{active::ActiveNode, membership::Membership};
+pub(crate) use self::{
+    active::ActiveNode,
+    membership::Membership,
+    store::{StoreReader, StoreView},
+};
 pub use self::{
     attachments::Attachment,
     data_dir::StartError,
@@ -124,7 +129,7 @@ struct Inner {
 
 impl RawNode {
     /// Returns a handle that does not keep the node running.
-    fn unowned(&self) -> Self {
+    pub(crate) fn unowned(&self) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
             _owner: None,

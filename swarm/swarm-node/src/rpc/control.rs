@@ -17,6 +17,9 @@ pub(crate) enum ControlRequest {
         node: NodeId,
         raft_id: u64,
         addr: String,
+        /// Whether the sender can apply writes to the store.
+        #[serde(default)]
+        supports_store: bool,
     },
     /// Removes a node from the Raft group.
     LeaveRaft { node: NodeId },

@@ -10,6 +10,7 @@ use swarm_state::{
     leader::Move,
     object::{AttachmentReport, HostNetworks},
     spec::NodeDescription,
+    store::{Batch, Changes},
 };
 
 use super::{
@@ -57,6 +58,11 @@ pub(crate) enum WorkerMessage {
     /// Answered by [`LeaderMessage::Response`]. Only one request is outstanding at a time.
     Request(Request),
     Heartbeat,
+    /// Asks for the next update of the store. Answered by [`LeaderMessage::Store`] when there is one.
+    FollowStore {
+        /// The revision of the worker's copy.
+        known: Option<u64>,
+    },
     /// The daemon is about to restart, and its tasks will keep running.
     Restarting,
     /// Answers [`LeaderMessage::Logs`].
@@ -105,6 +111,9 @@ pub(crate) enum LeaderMessage {
     Registered {
         /// The cluster time, which does not go backwards when the leader changes.
         time: Timestamp,
+        /// Whether the leader understands messages about the store. An older one would close the session.
+        #[serde(default)]
+        has_store: bool,
     },
     /// The complete assignment of the node.
     Assignment(Box<Assignment>),
@@ -113,6 +122,8 @@ pub(crate) enum LeaderMessage {
     /// Answers [`WorkerMessage::Request`].
     Response(Result<Response, RequestError>),
     Heartbeat,
+    /// Answers [`WorkerMessage::FollowStore`].
+    Store(StorePage),
     /// Starts, continues or stops a log stream.
     Logs(LogRequest),
     /// Answered by [`WorkerMessage::Answer`].
@@ -128,6 +139,13 @@ pub(crate) enum LeaderMessage {
     Duplicate {
         original: IpAddr,
     },
+}
+
+/// A part of one update of the store.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct StorePage {
+    pub(crate) changes: Changes,
+    pub(crate) is_last: bool,
 }
 
 /// A request from a worker to the leader.
@@ -163,6 +181,10 @@ pub(crate) enum Request {
     /// Asks to replace one of the sender's exited tasks. Answered by [`Response::Tasks`], with the new task
     /// if one was needed.
     StartAgain(TaskId),
+    /// Asks for a [`Response::Revision`] that includes all acknowledged writes, and for an update up to it.
+    SyncStore,
+    /// Writes to the sender's private area. Answered by [`Response::Revision`].
+    WriteStore(Batch),
     /// Collects a report from every node.
     Diagnose,
 }
@@ -178,6 +200,7 @@ pub(crate) enum Response {
         time: Timestamp,
         leader: String,
     },
+    Revision(u64),
     Images(Vec<String>),
     Tasks(Vec<TaskId>),
     Diagnosis(ClusterReport),

@@ -11,7 +11,11 @@ pub(crate) struct LeaderRequests(watch::Sender<Option<LeaderSession>>);
 
 /// A handle to one session with the leader. The session may already have closed.
 #[derive(Clone, Debug)]
-pub(crate) struct LeaderSession(mpsc::Sender<Queued>);
+pub(crate) struct LeaderSession {
+    queue: mpsc::Sender<Queued>,
+    /// Whether the leader understands requests about the store.
+    pub(super) has_store: bool,
+}
 
 #[derive(Debug)]
 struct Queued {
@@ -39,12 +43,16 @@ impl LeaderRequests {
     /// Forwards queued requests until the session ends. Responses carry no id, so each is awaited before the
     /// next request.
     pub(super) async fn serve(
-        &self,
+        self,
+        has_store: bool,
         messages: mpsc::Sender<WorkerMessage>,
         mut responses: mpsc::Receiver<Result<Response, RequestError>>,
     ) {
         let (sender, mut queue) = mpsc::channel(1);
-        self.0.send_replace(Some(LeaderSession(sender)));
+        self.0.send_replace(Some(LeaderSession {
+            queue: sender,
+            has_store,
+        }));
 
         while let Some(Queued { request, reply }) = queue.recv().await {
             if messages
@@ -67,11 +75,11 @@ impl LeaderSession {
     /// Returns `None` if the session ends before the response. The request may still have taken effect.
     pub(crate) async fn ask(&self, request: Request) -> Option<Result<Response, RequestError>> {
         let (reply, response) = oneshot::channel();
-        self.0.send(Queued { request, reply }).await.ok()?;
+        self.queue.send(Queued { request, reply }).await.ok()?;
         response.await.ok()
     }
 
-    fn is_open(&self) -> bool {
-        !self.0.is_closed()
+    pub(super) fn is_open(&self) -> bool {
+        !self.queue.is_closed()
     }
 }

@@ -21,6 +21,7 @@ mod reports;
 mod saved;
 mod session;
 mod standby;
+mod store_copy;
 #[cfg(feature = "tasks")]
 pub(crate) mod tasks;
 #[cfg(not(feature = "tasks"))]
@@ -48,6 +49,7 @@ use self::{
     recovery::{StartError, recover},
     reports::Reports,
     session::{Session, clock_check, managers::ManagerAccess},
+    store_copy::StoreCopy,
 };
 pub(crate) use self::{
     config::WorkerConfig,
@@ -55,7 +57,7 @@ pub(crate) use self::{
     standby::Standby,
     tasks::HealthChanges,
 };
-use crate::{config::NodeConfig, credentials::Credentials};
+use crate::{config::NodeConfig, credentials::Credentials, model::Role};
 
 /// A running worker. Dropping it stops its background tasks, gossip agent and data plane.
 ///
@@ -68,6 +70,7 @@ pub(crate) struct Worker {
     attachments: Arc<Attachments>,
     diagnostics: Arc<Diagnostics>,
     reports: Arc<Reports>,
+    store: Arc<StoreCopy>,
     /// `None` if the node has no runtime.
     tasks: Option<Arc<tasks::Tasks>>,
     group: TaskGroup,
@@ -91,6 +94,7 @@ pub(crate) async fn start(
     mut config: WorkerConfig,
     credentials: Credentials,
     mut managers: Vec<SocketAddr>,
+    role: Role,
     health_changes: HealthChanges,
     alarm: &Alarm,
 ) -> Result<Arc<Worker>, StartError> {
@@ -117,7 +121,16 @@ pub(crate) async fn start(
 
     let recovered = recover(&config, node, saved.as_ref()).await?;
     let managers = ManagerAccess::new(managers, credentials);
-    let mut worker = Worker::new(ClusterView::new(saved), managers, recovered.network, alarm);
+    let leader = LeaderRequests::default();
+    let store = StoreCopy::open(&config.node.data_dir, node, role, leader.clone()).await;
+    let mut worker = Worker::new(
+        ClusterView::new(saved),
+        managers,
+        leader,
+        store,
+        recovered.network,
+        alarm,
+    );
 
     attachments::spawn(&worker.group, &worker.attachments, recovered.attachments).await;
     if let Some(adopted) = recovered.tasks {
@@ -149,6 +162,7 @@ async fn remove_state(data_dir: &Path) {
     }
 
     saved::delete(data_dir).await;
+    store_copy::delete(data_dir).await;
     saved_endpoints::delete(data_dir).await;
 }
 
@@ -202,6 +216,10 @@ impl Worker {
             .await?
     }
 
+    pub(crate) fn store(&self) -> &StoreCopy {
+        &self.store
+    }
+
     pub(crate) fn has_stopped(&self) -> bool {
         self.group.has_stopped()
     }
@@ -209,11 +227,12 @@ impl Worker {
     fn new(
         cluster: ClusterView,
         managers: ManagerAccess,
+        leader: LeaderRequests,
+        store: StoreCopy,
         network: Arc<NodeNetwork>,
         alarm: &Alarm,
     ) -> Self {
         let group = TaskGroup::new(alarm);
-        let leader = LeaderRequests::default();
         let attachments = Attachments::new(
             cluster.clone(),
             Arc::clone(&network),
@@ -235,6 +254,7 @@ impl Worker {
             attachments: Arc::new(attachments),
             diagnostics: Arc::new(diagnostics),
             reports: Arc::default(),
+            store: Arc::new(store),
             tasks: None,
             group,
         }
@@ -305,6 +325,7 @@ impl Worker {
             leader: self.leader.clone(),
             network: Arc::clone(&self.network),
             reports: Arc::clone(&self.reports),
+            store: Arc::clone(&self.store),
             diagnostics: Arc::clone(&self.diagnostics),
             spawner: self.group.spawner(),
             watches: Arc::default(),

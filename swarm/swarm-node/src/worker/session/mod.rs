@@ -35,6 +35,7 @@ use super::{
     leader_requests::LeaderRequests,
     network::{NodeNetwork, host_routes},
     reports::Reports,
+    store_copy::StoreCopy,
 };
 use crate::{
     clock,
@@ -45,7 +46,7 @@ use crate::{
         logs::LogRequest,
         messages::Hello,
         questions::Question,
-        session::{LeaderMessage, Response, WorkerMessage},
+        session::{LeaderMessage, Response, StorePage, WorkerMessage},
     },
 };
 
@@ -60,12 +61,19 @@ pub(super) struct Session {
     pub(super) leader: LeaderRequests,
     pub(super) network: Arc<NodeNetwork>,
     pub(super) reports: Arc<Reports>,
+    pub(super) store: Arc<StoreCopy>,
     pub(super) diagnostics: Arc<Diagnostics>,
     pub(super) watches: Arc<Watches>,
     pub(super) spawner: Spawner,
     pub(super) machine: Mutex<WorkerSession>,
     /// Whether the node has never saved an assignment, and so has no networks in the kernel.
     pub(super) is_new_node: bool,
+}
+
+/// The queues of the tasks that run once the leader has registered the node.
+struct Inboxes {
+    responses: mpsc::Receiver<Result<Response, RequestError>>,
+    pages: mpsc::Receiver<StorePage>,
 }
 
 /// The state machine of a worker that has just started.
@@ -93,14 +101,6 @@ async fn send_findings(
             let _ = messages.send(WorkerMessage::Findings(text)).await;
         }
     }
-}
-
-async fn send_requests(
-    leader: LeaderRequests,
-    messages: mpsc::Sender<WorkerMessage>,
-    responses: mpsc::Receiver<Result<Response, RequestError>>,
-) {
-    leader.serve(messages, responses).await;
 }
 
 pub(crate) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
@@ -271,10 +271,11 @@ impl Session {
         let _ends_helpers = end.clone().drop_guard();
 
         // Logs are served from the beginning. Requests to the leader only start with `Registered`, which
-        // takes the receiver out of `answers`.
+        // takes the receivers out of `inboxes`.
         let logs = self.serve_logs(&end, messages.clone());
-        let (responses, answers) = mpsc::channel(1);
-        let mut answers = Some(answers);
+        let (response_queue, responses) = mpsc::channel(1);
+        let (page_queue, pages) = mpsc::channel(1);
+        let mut inboxes = Some(Inboxes { responses, pages });
         let mut has_assignment = false;
 
         loop {
@@ -322,18 +323,14 @@ impl Session {
                     assignment.update(*changes);
                     self.set_assignment(assignment).await;
                 }
-                LeaderMessage::Registered { time } => {
-                    if let Some(answers) = answers.take() {
-                        let requests =
-                            send_requests(self.leader.clone(), messages.clone(), answers);
-                        self.spawn_until(&end, "leader requests", requests);
-                        let findings =
-                            send_findings(self.diagnostics.findings.subscribe(), messages.clone());
-                        self.spawn_until(&end, "finding reports", findings);
+                LeaderMessage::Registered { time, has_store } => {
+                    if let Some(inboxes) = inboxes.take() {
+                        self.start_senders(&end, &messages, inboxes, has_store);
                     }
                     self.handle_registration(time).await;
                 }
-                LeaderMessage::Response(response) => drop(responses.try_send(response)),
+                LeaderMessage::Response(response) => drop(response_queue.try_send(response)),
+                LeaderMessage::Store(page) => drop(page_queue.send(page).await),
                 LeaderMessage::Heartbeat => {}
                 LeaderMessage::Redirect { leader } => {
                     self.record_failure(manager, SessionFailure::NotLeader);
@@ -351,6 +348,29 @@ impl Session {
                     self.spawn_until(&end, "answer", answer);
                 }
             }
+        }
+    }
+
+    /// Starts the tasks that talk to the leader on their own initiative, until `end`.
+    fn start_senders(
+        &self,
+        end: &CancellationToken,
+        messages: &mpsc::Sender<WorkerMessage>,
+        inboxes: Inboxes,
+        has_store: bool,
+    ) {
+        let requests = self
+            .leader
+            .clone()
+            .serve(has_store, messages.clone(), inboxes.responses);
+        self.spawn_until(end, "leader requests", requests);
+
+        let findings = send_findings(self.diagnostics.findings.subscribe(), messages.clone());
+        self.spawn_until(end, "finding reports", findings);
+
+        if has_store {
+            let updates = Arc::clone(&self.store).follow(messages.clone(), inboxes.pages);
+            self.spawn_until(end, "store updates", updates);
         }
     }
 
@@ -373,7 +393,7 @@ impl Session {
         &self,
         end: &CancellationToken,
         name: &'static str,
-        helper: impl Future<Output = ()> + Send + 'static,
+        helper: impl Future<Output: Send + 'static> + Send + 'static,
     ) {
         self.spawner
             .spawn(name, end.clone().run_until_cancelled_owned(helper));

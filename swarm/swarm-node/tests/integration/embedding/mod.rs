@@ -5,6 +5,7 @@ mod diagnosis;
 mod guide;
 mod life;
 mod objects;
+mod store;
 mod wording;
 
 use std::{path::PathBuf, time::Duration};

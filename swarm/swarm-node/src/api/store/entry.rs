@@ -1,0 +1,76 @@
+//! What reads return.
+
+use std::{fmt, num::ParseIntError, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+use swarm_state::store::Entry;
+
+/// A point in the store's history. Each write that changes something has a higher revision than all before
+/// it. Revisions are not consecutive: after a restore they jump ahead, so that none is used twice.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(transparent)]
+pub struct Revision(pub(super) u64);
+
+/// A key with its value. `Debug` omits the value, because it may be a secret.
+#[derive(Clone, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct KeyValue {
+    /// The whole key, including the prefix that you asked for.
+    pub key: String,
+    /// The value.
+    pub value: Vec<u8>,
+    /// The revision of the last write to this key, which etcd calls `mod_revision`.
+    pub revision: Revision,
+}
+
+/// The result of [`Store::cached`](super::Store::cached).
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// The keys with the prefix, in order.
+    pub entries: Vec<KeyValue>,
+    /// The revision at which the store had this content.
+    pub revision: Revision,
+    /// Whether this node is not being updated by a leader, so that the content may be arbitrarily old. It
+    /// takes a node a few seconds to notice that it has been cut off.
+    pub is_stale: bool,
+}
+
+impl KeyValue {
+    pub(super) fn new(key: &str, entry: &Entry) -> Self {
+        Self {
+            key: key.to_owned(),
+            value: entry.value.0.to_vec(),
+            revision: Revision(entry.revision),
+        }
+    }
+}
+
+impl fmt::Debug for KeyValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyValue")
+            .field("key", &self.key)
+            .field("revision", &self.revision)
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for Revision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for Revision {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        text.parse().map(Self)
+    }
+}
+
+impl From<Revision> for u64 {
+    fn from(revision: Revision) -> Self {
+        revision.0
+    }
+}

@@ -1,0 +1,194 @@
+//! The store and the leadership, on real nodes.
+
+use std::{fs, path::Path};
+
+use overlay_lab::Lab;
+use swarm_node::{
+    ErrorKind, Node, Role,
+    store::{Batch, Change, Update, Watch, private_prefix},
+};
+use test_harness::{scaled, wait_until};
+use tokio::time::timeout;
+
+use super::{Machine, TIMEOUT};
+
+#[test(namespaces)]
+fn a_worker_follows_the_store_and_writes_only_its_own_area() {
+    let mut lab = Lab::new().unwrap();
+    let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
+    let manager = first.manager();
+    let worker = second.join(&manager, Role::Worker);
+    let store = manager.store();
+    let status = private(&worker, "status");
+    let secret = private(&manager, "password");
+
+    let mut watch = worker.store().watch("");
+    second.run(async {
+        // These need several pages.
+        for number in 0..5 {
+            store
+                .put(&format!("large/{number}"), vec![number; 128 << 10])
+                .await
+                .unwrap();
+        }
+        store.put(&secret, "hunter2").await.unwrap();
+        let content = watch.next().await.unwrap();
+        assert_eq!((content.changes.len(), content.is_stale), (5, false));
+
+        let batch = Batch::new().delete("large/0").put("jobs/web", "nginx");
+        let revision = store.commit(batch).await.unwrap();
+        let update = watch.next().await.unwrap();
+        assert!(matches!(
+            update.changes[..],
+            [Change::Put(_), Change::Delete(_)]
+        ));
+        assert_eq!(update.revision, revision);
+
+        for round in 0..20 {
+            store.put("counter", [round]).await.unwrap();
+            assert_eq!(
+                worker.store().get("counter").await.unwrap().unwrap().value,
+                [round]
+            );
+        }
+
+        let own = worker.store();
+        let created = own.compare_and_swap(&status, None, "up").await.unwrap();
+        assert_eq!(store.get(&status).await.unwrap().unwrap().revision, created);
+        assert_eq!(own.list("private/").await.unwrap().len(), 1);
+        for (error, kind) in [
+            (
+                own.compare_and_swap(&status, None, "").await.err(),
+                ErrorKind::Conflict,
+            ),
+            (
+                own.put(&status, vec![0; 8 << 20]).await.err(),
+                ErrorKind::InvalidArgument,
+            ),
+            (
+                own.delete("jobs/web").await.err(),
+                ErrorKind::PermissionDenied,
+            ),
+            (own.get(&secret).await.err(), ErrorKind::PermissionDenied),
+        ] {
+            assert_eq!(error.unwrap().kind(), kind);
+        }
+    });
+    assert!(
+        !contains(&first.data_dir(), "jobs/web"),
+        "the log is encrypted"
+    );
+    assert!(!contains(&second.data_dir(), &secret));
+    assert!(contains(&second.data_dir(), "jobs/web"));
+
+    // The content outlasts both the leader and the worker's process.
+    first.run(manager.shutdown());
+    second.run(until(&mut watch, |update| update.is_stale));
+    second.run(worker.shutdown());
+    assert_eq!(
+        second.run(watch.next()).unwrap_err().kind(),
+        ErrorKind::Closed
+    );
+
+    let worker = second.start();
+    let cached = worker.store().cached("counter").unwrap();
+    assert!(cached.is_stale && cached.entries[0].value == [19]);
+    let mut watch = worker.store().watch("jobs/");
+    assert!(second.run(watch.next()).unwrap().is_stale);
+    assert_eq!(watch.get("jobs/web").unwrap().value, b"nginx");
+
+    let manager = first.start();
+    assert_eq!(second.run(until(&mut watch, |update| !update.is_stale)), []);
+
+    first
+        .run(manager.remove_peer(worker.status().id.unwrap()))
+        .unwrap();
+    assert_eq!(first.run(manager.store().get(&status)), Ok(None));
+    wait_until("the copy is deleted", TIMEOUT, || {
+        !contains(&second.data_dir(), "jobs/web")
+    });
+}
+
+#[test(namespaces)]
+fn a_former_leader_cannot_write_and_watches_outlast_role_changes() {
+    let mut lab = Lab::new().unwrap();
+    let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
+    let old = first.manager();
+    let new = second.join(&old, Role::Worker);
+    let secret = private(&new, "password");
+
+    first.run(async {
+        let leadership = old.leadership().await.unwrap();
+        let decision = Batch::new()
+            .if_leading(&leadership)
+            .put("placed/web", "1")
+            .put(&secret, "");
+        old.store().commit(decision.clone()).await.unwrap();
+
+        let mut on_old = old.store().watch("");
+        let mut on_new = new.store().watch("");
+        on_old.next().await.unwrap();
+        on_new.next().await.unwrap();
+
+        let handover = async {
+            old.set_role(new.status().id.unwrap(), Role::Manager)
+                .await
+                .unwrap();
+            old.set_role(old.status().id.unwrap(), Role::Worker)
+                .await
+                .unwrap();
+            leadership.lost().await;
+
+            let successor = new.leadership().await.unwrap();
+            for node in [&old, &new] {
+                let error = node.store().commit(decision.clone()).await.unwrap_err();
+                assert_eq!(error.kind(), ErrorKind::NotLeader);
+            }
+            let batch = Batch::new().if_leading(&successor).put("placed/db", "2");
+            new.store().commit(batch).await.unwrap();
+        };
+
+        // While the promoted node replays the log, its watch must not report the keys as deleted.
+        let ((), seen) = tokio::join!(
+            handover,
+            until(&mut on_new, |update| !update.changes.is_empty())
+        );
+        assert!(matches!(&seen[..], [Change::Put(entry)] if entry.key == "placed/db"));
+
+        while on_old.get(&secret).is_some() || on_old.get("placed/db").is_none() {
+            until(&mut on_old, |_| true).await;
+        }
+    });
+    assert!(
+        !contains(&second.data_dir(), "placed/web"),
+        "a manager keeps no plain copy"
+    );
+}
+
+fn private(node: &Node, name: &str) -> String {
+    private_prefix(node.status().id.unwrap()) + name
+}
+
+/// Returns all changes up to the first update that satisfies `is_last`.
+async fn until(watch: &mut Watch, is_last: impl Fn(&Update) -> bool) -> Vec<Change> {
+    let mut changes = Vec::new();
+    loop {
+        let update = timeout(scaled(TIMEOUT), watch.next())
+            .await
+            .unwrap()
+            .unwrap();
+        changes.extend(update.changes.clone());
+        if is_last(&update) {
+            return changes;
+        }
+    }
+}
+
+/// Whether any file below `path` contains the text.
+fn contains(path: &Path, text: &str) -> bool {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().any(|entry| contains(&entry.path(), text));
+    }
+    path.is_file()
+        && fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+}
