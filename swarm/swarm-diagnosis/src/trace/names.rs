@@ -172,25 +172,27 @@ impl Name<'_> {
             .network
             .map(|network| network.spec.name.to_ascii_lowercase());
         let in_network = network.and_then(|network| asked.strip_suffix(&format!(".{network}")));
-        let mut forms = [Some(asked.as_str()), in_network].into_iter().flatten();
-        forms.any(|form| form == own || without_prefix(form) == own)
+        [Some(asked.as_str()), in_network]
+            .into_iter()
+            .flatten()
+            .any(|form| form == own || without_prefix(form) == own)
     }
 
     fn owns_any(&self, state: &State, addresses: &[IpAddr]) -> bool {
-        let mut vips = self
-            .service
+        self.service
             .iter()
-            .flat_map(|service| &service.endpoint.virtual_ips);
-        let mut workloads = Workload::all(state).filter(|workload| match self.service {
-            Some(service) => workload.service == Some(service.id),
-            None => workload
-                .networks
-                .iter()
-                .flat_map(|network| &network.aliases)
-                .any(|alias| alias == self.text),
-        });
-        vips.any(|vip| addresses.contains(&vip.addr.addr()))
-            || workloads.any(|workload| workload.addresses().any(|own| addresses.contains(&own)))
+            .flat_map(|service| &service.endpoint.virtual_ips)
+            .any(|vip| addresses.contains(&vip.addr.addr()))
+            || Workload::all(state)
+                .filter(|workload| match self.service {
+                    Some(service) => workload.service == Some(service.id),
+                    None => workload
+                        .networks
+                        .iter()
+                        .flat_map(|interface| &interface.aliases)
+                        .any(|alias| alias == self.text),
+                })
+                .any(|workload| workload.addresses().any(|own| addresses.contains(&own)))
     }
 
     fn describe(&self, asked: &str) -> String {

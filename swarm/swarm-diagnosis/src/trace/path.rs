@@ -349,18 +349,21 @@ impl Path {
     /// Handles a port that no service publishes, although a process on the host may listen there.
     fn restrict_to_published_ports(&mut self, state: &State) {
         let Destination { port, protocol, .. } = self.destination;
-        let mut ports = state.services().values().flat_map(|service| {
-            service
-                .endpoint
-                .ports
-                .iter()
-                .map(|port| (&service.spec.name, port))
-        });
-
         // The usual mistakes are using the target port, or the right number with the wrong protocol.
-        let similar = ports.find(|(_, other)| {
-            other.published_port != 0 && [other.target_port, other.published_port].contains(&port)
-        });
+        let similar = state
+            .services()
+            .values()
+            .flat_map(|service| {
+                service
+                    .endpoint
+                    .ports
+                    .iter()
+                    .map(|port| (&service.spec.name, port))
+            })
+            .find(|(_, other)| {
+                other.published_port != 0
+                    && [other.target_port, other.published_port].contains(&port)
+            });
 
         let mut configured = format!("no service publishes {port}/{protocol}");
         let remedy = match similar {

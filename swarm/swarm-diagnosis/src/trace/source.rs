@@ -37,7 +37,8 @@ impl Source {
         let mut workloads = Workload::find(state, term);
         if let Some(addr) = addr {
             workloads.extend(
-                Workload::all(state).find(|own| own.addresses().any(|address| address == addr)),
+                Workload::all(state)
+                    .find(|workload| workload.addresses().any(|address| address == addr)),
             );
         }
 
@@ -102,7 +103,7 @@ impl Source {
         let mut ids: Vec<NetworkId> = workload
             .networks
             .iter()
-            .map(|network| network.network_id)
+            .map(|interface| interface.network_id)
             .collect();
 
         // A container has an attachment for each of its networks.

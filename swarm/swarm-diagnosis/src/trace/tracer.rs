@@ -245,7 +245,7 @@ impl<S: Swarm> Tracer<'_, S> {
                     && state
                         .host_networks(node.id)
                         .into_iter()
-                        .flat_map(|network| &network.attached)
+                        .flat_map(|host| &host.attached)
                         .any(|subnet| subnet.contains(&addr))
             });
             // The source's node comes first, because addresses such as that of `docker0` exist on many.

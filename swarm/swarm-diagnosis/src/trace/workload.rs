@@ -116,7 +116,10 @@ impl Workload {
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let addresses = self.networks.iter().flat_map(|network| &network.addresses);
+        let addresses = self
+            .networks
+            .iter()
+            .flat_map(|interface| &interface.addresses);
         addresses.map(ipnet::IpNet::addr)
     }
 

@@ -247,7 +247,7 @@ impl Service {
             .spec
             .task_networks()
             .iter()
-            .filter_map(|target| state.network(target.target.parse().ok()?));
+            .filter_map(|network| state.network(network.target.parse().ok()?));
 
         // The ingress VIP is allocated but never used, so leave it out.
         let ingress = state.ingress().map(|ingress| ingress.id);

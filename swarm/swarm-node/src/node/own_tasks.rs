@@ -49,7 +49,10 @@ impl RawNode {
                 .collect::<Vec<_>>()
         });
         for ended in ended.unwrap_or_default() {
-            if tasks.iter().all(|task| task.task.id != ended.task.id) {
+            if tasks
+                .iter()
+                .all(|assigned| assigned.task.id != ended.task.id)
+            {
                 tasks.push(ended);
             }
         }

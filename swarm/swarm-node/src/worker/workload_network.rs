@@ -68,9 +68,9 @@ impl Worker {
     /// Returns a matching workload's id and name, and whether it uses host networking.
     fn find_workload(&self, term: &str) -> Option<(TaskId, String, bool)> {
         let mut tasks = self.assigned_tasks();
-        tasks.retain(|task| {
+        tasks.retain(|assigned| {
             matches!(
-                task.task.status.state,
+                assigned.task.status.state,
                 TaskState::Starting | TaskState::Running
             )
         });
@@ -82,7 +82,7 @@ impl Worker {
             .filter(|task| {
                 task.service_name == term || is_named(term, &task.task.name, task.task.id)
             })
-            .min_by_key(|task| (!task.task.should_run(), task.task.slot));
+            .min_by_key(|assigned| (!assigned.task.should_run(), assigned.task.slot));
         if let Some(assigned) = found {
             let is_on_host = assigned
                 .task

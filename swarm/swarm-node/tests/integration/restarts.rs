@@ -64,7 +64,7 @@ fn has_starting_task(assignment: &Assignment) -> bool {
     assignment
         .tasks
         .iter()
-        .any(|task| task.task.status.state >= TaskState::Starting)
+        .any(|assigned| assigned.task.status.state >= TaskState::Starting)
 }
 
 /// No gossip runs while the node is locked, so the answers come from what it has saved.

@@ -53,7 +53,7 @@ fn full_networks(state: &State, clock: Timestamp) -> Vec<Finding> {
             let has_room = subnets
                 .clone()
                 .any(|usage| usage.available > 0 || usage.quarantined > 0);
-            let subnets: Vec<String> = subnets.map(|subnet| subnet.subnet.to_string()).collect();
+            let subnets: Vec<String> = subnets.map(|usage| usage.subnet.to_string()).collect();
             if has_room || subnets.is_empty() {
                 continue;
             }

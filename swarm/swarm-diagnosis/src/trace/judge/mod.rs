@@ -164,9 +164,12 @@ impl Evidence {
     /// Whether any flow was answered, or got past the firewall of a backend.
     fn has_any_passed(&self) -> bool {
         self.attempts.iter().any(|attempt| {
-            let mut backends = self.path.backends.iter();
             attempt.replies.values().any(Reply::is_answered)
-                || backends.any(|backend| self.has_seen(backend, attempt, Tap::Delivered))
+                || self
+                    .path
+                    .backends
+                    .iter()
+                    .any(|backend| self.has_seen(backend, attempt, Tap::Delivered))
         })
     }
 

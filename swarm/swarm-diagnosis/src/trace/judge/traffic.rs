@@ -212,12 +212,12 @@ fn describe_reply(reply: &Reply) -> String {
 /// Whether NAT could explain the `lost` packets, given that the server answered every time. Echoes
 /// prove nothing then, because the backend's node ignores or confuses flows whose ports have changed.
 fn is_answered_but_untraceable(lost: &[&Journey<'_>], all: &[Journey<'_>]) -> bool {
-    let mut openings = all
-        .iter()
-        .filter(|journey| journey.kind == PacketKind::Opening);
     lost.iter()
         .any(|journey| journey.may_be_translated() && journey.reply.is_prompt())
-        && openings.all(|opening| opening.reply.is_prompt())
+        && all
+            .iter()
+            .filter(|journey| journey.kind == PacketKind::Opening)
+            .all(|opening| opening.reply.is_prompt())
 }
 
 /// Completes the step `reply` when no packet was lost.

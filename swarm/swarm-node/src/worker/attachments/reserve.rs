@@ -222,8 +222,9 @@ fn select_interface(
 ) -> Result<LinkName, RequestError> {
     let Some(name) = requested else {
         // There is one more candidate than there are links, so at least one is free.
-        let mut candidates = (0..=links.len()).map(|index| format!("eth{index}"));
-        let free = candidates.find(|name| !links.contains(name));
+        let free = (0..=links.len())
+            .map(|index| format!("eth{index}"))
+            .find(|name| !links.contains(name));
         return link_name(&free.unwrap_or_default());
     };
 

@@ -204,7 +204,7 @@ impl Endpoints {
             .and_then(|node| NodeName::new(node.as_str()).ok());
         let networks: Vec<NetworkId> = assigned
             .networks()
-            .map(|network| network.network_id)
+            .map(|interface| interface.network_id)
             .collect();
         self.workloads.insert(id, assigned);
 
@@ -269,7 +269,7 @@ impl Endpoints {
             .get(&id)
             .into_iter()
             .flat_map(Assigned::networks);
-        networks.map(|network| network.network_id).collect()
+        networks.map(|interface| interface.network_id).collect()
     }
 
     /// Reads the records that have changed since the last call.
@@ -387,7 +387,7 @@ impl Endpoints {
 
         let network = assigned
             .networks()
-            .find(|network| network.network_id.as_str() == record.network.as_str())?;
+            .find(|interface| interface.network_id.as_str() == record.network.as_str())?;
 
         let mut endpoint = Endpoint::new(node.as_str(), describe::interface(network));
         endpoint.aliases.clone_from(&network.aliases);

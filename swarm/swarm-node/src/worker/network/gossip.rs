@@ -130,12 +130,12 @@ pub(in crate::worker) fn networks_by_workload(
     assignment: &Assignment,
 ) -> BTreeMap<TaskId, Vec<swarm_state::NetworkId>> {
     let mut assigned: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for task in assignment.tasks.iter().map(|task| &task.task) {
-        let networks = task.networks.iter().map(|network| network.network_id);
+    for task in assignment.tasks.iter().map(|assigned| &assigned.task) {
+        let networks = task.networks.iter().map(|interface| interface.network_id);
         assigned.insert(task.id, networks.collect());
     }
     for attachment in assignment.own_attachments() {
-        let networks = attachment.networks().map(|network| network.network_id);
+        let networks = attachment.networks().map(|interface| interface.network_id);
         assigned.insert(attachment.id, networks.collect());
     }
 

@@ -82,7 +82,10 @@ async fn check(is_used: impl Fn() -> bool, pass: impl Future<Output = bool>) -> 
 /// left need no check: the data plane has forgotten them with this assignment.
 fn uses_released(state: &State, assignment: &Assignment) -> bool {
     let mut local = BTreeSet::new();
-    let of_tasks = assignment.tasks.iter().flat_map(|task| &task.task.networks);
+    let of_tasks = assignment
+        .tasks
+        .iter()
+        .flat_map(|assigned| &assigned.task.networks);
     let of_attachments = assignment
         .own_attachments()
         .flat_map(|attachment| attachment.networks());

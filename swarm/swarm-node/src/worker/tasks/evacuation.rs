@@ -97,7 +97,7 @@ impl Worker {
                 && self
                     .assigned_tasks()
                     .iter()
-                    .any(|task| task.task.should_run())
+                    .any(|assigned| assigned.task.should_run())
         };
 
         // Each task has its own handover timeout. Step through them in ascending order, and publish each one as it
@@ -133,7 +133,10 @@ impl Worker {
     /// The tasks that have a process or are about to get one.
     fn started_tasks(&self) -> Vec<Task> {
         let started = TaskState::Starting..=TaskState::Running;
-        let tasks = self.assigned_tasks().into_iter().map(|task| task.task);
+        let tasks = self
+            .assigned_tasks()
+            .into_iter()
+            .map(|assigned| assigned.task);
         tasks
             .filter(|task| started.contains(&task.status.state))
             .collect()

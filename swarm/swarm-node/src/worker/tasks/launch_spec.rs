@@ -162,7 +162,7 @@ fn overlay_addresses(assigned: &AssignedTask, assignment: Option<&Assignment>) -
         .task
         .networks
         .iter()
-        .filter(|network| overlays.contains(&network.network_id));
+        .filter(|interface| overlays.contains(&interface.network_id));
     attachments
         .flat_map(|attachment| attachment.addresses.iter().map(ipnet::IpNet::addr))
         .collect()

@@ -102,8 +102,12 @@ fn workloads_survive_a_corrupt_assignment_and_corrupt_endpoints() {
 }
 
 fn only_file(cluster: &Cluster, dir: &str) -> PathBuf {
-    let mut files = fs::read_dir(cluster.nodes[1].dir.path().join(dir)).unwrap();
-    files.next().unwrap().unwrap().path()
+    fs::read_dir(cluster.nodes[1].dir.path().join(dir))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path()
 }
 
 /// An interface that is created again has a new index.
