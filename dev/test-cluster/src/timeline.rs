@@ -54,8 +54,11 @@ pub(crate) fn enter_node(name: &str) {
 /// The events of background loops that have returned. The harness notices those that panic.
 pub fn unexpected_returns() -> Vec<String> {
     let events = EVENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let texts = events.by_node.values().flatten().map(|(_, text)| text);
-    texts
+    events
+        .by_node
+        .values()
+        .flatten()
+        .map(|(_, text)| text)
         .filter(|text| text.contains("returned unexpectedly"))
         .cloned()
         .collect()

@@ -245,8 +245,11 @@ pub fn assert_no_panics_in_demos(temp_dir: &Path) {
 
 /// The entries of a directory; none if it is not one.
 pub fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path())
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 /// Ends the test if this user cannot create namespaces. It does not ask `swarm-bin`, because a bug

@@ -62,8 +62,10 @@ impl ClusterReport {
     pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeAnswer>, &Finding)> {
         let of_swarm = self.swarm_findings.iter().map(|finding| (None, finding));
         let of_nodes = self.nodes.iter().flat_map(|node| {
-            let findings = node.report.iter().flat_map(|report| &report.findings);
-            findings.map(move |finding| (Some(node), finding))
+            node.report
+                .iter()
+                .flat_map(|report| &report.findings)
+                .map(move |finding| (Some(node), finding))
         });
         of_swarm.chain(of_nodes)
     }

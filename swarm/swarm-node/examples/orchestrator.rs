@@ -23,8 +23,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let Ok(peers) = node.peers() else { continue };
-        let living = peers.iter().filter(|peer| peer.is_up);
-        let hosts: Vec<IpAddr> = living.filter_map(|peer| peer.addr).collect();
+        let hosts: Vec<IpAddr> = peers
+            .iter()
+            .filter(|peer| peer.is_up)
+            .filter_map(|peer| peer.addr)
+            .collect();
 
         let outcome = run_jobs(&node, &hosts).await;
         fs::write("status", format!("{} hosts: {outcome:?}\n", hosts.len()))?;

@@ -95,8 +95,10 @@ impl StateFile {
     }
 
     pub(crate) fn manager_addresses(&self) -> Vec<SocketAddr> {
-        let parsed = self.managers.iter().filter_map(|addr| addr.parse().ok());
-        parsed.collect()
+        self.managers
+            .iter()
+            .filter_map(|addr| addr.parse().ok())
+            .collect()
     }
 
     /// Whether the file names a manager other than this node.

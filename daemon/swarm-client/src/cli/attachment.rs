@@ -307,8 +307,11 @@ fn settings(attachment: &Value) -> String {
 }
 
 fn list(attachment: &Value, pointer: &str) -> String {
-    let texts = items(attachment, pointer).iter().map(|item| text(item, ""));
-    texts.collect::<Vec<_>>().join(", ")
+    items(attachment, pointer)
+        .iter()
+        .map(|item| text(item, ""))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// The fields that a command-line argument is matched against.

@@ -133,8 +133,12 @@ impl SwarmCheck {
             return writeln!(f, "Checked only this node: {error}");
         }
 
-        let answers = self.nodes.iter().filter_map(|node| node.get("report"));
-        let reports: Vec<&Value> = answers.filter(|report| report.is_object()).collect();
+        let reports: Vec<&Value> = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.get("report"))
+            .filter(|report| report.is_object())
+            .collect();
         writeln!(
             f,
             "Nodes:    {} of {} answer",

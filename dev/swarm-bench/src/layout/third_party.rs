@@ -267,7 +267,10 @@ fn write(file: &Path, text: &str) -> Result<(), BenchError> {
 /// Returns the command that installs the missing ones of these programs; `None` if all are
 /// installed.
 pub(super) fn install_command(programs: &[Program]) -> Option<String> {
-    let missing = programs.iter().filter(|program| program.find().is_err());
-    let packages: Vec<_> = missing.map(|program| program.package).collect();
+    let packages: Vec<_> = programs
+        .iter()
+        .filter(|program| program.find().is_err())
+        .map(|program| program.package)
+        .collect();
     (!packages.is_empty()).then(|| format!("apt install {}", packages.join(" ")))
 }

@@ -178,8 +178,13 @@ impl Swarm {
         let joining = self.waiting.split_off(first);
 
         let used = |swarm: &Self, joining: &[ManagerHost]| {
-            let daemons = swarm.workers.iter().chain(joining).chain([&swarm.manager]);
-            daemons.map(ManagerHost::cpu_seconds).sum::<f64>()
+            swarm
+                .workers
+                .iter()
+                .chain(joining)
+                .chain([&swarm.manager])
+                .map(ManagerHost::cpu_seconds)
+                .sum::<f64>()
         };
         let before = used(self, &joining);
 

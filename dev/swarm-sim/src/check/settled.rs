@@ -315,8 +315,9 @@ fn tables(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
             };
 
             let records = gossip.records(&id, crate::node::ENDPOINTS);
-            let present = records.into_iter().filter(|record| !record.stale);
-            let rows: BTreeSet<String> = present
+            let rows: BTreeSet<String> = records
+                .into_iter()
+                .filter(|record| !record.stale)
                 .map(|r| row(r.owner.as_str(), &r.key, r.phase, &r.value))
                 .collect();
 

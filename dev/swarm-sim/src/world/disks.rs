@@ -38,8 +38,9 @@ impl World {
 
     /// The latest term of all running managers.
     pub fn term(&self) -> u64 {
-        let managers = self.nodes.iter().filter_map(|node| node.manager());
-        managers
+        self.nodes
+            .iter()
+            .filter_map(|node| node.manager())
             .map(|manager| manager.raft().status().term)
             .max()
             .unwrap_or(0)

@@ -267,8 +267,10 @@ impl World {
         let Ok(service) = state.find_service(service) else {
             return 0;
         };
-        let workers = self.nodes.iter().filter_map(Node::worker);
-        let tasks = workers
+        let tasks = self
+            .nodes
+            .iter()
+            .filter_map(Node::worker)
             .flat_map(|worker| worker.running())
             .filter_map(|id| state.task(id));
         tasks

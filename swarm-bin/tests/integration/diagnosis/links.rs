@@ -242,8 +242,10 @@ fn everyday_operations_log_no_warning() {
         assert!(log.contains(" INFO "), "{log}");
 
         // The disk of a machine that runs other tests can really be slow.
-        let lines = log.lines().filter(|line| !line.contains("cause=SlowDisk"));
-        let warnings = lines.filter(|line| line.contains(" WARN ") || line.contains(" ERROR "));
+        let warnings = log
+            .lines()
+            .filter(|line| !line.contains("cause=SlowDisk"))
+            .filter(|line| line.contains(" WARN ") || line.contains(" ERROR "));
         assert_eq!(Vec::from_iter(warnings), [""; 0]);
     }
 }

@@ -57,8 +57,11 @@ impl ListedDifferences {
 
     /// Describes the entries that no difference has matched, one in each line.
     pub fn obsolete(&self) -> String {
-        let entries = self.0.iter().filter(|entry| !entry.is_found);
-        let lines = entries.map(|entry| format!("`{}` {}", entry.pattern, entry.option));
+        let lines = self
+            .0
+            .iter()
+            .filter(|entry| !entry.is_found)
+            .map(|entry| format!("`{}` {}", entry.pattern, entry.option));
         lines.collect::<Vec<_>>().join("\n")
     }
 }

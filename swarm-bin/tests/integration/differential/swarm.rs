@@ -391,8 +391,10 @@ fn start_machine() -> Machine {
 
 /// The addresses of a task, each with the name of its network.
 fn addresses(task: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    let attachments = task["NetworksAttachments"].as_array().into_iter().flatten();
-    attachments
+    task["NetworksAttachments"]
+        .as_array()
+        .into_iter()
+        .flatten()
         .map(|attachment| {
             (
                 text(&attachment["Network"]["Spec"]["Name"]),

@@ -202,8 +202,9 @@ fn socket_counts(counters: &str, protocol: Protocol) -> [u64; 2] {
 
 /// The number in `TCP6: inuse 3 …`.
 fn socket_count(counters: &str, name: &str) -> u64 {
-    let lines = counters.lines().filter_map(|line| line.split_once(':'));
-    lines
+    counters
+        .lines()
+        .filter_map(|line| line.split_once(':'))
         .filter(|(label, _)| label.eq_ignore_ascii_case(name))
         .find_map(|(_, values)| values.split_ascii_whitespace().nth(1)?.parse().ok())
         .unwrap_or(0)

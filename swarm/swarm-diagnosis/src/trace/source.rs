@@ -114,8 +114,10 @@ impl Source {
             ids.extend(siblings.map(|sibling| sibling.interface.network_id));
         }
 
-        let networks = ids.into_iter().filter_map(|id| state.network(id));
-        networks.filter(|network| !network.is_ingress()).collect()
+        ids.into_iter()
+            .filter_map(|id| state.network(id))
+            .filter(|network| !network.is_ingress())
+            .collect()
     }
 
     pub(super) fn is_in(&self, state: &State, network: NetworkId) -> bool {

@@ -115,8 +115,10 @@ pub(super) fn check_version(
 
     // Workers also talk to each other, so one that is ahead of us must not meet one that is behind.
     manager.read(|state| {
-        let others = state.nodes().values().filter(|other| other.id != node);
-        others
+        state
+            .nodes()
+            .values()
+            .filter(|other| other.id != node)
             .filter_map(|other| other.running_version())
             .try_for_each(|other| version.check_member(other.version))
     })

@@ -142,8 +142,11 @@ impl Manager {
 }
 
 fn other_voters(status: &Status) -> impl Iterator<Item = MemberId> {
-    let voters = status.voters.iter().copied();
-    voters.filter(|voter| *voter != status.id)
+    status
+        .voters
+        .iter()
+        .copied()
+        .filter(|voter| *voter != status.id)
 }
 
 const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(5);

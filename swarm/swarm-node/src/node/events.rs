@@ -310,8 +310,9 @@ fn only_in<'a, K: Ord, V: Clone>(
     one: &'a BTreeMap<K, V>,
     other: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = V> {
-    let only = one.iter().filter(|(key, _)| !other.contains_key(key));
-    only.map(|(_, value)| value.clone())
+    one.iter()
+        .filter(|(key, _)| !other.contains_key(key))
+        .map(|(_, value)| value.clone())
 }
 
 fn changed_in<'a, K: Ord, V: Clone + PartialEq>(

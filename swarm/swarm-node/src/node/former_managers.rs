@@ -68,8 +68,12 @@ fn rival_managers(gossip: &Agent, own: Epoch) -> BTreeSet<SocketAddr> {
         .filter(|epoch| *epoch != own)
         .collect();
 
-    let newest = epochs.iter().rev().take(MAX_RIVALS);
-    newest.filter_map(|epoch| epoch.manager).collect()
+    epochs
+        .iter()
+        .rev()
+        .take(MAX_RIVALS)
+        .filter_map(|epoch| epoch.manager)
+        .collect()
 }
 
 #[cfg(test)]

@@ -154,8 +154,11 @@ fn own_or<'a>(own: &'a Value, default: &'a [String]) -> Vec<&'a str> {
 }
 
 fn nameservers(attachments: &[AttachmentStatus]) -> String {
-    let servers = attachments.iter().map(|attachment| attachment.dns_server);
-    servers.map(|addr| format!("nameserver {addr}\n")).collect()
+    attachments
+        .iter()
+        .map(|attachment| attachment.dns_server)
+        .map(|addr| format!("nameserver {addr}\n"))
+        .collect()
 }
 
 fn hosts(record: &Record, attachments: &[AttachmentStatus], defaults: &NameDefaults) -> String {

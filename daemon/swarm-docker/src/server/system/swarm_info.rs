@@ -57,8 +57,10 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
 /// What needs the operator's attention.
 pub(super) fn warnings(app: &AppState) -> Vec<String> {
     let findings = [app.node.findings(), app.node.swarm_findings()].concat();
-    let warnings = findings.iter().map(|finding| format!("WARNING: {finding}"));
-    warnings.collect()
+    findings
+        .iter()
+        .map(|finding| format!("WARNING: {finding}"))
+        .collect()
 }
 
 #[derive(Debug, Serialize)]

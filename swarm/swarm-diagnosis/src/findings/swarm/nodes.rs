@@ -41,8 +41,10 @@ pub(super) fn examine(state: &State, running: &BTreeSet<NodeId>) -> Vec<Finding>
 
 /// Reports the nodes that did not respond to a diagnosis even though they are not marked as down.
 pub fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> {
-    let nodes = silent.iter().filter_map(|id| state.node(*id));
-    let ready = nodes.filter(|node| !is_down(node));
+    let ready = silent
+        .iter()
+        .filter_map(|id| state.node(*id))
+        .filter(|node| !is_down(node));
     let names = list_names(ready.map(Node::display_name));
     if names.is_empty() {
         return None;
@@ -57,8 +59,10 @@ pub fn silent_nodes(state: &State, silent: &[NodeId]) -> Option<Finding> {
 
 /// Points to the nodes other than `own` that have reported findings in their status.
 pub fn nodes_with_findings(state: &State, own: NodeId) -> Option<Finding> {
-    let others = state.nodes().values().filter(|node| node.id != own);
-    let reporting = others
+    let reporting = state
+        .nodes()
+        .values()
+        .filter(|node| node.id != own)
         .filter(|node| node.status.state == NodeState::Ready && !node.status.message.is_empty());
     let names = list_names(reporting.map(Node::display_name));
     if names.is_empty() {

@@ -114,8 +114,9 @@ fn explain(evidence: &Evidence, backend: &Backend) -> (String, Remedy) {
     }
 
     let all = sockets(evidence, backend);
-    let reachable = all.iter().filter(|(_, addr)| !addr.ip().is_loopback());
-    let open: BTreeSet<(Protocol, u16)> = reachable
+    let open: BTreeSet<(Protocol, u16)> = all
+        .iter()
+        .filter(|(_, addr)| !addr.ip().is_loopback())
         .map(|socket| (socket.0, socket.1.port()))
         .collect();
     if let Some(remedy) = use_other_port(evidence, &open) {

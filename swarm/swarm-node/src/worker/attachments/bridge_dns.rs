@@ -130,8 +130,9 @@ async fn find(entry: &Entry, of_host: &[IpAddr]) -> bool {
 /// Returns the specific IPv4 addresses that DNS servers on the host are bound to. Blocks on netlink.
 fn servers_of_host() -> Vec<IpAddr> {
     let sockets = sockets::udp_listeners().unwrap_or_default();
-    let servers = sockets.iter().filter(|socket| socket.port() == 53);
-    servers
+    sockets
+        .iter()
+        .filter(|socket| socket.port() == 53)
         .map(SocketAddr::ip)
         .filter(|addr| !addr.is_loopback() && !addr.is_unspecified() && addr.is_ipv4())
         .collect()

@@ -23,8 +23,11 @@ pub(super) async fn run(cluster: &ClusterView, agent: &Agent) {
     // Also try nodes that were down. If all the others have changed address since, such a node is the only
     // one through which we can find them.
     if let Some(assignment) = cluster.assignment() {
-        let down = assignment.nodes.iter().filter(|peer| peer.down);
-        let addrs = down.filter_map(|peer| Some(SocketAddr::new(peer.addr?, port)));
+        let addrs = assignment
+            .nodes
+            .iter()
+            .filter(|peer| peer.down)
+            .filter_map(|peer| Some(SocketAddr::new(peer.addr?, port)));
         agent.join(addrs.choose_multiple(&mut rng, MAX_DOWN_SEEDS));
     }
 
