@@ -385,6 +385,9 @@ pub struct AssignedNode {
     pub ingress: Option<IpNet>,
     /// Whether the node is down.
     pub down: bool,
+    /// The node's labels.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub labels: Labels,
 }
 
 /// The assignment of a node; `None` if the node does not exist.
@@ -723,6 +726,7 @@ fn nodes(state: &State) -> Vec<AssignedNode> {
         data_path_addr: node.data_path_addr,
         ingress: ingress.and_then(|network| node.address(network)),
         down: node.status.state == NodeState::Down,
+        labels: node.spec.labels.clone(),
     });
     nodes.collect()
 }
