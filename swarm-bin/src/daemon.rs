@@ -11,8 +11,10 @@ use std::time::Duration;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use swarm_client::connection_args::ConnectionArgs;
 use swarm_client::system_error::{Context as _, SystemError};
-use swarm_node::runtime::{EngineChoice, EngineConfig, EngineRuntime};
-use swarm_node::unstable::{NodeConfig, RawNode, StartError};
+use swarm_node::{
+    ErrorKind, Node, State,
+    runtime::{EngineChoice, EngineConfig, EngineRuntime},
+};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::listeners::{ListenConfig, ListenError, RemoveOnDrop};
@@ -70,8 +72,8 @@ pub(crate) struct DaemonArgs {
 /// Why the daemon did not start, or failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DaemonError {
-    #[error("the node has shut down, because {0}; please report this bug")]
-    Node(String),
+    #[error("{0}; please report this bug")]
+    Node(swarm_node::Error),
     #[error("the Engine API has failed: {0}")]
     Api(#[source] io::Error),
     #[error(
@@ -89,7 +91,7 @@ pub(crate) enum DaemonError {
     #[error("cannot write {path}: {source}")]
     Pidfile { path: String, source: io::Error },
     #[error("{0}{advice}", advice = start_advice(.0))]
-    Start(#[from] StartError),
+    Start(#[source] swarm_node::Error),
     #[error("{0}")]
     System(#[from] SystemError),
     #[error("{0}")]
@@ -118,7 +120,7 @@ impl DaemonArgs {
         if !nix::unistd::geteuid().is_root() {
             return Err(DaemonError::NotRoot);
         }
-        if !swarm_node::unstable::has_privileges() {
+        if !swarm_node::has_privileges() {
             return Err(DaemonError::NoCapabilities);
         }
 
@@ -152,15 +154,14 @@ impl DaemonArgs {
         engine.api_socket = listen.first_socket().cloned();
         let runtime = Arc::new(EngineRuntime::connect(engine).await);
 
-        let mut config = NodeConfig::new(self.data_dir);
-        config.runtime = Some(runtime.clone());
+        let mut builder = Node::builder(self.data_dir)
+            .version(env!("CARGO_PKG_VERSION"))
+            .runtime(runtime.clone());
         if let Some(hostname) = self.hostname {
-            config.hostname = hostname;
+            builder = builder.hostname(hostname);
         }
-        env!("CARGO_PKG_VERSION").clone_into(&mut config.version);
 
-        let name = config.hostname.clone();
-        let node = RawNode::start(config).await?;
+        let node = builder.start().await.map_err(DaemonError::Start)?;
         if let Err(error) = runtime.recover().await {
             tracing::warn!(%error, "the containers of the previous daemon are left as they are");
         }
@@ -194,18 +195,18 @@ impl DaemonArgs {
         )
         .await;
 
-        let failure = node.failure();
         node.shutdown().await;
         runtime.flush().await;
 
+        let name = node.hostname();
         match stop {
             Stop::Daemon => tracing::info!(node = %name, "stopped; the tasks keep running"),
             Stop::Host => tracing::info!(node = %name, "stopped; the host can power off"),
         }
-        match failure {
-            Some(failure) => Err(DaemonError::Node(failure)),
-            None => result,
+        if let State::Failed(failure) = node.status().state {
+            return Err(DaemonError::Node(failure));
         }
+        result
     }
 }
 
@@ -230,10 +231,10 @@ fn stop_request(systemd: &Systemd) -> io::Result<impl Future<Output = Stop>> {
     })
 }
 
-const fn start_advice(error: &StartError) -> &'static str {
-    if matches!(error, StartError::Version { .. }) {
+const fn start_advice(error: &swarm_node::Error) -> &'static str {
+    if matches!(error.kind(), ErrorKind::FailedPrecondition) {
         ""
-    } else if matches!(error, StartError::DataDirInUse { .. }) {
+    } else if matches!(error.kind(), ErrorKind::DataDirInUse) {
         "; stop that daemon, or use another directory with --data-dir DIR"
     } else {
         "; use another directory with --data-dir DIR"
@@ -242,7 +243,7 @@ const fn start_advice(error: &StartError) -> &'static str {
 
 /// Serves the Engine API until `shutdown` completes, then removes the socket and the pidfile.
 async fn serve(
-    node: &RawNode,
+    node: &Node,
     systemd: &Systemd,
     listen: &ListenConfig,
     web: WebArgs,

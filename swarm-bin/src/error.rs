@@ -8,7 +8,7 @@ use swarm_client::connection_args::ConnectionArgsError;
 use swarm_client::out;
 use swarm_client::system_error::SystemError;
 use swarm_demo::DemoError;
-use swarm_node::unstable::{ReadLogError, StartError};
+use swarm_node::{ErrorKind, unstable::ReadLogError};
 use swarm_plugins::InstallError;
 
 use crate::daemon::DaemonError;
@@ -41,10 +41,11 @@ impl CommandError {
     pub(crate) fn report(&self) -> ExitCode {
         out::stderr_line(format!("{}{self}", logging::error_prefix()));
 
-        // As with a wrong option, status 2 tells systemd that another start would not help.
+        // As with a wrong option, status 2 tells systemd that another start would not help: the data
+        // directory belongs to another version.
         if matches!(
             self,
-            Self::Daemon(DaemonError::Start(StartError::Version { .. }))
+            Self::Daemon(DaemonError::Start(error)) if error.kind() == ErrorKind::FailedPrecondition
         ) {
             return ExitCode::from(2);
         }

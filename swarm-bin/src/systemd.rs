@@ -7,7 +7,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 use std::{env, io};
 
-use swarm_node::unstable::RawNode;
+use swarm_node::Node;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -38,7 +38,7 @@ impl Systemd {
     }
 
     /// Reports that the daemon is ready, then feeds the watchdog for as long as the node makes progress.
-    pub(crate) async fn report_health(&self, node: &RawNode) -> Infallible {
+    pub(crate) async fn report_health(&self, node: &Node) -> Infallible {
         self.notify("READY=1").await;
 
         let Some(limit) = watchdog_timeout() else {

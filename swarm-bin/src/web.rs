@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use swarm_dashboard::web::Token;
 use swarm_docker::WebServer;
-use swarm_node::unstable::RawNode;
+use swarm_node::Node;
 
 /// The daemon's option for the page.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -44,12 +44,12 @@ pub(crate) enum WebError {
 
 impl WebArgs {
     /// Binds the web page's port, or returns `None` if `--web` was not given.
-    pub(crate) async fn bind(self, node: &RawNode) -> Result<Option<WebServer>, WebError> {
+    pub(crate) async fn bind(self, node: &Node) -> Result<Option<WebServer>, WebError> {
         let Some(address) = self.web else {
             return Ok(None);
         };
 
-        let path = node.config().data_dir.join(TOKEN_FILE);
+        let path = node.data_dir().join(TOKEN_FILE);
         let token = Token::load_or_create(&path)
             .await
             .map_err(|source| WebError::Token {

@@ -14,7 +14,7 @@ use swarm_client::cli::{SwarmCheck, describe_engine};
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::out;
 use swarm_client::table::Table;
-use swarm_node::unstable::DataPlaneFailure;
+use swarm_node::DataPlaneFailure;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -169,7 +169,7 @@ impl ProbeArgs {
     }
 }
 
-/// Explains how to solve a [`swarm_node::unstable::check_kernel`] failure.
+/// Explains how to solve a [`swarm_node::check_kernel`] failure.
 pub fn kernel_remedy(failures: &[DataPlaneFailure]) -> &'static str {
     if failures.iter().any(|failure| failure.permission_denied) {
         "the kernel does not allow unprivileged users to do this: run swarm-bin with sudo"
@@ -290,7 +290,7 @@ fn explain_namespaces(created: io::Result<()>) -> Result<String, String> {
 /// Configures the kernel like a node does. After a failure, the note lists everything that the
 /// kernel refused.
 fn check_kernel() -> Result<String, String> {
-    let Err(failures) = swarm_node::unstable::check_kernel() else {
+    let Err(failures) = swarm_node::check_kernel() else {
         return Ok(String::new());
     };
 

@@ -5,7 +5,7 @@ use overlay_linux::nft::NftError;
 use overlay_linux::userns::UserNsError;
 use swarm_client::api::ApiError;
 use swarm_client::system_error::SystemError;
-use swarm_node::unstable::DataPlaneFailure;
+use swarm_node::DataPlaneFailure;
 
 use crate::doctor::kernel_remedy;
 

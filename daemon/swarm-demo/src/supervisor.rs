@@ -94,7 +94,7 @@ impl SupervisorArgs {
         };
 
         sandbox::enter()?;
-        swarm_node::unstable::check_kernel().map_err(|failures| DemoError::Kernel { failures })?;
+        swarm_node::check_kernel().map_err(|failures| DemoError::Kernel { failures })?;
 
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)

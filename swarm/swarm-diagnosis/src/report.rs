@@ -56,21 +56,6 @@ impl NodeReport {
     }
 }
 
-impl ClusterReport {
-    /// All findings, each with the node that reports it. A healthy swarm has at most
-    /// [notes](crate::findings::Severity::Note).
-    pub fn findings(&self) -> impl Iterator<Item = (Option<&NodeAnswer>, &Finding)> {
-        let of_swarm = self.swarm_findings.iter().map(|finding| (None, finding));
-        let of_nodes = self.nodes.iter().flat_map(|node| {
-            node.report
-                .iter()
-                .flat_map(|report| &report.findings)
-                .map(move |finding| (Some(node), finding))
-        });
-        of_swarm.chain(of_nodes)
-    }
-}
-
 /// The maximum number of findings accepted from one node.
 const MAX_FINDINGS: usize = 50;
 

@@ -79,7 +79,10 @@ pub use model::{
 };
 pub use node::{Event, Events};
 pub use overlay_core::MacAddr;
-pub use overlay_dataplane::{AccessPolicy, AllowList, AllowListError, ServicePolicy};
+pub use overlay_dataplane::{
+    AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, ServicePolicy,
+    check_kernel, has_privileges,
+};
 pub use swarm_diagnosis::findings::{Cause, Finding, Severity};
 #[cfg(feature = "tasks")]
 pub use swarm_runtime as runtime;

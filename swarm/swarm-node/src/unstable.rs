@@ -2,9 +2,7 @@
 //!
 //! **This module is exempt from semver** and may change in any release.
 
-pub use overlay_dataplane::{
-    DataPlaneFailure, DataPlaneStats, FailedObject, Traffic, check_kernel, has_privileges,
-};
+pub use overlay_dataplane::{DataPlaneStats, Traffic};
 pub use swarm_state::{
     NetworkId, NodeId, RequestError, RequestErrorKind, ServiceId, TaskId,
     spec::{NodeRole, Protocol},
@@ -17,8 +15,8 @@ pub use crate::{
         temporary_states::ManagerHealth,
     },
     node::{
-        Attachment, GatewayEndpoint, GossipStats, LocalState, LocalStatus, ManagerStats,
-        NetworkPeer, NodeStats, OwnTask, RawNode, StartError,
+        GatewayEndpoint, GossipStats, LocalState, LocalStatus, ManagerStats, NetworkPeer,
+        NodeStats, OwnTask, RawNode, StartError,
     },
     rpc::{LogItem, LogOptions, TaskLine, TaskLogs},
     worker::tasks::health::{HealthChange, HealthResult, HealthStatus, TaskHealth},

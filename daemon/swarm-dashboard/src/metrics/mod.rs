@@ -7,7 +7,7 @@
 //! use prometheus_client::registry::Registry;
 //! use swarm_dashboard::metrics::NodeCollector;
 //!
-//! # fn example(node: swarm_node::unstable::RawNode) {
+//! # fn example(node: swarm_node::Node) {
 //! let mut registry = Registry::default();
 //! registry.register_collector(Box::new(NodeCollector::new(node)));
 //! # }
@@ -33,7 +33,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
 use swarm_io::blocking;
-use swarm_node::unstable::RawNode;
+use swarm_node::Node;
 use tokio::sync::Mutex;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
@@ -41,16 +41,16 @@ use writer::Writer;
 
 /// A `prometheus-client` collector for a node's metrics.
 ///
-/// Encoding calls [`RawNode::stats`], which blocks.
+/// Encoding calls `RawNode::stats`, which blocks.
 #[derive(Clone, Debug)]
 pub struct NodeCollector {
-    node: RawNode,
+    node: Node,
 }
 
 impl NodeCollector {
     /// Creates a collector for `node`.
     #[must_use]
-    pub const fn new(node: RawNode) -> Self {
+    pub const fn new(node: Node) -> Self {
         Self { node }
     }
 }
@@ -58,14 +58,14 @@ impl NodeCollector {
 impl Collector for NodeCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut Writer::new(encoder);
-        let report = self.node.report();
+        let report = self.node.raw().report();
         node::write(out, &self.node, &report.findings)?;
 
-        let Some(stats) = self.node.stats() else {
+        let Some(stats) = self.node.raw().stats() else {
             return Ok(());
         };
         network::write(out, &stats)?;
-        if let Some(assignment) = self.node.assignment() {
+        if let Some(assignment) = self.node.raw().assignment() {
             network::write_links(out, &report.links, &assignment)?;
         }
         if let Some(gossip) = &stats.gossip {
@@ -80,7 +80,7 @@ impl Collector for NodeCollector {
         // Skip the cluster-wide metrics while there is no leader. Our state may be stale and
         // contradict what other managers report.
         if manager.raft.leader.is_some()
-            && let Ok(written) = self.node.read(|state| cluster::write(out, state))
+            && let Ok(written) = self.node.raw().read(|state| cluster::write(out, state))
         {
             written?;
         }
@@ -90,12 +90,12 @@ impl Collector for NodeCollector {
 
 /// Encodes a node's metrics in the Prometheus text format.
 ///
-/// This calls [`RawNode::stats`], which blocks.
+/// This calls `RawNode::stats`, which blocks.
 ///
 /// # Errors
 ///
 /// Fails if a value cannot be represented in the text format.
-pub fn encode(node: &RawNode) -> Result<String, fmt::Error> {
+pub fn encode(node: &Node) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(NodeCollector::new(node.clone())));
 
@@ -111,7 +111,7 @@ pub fn encode(node: &RawNode) -> Result<String, fmt::Error> {
 /// # Panics
 ///
 /// Panics if called outside a tokio runtime.
-pub fn router<S: Clone + Send + Sync + 'static>(node: RawNode) -> Router<S> {
+pub fn router<S: Clone + Send + Sync + 'static>(node: Node) -> Router<S> {
     let mut turns = interval(MIN_SCRAPE_INTERVAL);
 
     // By default an interval catches up on missed ticks, which would allow a burst of scrapes after an idle period.
@@ -121,7 +121,7 @@ pub fn router<S: Clone + Send + Sync + 'static>(node: RawNode) -> Router<S> {
     Router::new().route("/metrics", get(move || scrape(node, turns)))
 }
 
-async fn scrape(node: RawNode, turns: Arc<Mutex<Interval>>) -> Response {
+async fn scrape(node: Node, turns: Arc<Mutex<Interval>>) -> Response {
     // The endpoint is unauthenticated, so clients must not be able to exhaust the blocking pool.
     // The guard moves into the closure to keep the lock held even if the client disconnects.
     let mut turn = turns.lock_owned().await;

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use swarm_node::unstable::diagnosis::{LinkReport, LinkState};
-use swarm_node::unstable::{DataPlaneStats, NodeStats, Traffic};
+use swarm_node::{
+    diagnosis::LinkState,
+    unstable::{DataPlaneStats, NodeStats, Traffic, diagnosis::LinkReport},
+};
 use swarm_state::Assignment;
 
 use super::writer::{Writer, by};

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use swarm_node::{
-    Finding, Severity,
-    unstable::{LocalState, RawNode},
-};
+use swarm_node::{Finding, Node, Severity, unstable::LocalState};
 
 use super::writer::{Writer, by};
 
-pub(super) fn write(out: &mut Writer<'_>, node: &RawNode, findings: &[Finding]) -> fmt::Result {
-    let status = node.local_status();
+pub(super) fn write(out: &mut Writer<'_>, node: &Node, findings: &[Finding]) -> fmt::Result {
+    let status = node.raw().local_status();
     let role = match status.node_id {
         Some(_) if status.is_manager => "manager",
         Some(_) => "worker",
@@ -19,10 +16,10 @@ pub(super) fn write(out: &mut Writer<'_>, node: &RawNode, findings: &[Finding]) 
     };
     let id = status.node_id.as_ref().map_or("", |id| id.as_str());
     let labels = [
-        ("node", node.config().hostname.as_str()),
+        ("node", node.hostname()),
         ("node_id", id),
         ("role", role),
-        ("version", node.config().version.as_str()),
+        ("version", node.raw().config().version.as_str()),
     ];
     out.gauges(
         "swarm_node_info",

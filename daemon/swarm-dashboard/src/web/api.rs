@@ -9,8 +9,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::Deserialize;
-use swarm_node::unstable::RawNode;
-use swarm_node::unstable::diagnosis::{ConnectionMap, Trace, TraceRequest};
+use swarm_node::{
+    Node,
+    diagnosis::{Trace, TraceRequest},
+    unstable::diagnosis::ConnectionMap,
+};
 use tokio::sync::Mutex;
 
 use super::diagnosis::SharedDiagnosis;
@@ -25,7 +28,7 @@ use super::workloads::{self, Workload};
 /// tokens, or a task's environment or arguments.
 ///
 /// This router does not authenticate requests. Pass it to `page`, which checks the token.
-pub fn api<S>(node: RawNode) -> Router<S> {
+pub fn api<S>(node: Node) -> Router<S> {
     let state = ApiState {
         node,
         diagnosis: Arc::default(),
@@ -44,7 +47,7 @@ pub fn api<S>(node: RawNode) -> Router<S> {
 
 #[derive(Clone, Debug)]
 struct ApiState {
-    node: RawNode,
+    node: Node,
     diagnosis: Arc<SharedDiagnosis>,
     /// Ensures that only one trace or connection map runs at a time.
     tracing: Arc<Mutex<()>>,
@@ -75,14 +78,14 @@ async fn diagnosis(State(api): State<ApiState>) -> impl IntoResponse {
 
 async fn map(State(api): State<ApiState>) -> Result<Json<ConnectionMap>, ApiError> {
     let _turn = api.tracing.lock().await;
-    Ok(Json(api.node.map().await?))
+    Ok(Json(api.node.raw().map().await?))
 }
 
 async fn tasks(
     State(api): State<ApiState>,
     Path(service): Path<String>,
 ) -> Result<Json<Vec<Workload>>, ApiError> {
-    let tasks = api.node.read(|state| {
+    let tasks = api.node.raw().read(|state| {
         let service = state.find_service(&service);
         service.map(|service| workloads::history(state, service))
     });

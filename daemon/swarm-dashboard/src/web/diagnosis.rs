@@ -1,18 +1,15 @@
 //! Findings and link states. A diagnosis queries every node, so the result is cached and shared
 //! between clients.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::body::Bytes;
 use serde::Serialize;
-use swarm_node::unstable::diagnosis::{ClusterReport, LinkState, NodeAnswer};
 use swarm_node::{
-    Finding,
-    unstable::{NodeId, RawNode},
+    Finding, Id, Node,
+    diagnosis::{Diagnosis, LinkState, NodeDiagnosis},
 };
-use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::Mutex, time::Instant};
 
 use crate::clock;
 
@@ -36,7 +33,7 @@ struct DiagnosisView {
     error: Option<String>,
     findings: Vec<FindingView>,
     /// The order of the rows and columns of `links`.
-    nodes: Vec<NodeId>,
+    nodes: Vec<Id>,
     /// The link matrix. A row is `None` if that node did not respond.
     links: Vec<Option<Vec<Option<LinkView>>>>,
 }
@@ -56,7 +53,7 @@ struct LinkView(LinkState, Option<u64>, Option<u16>, Option<u64>);
 
 impl SharedDiagnosis {
     /// Returns the cached diagnosis as JSON, refreshing it if it has expired.
-    pub(super) async fn json(&self, node: &RawNode) -> Bytes {
+    pub(super) async fn json(&self, node: &Node) -> Bytes {
         // Hold the lock during the refresh, so that concurrent requests share its result.
         let mut last = self.0.lock().await;
         if let Some(cached) = last
@@ -81,23 +78,23 @@ impl SharedDiagnosis {
 }
 
 impl DiagnosisView {
-    async fn collect(node: &RawNode) -> Self {
-        if !node.local_status().is_manager {
+    async fn collect(node: &Node) -> Self {
+        if node.status().role != Some(swarm_node::Role::Manager) {
             return Self::of_node(node);
         }
 
         match node.diagnose().await {
             Ok(diagnosis) => Self::of_swarm(&diagnosis),
             Err(error) => Self {
-                error: Some(error.message),
+                error: Some(error.to_string()),
                 ..Self::of_node(node)
             },
         }
     }
 
-    fn of_node(node: &RawNode) -> Self {
+    fn of_node(node: &Node) -> Self {
         let findings = node.findings().into_iter().map(|finding| FindingView {
-            node: Some(node.config().hostname.clone()),
+            node: Some(node.hostname().to_owned()),
             finding,
         });
         Self {
@@ -106,13 +103,13 @@ impl DiagnosisView {
         }
     }
 
-    fn of_swarm(diagnosis: &ClusterReport) -> Self {
+    fn of_swarm(diagnosis: &Diagnosis) -> Self {
         let findings = diagnosis.findings().map(|(node, finding)| FindingView {
             node: node.map(|node| node.name.clone()),
             finding: finding.clone(),
         });
 
-        let nodes: Vec<NodeId> = diagnosis.nodes.iter().map(|node| node.id).collect();
+        let nodes: Vec<Id> = diagnosis.nodes.iter().map(|node| node.id).collect();
         let rows = diagnosis.nodes.iter().map(|node| link_row(node, &nodes));
         Self {
             findings: findings.collect(),
@@ -123,7 +120,7 @@ impl DiagnosisView {
     }
 }
 
-fn link_row(node: &NodeAnswer, peers: &[NodeId]) -> Option<Vec<Option<LinkView>>> {
+fn link_row(node: &NodeDiagnosis, peers: &[Id]) -> Option<Vec<Option<LinkView>>> {
     let mut by_peer = BTreeMap::new();
     for link in &node.report.as_ref()?.links {
         let view = LinkView(link.state, link.round_trip_us, link.mtu, link.sent_bytes);

@@ -35,3 +35,15 @@ impl IntoResponse for ApiError {
         (self.status, Json(json!({"message": self.message}))).into_response()
     }
 }
+
+impl From<swarm_node::Error> for ApiError {
+    fn from(error: swarm_node::Error) -> Self {
+        let status = error
+            .http_status()
+            .and_then(|status| StatusCode::from_u16(status).ok());
+        Self::new(
+            status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            error.to_string(),
+        )
+    }
+}

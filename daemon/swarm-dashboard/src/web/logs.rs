@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::Serialize;
-use swarm_node::runtime::Stream;
-use swarm_node::unstable::{
-    LogItem, LogOptions, RawNode, RequestError, TaskId, TaskLine, TaskLogs,
+use swarm_node::{
+    Node,
+    runtime::Stream,
+    unstable::{LogItem, LogOptions, RequestError, TaskId, TaskLine, TaskLogs},
 };
 use swarm_state::object::Task;
 use swarm_state::{ServiceId, State};
@@ -31,11 +32,11 @@ struct Line {
 
 /// Fetches recent log lines from `task`, or from the service's newest tasks if `task` is empty.
 pub(super) async fn recent(
-    node: &RawNode,
+    node: &Node,
     service: &str,
     task: &str,
 ) -> Result<RecentLogs, RequestError> {
-    let mut tasks = node.read(|state| {
+    let mut tasks = node.raw().read(|state| {
         let service = state.find_service(service);
         service.map(|service| newest_tasks(state, service.id))
     })??;
@@ -57,7 +58,7 @@ pub(super) async fn recent(
         stderr: true,
         ..LogOptions::default()
     };
-    let source = node.logs(tasks, options).await?;
+    let source = node.raw().logs(tasks, options).await?;
     if timeout(TIMEOUT, logs.read(source)).await.is_err() {
         logs.gaps.push("a node has not answered in time".to_owned());
     }

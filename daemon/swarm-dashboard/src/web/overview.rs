@@ -7,7 +7,10 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::IpAddr;
 
 use serde::Serialize;
-use swarm_node::unstable::{LocalState, ManagerHealth, RawNode};
+use swarm_node::{
+    Node,
+    unstable::{LocalState, ManagerHealth},
+};
 use swarm_state::object::{self, Network, Service, UpdateStatus};
 use swarm_state::spec::{Availability, NodeState, PortConfig};
 use swarm_state::{NetworkId, NodeId, ServiceId, State, SubnetUsage};
@@ -79,13 +82,13 @@ struct Port {
 
 /// Returns a cheap fingerprint of the overview, used like an HTTP entity tag. Returns `None` unless
 /// the node is a manager.
-pub(super) fn version(node: &RawNode) -> Option<String> {
+pub(super) fn version(node: &Node) -> Option<String> {
     let mut hasher = DefaultHasher::new();
-    node.read(State::index).ok()?.hash(&mut hasher);
+    node.raw().read(State::index).ok()?.hash(&mut hasher);
 
-    let status = node.local_status();
+    let status = node.raw().local_status();
     (status.cluster_id, status.node_id).hash(&mut hasher);
-    for (id, health) in node.managers() {
+    for (id, health) in node.raw().managers() {
         (id, health.leader, health.reachable).hash(&mut hasher);
     }
 
@@ -95,11 +98,11 @@ pub(super) fn version(node: &RawNode) -> Option<String> {
 impl Overview {
     /// Builds the overview from local state, so that the dashboard keeps working when quorum is
     /// lost.
-    pub(super) fn new(node: &RawNode, version: Option<String>) -> Self {
-        let managers = node.managers();
-        let swarm = node.read(|state| Swarm::new(state, &managers)).ok();
+    pub(super) fn new(node: &Node, version: Option<String>) -> Self {
+        let managers = node.raw().managers();
+        let swarm = node.raw().read(|state| Swarm::new(state, &managers)).ok();
 
-        let membership = match node.local_status().state {
+        let membership = match node.raw().local_status().state {
             LocalState::Active if swarm.is_some() => "manager",
             LocalState::Active => "worker",
             LocalState::Inactive => "inactive",
@@ -108,7 +111,7 @@ impl Overview {
             LocalState::Error => "error",
         };
         Self {
-            node: node.config().hostname.clone(),
+            node: node.hostname().to_owned(),
             membership,
             version,
             swarm,

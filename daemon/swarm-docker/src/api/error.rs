@@ -49,6 +49,18 @@ impl From<RequestError> for ApiError {
     }
 }
 
+impl From<swarm_node::Error> for ApiError {
+    fn from(error: swarm_node::Error) -> Self {
+        let status = error
+            .http_status()
+            .and_then(|status| StatusCode::from_u16(status).ok());
+        Self::new(
+            status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            error.to_string(),
+        )
+    }
+}
+
 impl From<serde_json::Error> for ApiError {
     fn from(error: serde_json::Error) -> Self {
         Self::bad_request(format!("invalid JSON: {error}"))

@@ -1,22 +1,26 @@
 //! The container engine as the handlers see it: requests go through [`Client`], and fail with Docker's errors.
 
-use std::fmt::Display;
-use std::path::Path;
-use std::time::Duration;
+use std::{fmt::Display, path::Path, time::Duration};
 
-use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::Request;
-use axum::http::{Method, StatusCode, Uri};
-use axum::response::Response;
+use axum::{
+    body::{Body, Bytes, to_bytes},
+    extract::Request,
+    http::{Method, StatusCode, Uri},
+    response::Response,
+};
 use serde_json::Value;
-use swarm_io::Spawner;
-use swarm_io::engine::{Client, EngineError, MAX_ANSWER_LEN, Sender, error_message};
+use swarm_io::{
+    Spawner,
+    engine::{Client, EngineError, MAX_ANSWER_LEN, Sender, error_message},
+};
 use swarm_node::runtime::EngineStatus;
 use tokio::time::{sleep, timeout};
 
-use crate::api::app::AppState;
-use crate::api::error::{ApiError, truncated};
-use crate::api::version::ApiVersion;
+use crate::api::{
+    app::AppState,
+    error::{ApiError, truncated},
+    version::ApiVersion,
+};
 
 /// A container engine.
 #[derive(Clone, Debug)]
@@ -30,7 +34,7 @@ pub(crate) struct Engine {
 impl AppState {
     /// Returns the node's engine, even if it is currently failing.
     pub(crate) fn engine(&self) -> Option<Engine> {
-        let status = self.node.engine()?;
+        let status = self.node.raw().engine()?;
         Some(Engine {
             client: Client {
                 socket: status.socket.clone(),

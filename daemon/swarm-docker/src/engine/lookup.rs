@@ -23,7 +23,7 @@ pub(crate) enum Container {
 /// Finds a container by name, ID or ID prefix.
 pub(crate) async fn find(app: &AppState, term: &str) -> Result<Container, ApiError> {
     let term = term.trim_start_matches('/');
-    let mut processes = app.node.own_tasks();
+    let mut processes = app.node.raw().own_tasks();
     processes.retain(|process| process.is_process && matches(process, term));
 
     // A short ID prefix could also be the name of an engine container, which takes precedence. With a longer match we

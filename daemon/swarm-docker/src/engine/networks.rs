@@ -107,7 +107,7 @@ async fn list(app: &AppState, request: Request, next: Next) -> Result<Response, 
     let of_engine = of_engine.unwrap_or_default();
 
     // Hide the networks of the engine's own swarm, and its `docker_gwbridge` if we list one with the same name.
-    let has_gateway = app.node.gateway_network().is_some();
+    let has_gateway = app.node.raw().gateway_network().is_some();
     let mut all = of_engine.items("").to_vec();
     all.retain(|network| {
         is_local(network) && !(has_gateway && network.text("/Name") == GATEWAY_BRIDGE)
@@ -151,7 +151,7 @@ async fn create(
 /// Rejects subnets that overlap with our gateway bridge, as Docker does for its own `docker_gwbridge`. The engine
 /// avoids our subnet when it picks one itself, but does not check one that the client has chosen.
 fn check_subnets(app: &AppState, body: &Value) -> Result<(), ApiError> {
-    let Some(gateway) = app.node.gateway_network() else {
+    let Some(gateway) = app.node.raw().gateway_network() else {
         return Ok(());
     };
     let gateway = IpNet::V4(gateway.trunc());

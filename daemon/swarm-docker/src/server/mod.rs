@@ -9,28 +9,33 @@ mod system;
 mod watched;
 mod web;
 
-use std::future::Future;
-use std::io;
-use std::panic::resume_unwind;
-use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::{
+    future::Future,
+    io,
+    panic::resume_unwind,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
-use axum::Router;
-use axum::middleware::map_response;
-use axum::response::Response;
+use axum::{Router, middleware::map_response, response::Response};
 use futures_util::future::join_all;
 use swarm_dashboard::metrics;
 use swarm_io::{Alarm, TaskGroup, blocking};
-use swarm_node::unstable::RawNode;
-use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::watch;
-use tokio::task::{JoinError, JoinSet};
-use tokio::time::{interval, sleep, timeout};
+use swarm_node::Node;
+use tokio::{
+    net::{TcpListener, UnixListener},
+    sync::watch,
+    task::{JoinError, JoinSet},
+    time::{interval, sleep, timeout},
+};
 
-use crate::api::app::AppState;
-use crate::api::app::DetachNotes;
-use crate::api::version;
-use crate::engine::attached;
+use crate::{
+    api::{
+        app::{AppState, DetachNotes},
+        version,
+    },
+    engine::attached,
+};
 use connections::Connections;
 use http::{Access, HttpServer};
 use listener::Transport;
@@ -40,7 +45,7 @@ pub use web::WebServer;
 
 /// Returns a node's Engine API as a router, for applications that run their own HTTP server. The background
 /// tasks stop when the last clone is dropped, and a panic in one of them is logged.
-pub async fn router(node: RawNode) -> Router {
+pub async fn router(node: Node) -> Router {
     let tasks = Arc::new(TaskGroup::new(&Alarm::default()));
     let app = start(node, DetachNotes::default(), &tasks).await;
 
@@ -55,10 +60,10 @@ pub async fn router(node: RawNode) -> Router {
 /// It also processes the detach requests that plugins have left next to the socket.
 ///
 /// ```no_run
-/// use swarm_node::unstable::{NodeConfig, RawNode};
+/// use swarm_node::Node;
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// let node = RawNode::start(NodeConfig::new("/var/lib/swarm")).await?;
+/// let node = Node::builder("/var/lib/swarm").start().await?;
 /// swarm_docker::serve(node, swarm_docker::listen("/run/swarm.sock")?, std::future::pending()).await?;
 /// # Ok(())
 /// # }
@@ -68,7 +73,7 @@ pub async fn router(node: RawNode) -> Router {
 ///
 /// The listener is not a usable socket, or a background task of the server has panicked.
 pub async fn serve(
-    node: RawNode,
+    node: Node,
     listener: UnixListener,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
@@ -86,7 +91,7 @@ pub async fn serve(
 ///
 /// One of the server's background tasks has panicked. A panic in a request handler is propagated to the caller.
 pub async fn serve_all(
-    node: RawNode,
+    node: Node,
     listeners: Vec<Listener>,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
@@ -128,7 +133,7 @@ pub async fn serve_all(
         .map_or(Ok(()), |failure| Err(io::Error::other(failure)))
 }
 
-async fn start(node: RawNode, notes: DetachNotes, tasks: &TaskGroup) -> AppState {
+async fn start(node: Node, notes: DetachNotes, tasks: &TaskGroup) -> AppState {
     crate::wording::use_docker_wording();
 
     blocking(|| LazyLock::force(&system::info::OS_RELEASE)).await;

@@ -54,11 +54,11 @@ async fn read_barrier(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    app.node.wait_for_role(NodeRole::Manager).await;
+    app.node.raw().wait_for_role(NodeRole::Manager).await;
 
     // Workers have no state to wait for.
-    if app.node.read(|_| ()).is_ok() {
-        app.node.read_barrier().await?;
+    if app.node.raw().read(|_| ()).is_ok() {
+        app.node.raw().read_barrier().await?;
     }
     Ok(next.run(request).await)
 }

@@ -15,7 +15,7 @@ use super::serve_to_browsers;
 /// use swarm_dashboard::web::{self, Token};
 /// use swarm_docker::WebServer;
 ///
-/// # async fn run(node: swarm_node::unstable::RawNode) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn run(node: swarm_node::Node) -> Result<(), Box<dyn std::error::Error>> {
 /// let server = WebServer::bind(WebServer::DEFAULT_ADDRESS, Token::random()).await?;
 /// println!("open {}", server.url());
 /// server.serve(web::api(node), std::future::pending()).await;

@@ -19,9 +19,13 @@ async fn the_docker_command_works_outside_of_a_swarm() {
     let socket = daemon.dir.path().join("docker.sock");
     let listener = UnixListener::bind(&socket).unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
-    let server = tokio::spawn(swarm_docker::serve(daemon.node.clone(), listener, async {
-        let _ = stopped.await;
-    }));
+    let server = tokio::spawn(swarm_docker::serve(
+        daemon.node.clone().into(),
+        listener,
+        async {
+            let _ = stopped.await;
+        },
+    ));
 
     let version = docker(&socket, &["version"]).await;
     assert!(version.status.success(), "{version:?}");

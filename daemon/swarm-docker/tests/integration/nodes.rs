@@ -1,11 +1,13 @@
 //! Nodes in namespaces on one network segment, and the `docker` command for each of them.
 
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    io::{ErrorKind, Read as _, Write as _},
+    os::unix::net::UnixStream,
+    path::PathBuf,
+    process::{Command, Stdio},
+    sync::Arc,
+    time::Duration,
+};
 
 use overlay_lab::{Host, Lab};
 use swarm_node::unstable::NodeConfig;
@@ -70,7 +72,11 @@ impl Node {
         self.daemon.run(async {
             let node = swarm_node::unstable::RawNode::start(config).await.unwrap();
             let listener = tokio::net::UnixListener::bind(socket).unwrap();
-            tokio::spawn(swarm_docker::serve(node, listener, std::future::pending()));
+            tokio::spawn(swarm_docker::serve(
+                node.into(),
+                listener,
+                std::future::pending(),
+            ));
         });
     }
 

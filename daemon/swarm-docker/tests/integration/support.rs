@@ -33,7 +33,7 @@ impl Daemon {
         };
         let node = RawNode::start(config).await.unwrap();
         Self {
-            router: swarm_docker::router(node.clone()).await,
+            router: swarm_docker::router(node.clone().into()).await,
             node,
             dir,
         }

@@ -1,9 +1,16 @@
-//! A handle to an attached workload.
+//! The public calls for attachments, which `worker/attachments/` carries out.
 
-use std::{ops::Deref, time::Duration};
+use std::{ops::Deref, sync::Arc, time::Duration};
 
-use super::Error;
-use crate::{node, worker::attachments::AttachmentStatus};
+use swarm_state::{AttachRequest, RequestError};
+
+use super::{Error, ErrorKind, Node};
+use crate::{
+    clock,
+    errors::{invalid_argument, unavailable},
+    node::RawNode,
+    worker::attachments::{self, AttachOptions, AttachmentStatus, Attachments, Records, exposed},
+};
 
 /// A handle to a workload in a network. It dereferences to a snapshot of the [`AttachmentStatus`], taken when
 /// the handle was returned.
@@ -12,13 +19,127 @@ use crate::{node, worker::attachments::AttachmentStatus};
 /// to the attachment by owner and network, so it stays valid if the attachment is replaced. Calls for the
 /// same owner take effect in the order in which they were first polled.
 #[derive(Clone, Debug)]
-pub struct Attachment(pub(super) node::Attachment);
+pub struct Attachment {
+    node: RawNode,
+    status: AttachmentStatus,
+}
+
+/// The workloads of this host.
+impl Node {
+    /// Connects a network namespace or a virtual machine to a network. When this returns, the workload
+    /// has its interface, DNS, the network's VIPs and its host ports, and its program can start.
+    /// Attachments survive a restart of the node.
+    ///
+    /// - **Repeating:** returns the same attachment. If the device or the options differ, the call replaces
+    ///   the owner's attachment in this network, keeping its addresses unless you request new ones.
+    /// - **Cancelling:** runs to completion. A later [`detach`](Self::detach) undoes it.
+    /// - **Needs:** a leader, unless the node has a suitable address in reserve. It keeps the addresses of
+    ///   detached workloads for a day, plus up to four spares in each network it uses. A workload on a spare
+    ///   address appears in DNS and joins its service once a leader is available.
+    ///
+    /// # Errors
+    /// A failed call changes nothing, with one exception: if a replacement fails because the kernel rejects
+    /// it or another process holds its host port, the previous attachment is lost as well.
+    ///
+    /// | kind | cause |
+    /// |---|---|
+    /// | `NotFound` | no such network, service, namespace or TAP device |
+    /// | `PermissionDenied` | the network or the service does not accept attachments |
+    /// | `AlreadyExists` | the address, MAC address, name, interface name or host port is taken |
+    /// | `InvalidArgument` | the host's own namespace; a malformed option |
+    /// | `ResourceExhausted` | the subnet is full, or the process is out of file descriptors |
+    pub async fn attach(&self, options: AttachOptions) -> Result<Attachment, Error> {
+        let owner = options.owner_or_name().to_owned();
+        if options.is_for_host() {
+            let text = format!("the owner {owner} is reserved for exposed networks; use another");
+            return Err(Error::from_request(invalid_argument(text)));
+        }
+
+        let status = change(&self.raw, &owner, move |table| {
+            attachments::attach(table, options.clone())
+        })
+        .await?;
+        Ok(Attachment::new(&self.raw, status))
+    }
+
+    /// Removes an owner's attachment from the network with this name or id. Its connections break, so
+    /// [`drain`](Attachment::drain) a member of a service first.
+    ///
+    /// - **Repeating:** succeeds if there is no such attachment.
+    /// - **Cancelling:** runs to completion.
+    /// - **Needs:** nothing. Without a leader, the managers learn of it later.
+    ///
+    /// # Errors
+    /// `Closed` if the node has been shut down.
+    pub async fn detach(&self, owner: &str, network: &str) -> Result<(), Error> {
+        detach(&self.raw, owner, network).await
+    }
+
+    /// Gives processes on this host, such as a reverse proxy or a monitoring agent, access to a network's
+    /// workloads and VIPs. The setting persists across reboots until you call [`unexpose`](Self::unexpose).
+    ///
+    /// The network sees the host at the addresses of the returned attachment, but cannot connect to it.
+    /// Port 53 of the IPv4 address answers the host's queries for names such as `SERVICE.NETWORK`.
+    /// Nothing is opened to other machines, or to workloads of other networks.
+    ///
+    /// - **Repeating:** returns the same attachment.
+    /// - **Cancelling:** runs to completion.
+    /// - **Needs:** a leader, unless the node holds a suitable address, as for [`attach`](Self::attach); a
+    ///   manager if the network does not accept attachments.
+    ///
+    /// # Errors
+    /// `NotFound`; `PermissionDenied` for the ingress network, or on a worker for a network that does
+    /// not accept attachments; `ResourceExhausted` if the subnet is full; `Internal` if the host already
+    /// has a route into the subnet, or the process may not mount a namespace.
+    pub async fn expose(&self, network: &str) -> Result<Attachment, Error> {
+        let network = network.to_owned();
+        let status = change(&self.raw, AttachRequest::HOST_OWNER, move |table| {
+            exposed::expose(table, network.clone())
+        })
+        .await?;
+        Ok(Attachment::new(&self.raw, status))
+    }
+
+    /// Undoes [`expose`](Self::expose) for the network with this name or id.
+    ///
+    /// - **Repeating:** succeeds if the network is not exposed.
+    /// - **Cancelling:** runs to completion.
+    /// - **Needs:** nothing. Without a leader, the managers learn of it later.
+    ///
+    /// # Errors
+    /// `Internal` if the data directory cannot be written; `Closed` if the node has been shut down.
+    pub async fn unexpose(&self, network: &str) -> Result<(), Error> {
+        self.detach(AttachRequest::HOST_OWNER, network).await
+    }
+
+    /// Returns this node's attachments, including any made before a restart. The list is empty unless the
+    /// node is active.
+    #[must_use]
+    pub fn attachments(&self) -> Vec<Attachment> {
+        let Some(node) = self.raw.active() else {
+            return Vec::new();
+        };
+
+        let statuses = attachments::statuses(&node.worker.attachments());
+        statuses
+            .into_iter()
+            .map(|status| Attachment::new(&self.raw, status))
+            .collect()
+    }
+}
 
 impl Attachment {
+    fn new(node: &RawNode, status: AttachmentStatus) -> Self {
+        Self {
+            node: node.unowned(),
+            status,
+        }
+    }
+
     /// Returns the attachment's addresses and other settings.
     #[must_use]
     pub const fn status(&self) -> &AttachmentStatus {
-        self.0.status()
+        &self.status
     }
 
     /// Sets whether the workload appears in DNS and receives new connections to its service. Call this
@@ -35,8 +156,11 @@ impl Attachment {
     /// # Errors
     /// `NotFound` if it was detached; `Internal` if the data directory cannot be written.
     pub async fn set_ready(&self, is_ready: bool) -> Result<(), Error> {
-        let result = self.0.set_ready(is_ready).await;
-        result.map_err(Error::from_request)
+        let status = self.status.clone();
+        change(&self.node, &self.owner, move |table| {
+            attachments::set_ready(table, status.clone(), is_ready)
+        })
+        .await
     }
 
     /// Makes the workload not ready, and waits until no host sends it new connections. That usually
@@ -52,7 +176,27 @@ impl Attachment {
     /// `Unavailable`, with the hosts that have not confirmed within `timeout`. The workload stays not
     /// ready. `FailedPrecondition` if a later call has set it ready again.
     pub async fn drain(&self, timeout: Duration) -> Result<(), Error> {
-        self.0.drain(timeout).await.map_err(Error::from_request)
+        let deadline = clock::instant() + timeout.min(LONGEST_TIMEOUT);
+
+        // An earlier call for this owner may be waiting for a leader. The change still takes effect.
+        let hidden = tokio::time::timeout(timeout.max(SHORTEST_TIMEOUT), self.set_ready(false));
+        let Ok(hidden) = hidden.await else {
+            let text = "an earlier call for this attachment is still running; try again";
+            return Err(Error::from_request(unavailable(text)));
+        };
+        match hidden {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            result => result?,
+        }
+
+        // The wait changes nothing, so it does not hold up later calls such as `detach`.
+        self.node
+            .on_worker(|worker| {
+                attachments::wait_until_drained(worker.attachments(), self.status.clone(), deadline)
+            })
+            .await
+            .map_err(Error::from_request)?
+            .map_err(Error::from_request)
     }
 
     /// Checks that the attachment still exists and that its network is fully configured in the kernel.
@@ -63,7 +207,11 @@ impl Attachment {
     /// # Errors
     /// An error that describes the problem, or `Unavailable` if the node cannot tell yet.
     pub async fn check(&self) -> Result<(), Error> {
-        self.0.check().await.map_err(Error::from_request)
+        self.node
+            .on_worker(|worker| attachments::check(worker.attachments(), self.status.clone()))
+            .await
+            .map_err(Error::from_request)?
+            .map_err(Error::from_request)
     }
 
     /// The same as [`Node::detach`](crate::Node::detach) with this owner and network.
@@ -71,7 +219,7 @@ impl Attachment {
     /// # Errors
     /// `Closed` if the node has been shut down.
     pub async fn detach(&self) -> Result<(), Error> {
-        self.0.detach().await.map_err(Error::from_request)
+        detach(&self.node, &self.owner, &self.network).await
     }
 }
 
@@ -82,3 +230,63 @@ impl Deref for Attachment {
         self.status()
     }
 }
+
+/// Runs a change after all earlier calls for the same owner, even if the caller gives up.
+async fn change<T, F>(
+    node: &RawNode,
+    owner: &str,
+    change: impl Fn(Arc<Attachments>) -> F + Send + 'static,
+) -> Result<T, Error>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, RequestError>> + Send + 'static,
+{
+    node.in_turn_of(owner, |node| async move {
+        node.on_worker(move |worker| change(worker.attachments()))
+            .await?
+    })
+    .await
+    .map_err(Error::from_request)
+}
+
+async fn detach(node: &RawNode, owner: &str, network: &str) -> Result<(), Error> {
+    node.in_turn_of(owner, |node| {
+        detach_now(node, owner.to_owned(), network.to_owned())
+    })
+    .await
+    .map_err(Error::from_request)
+}
+
+async fn detach_now(node: RawNode, owner: String, network: String) -> Result<(), RequestError> {
+    let data_dir = &node.config().data_dir;
+    let is_for_host = owner == AttachRequest::HOST_OWNER;
+    if is_for_host {
+        exposed::forget(data_dir, &network).await?;
+    }
+
+    node.on_worker_or_files(
+        |worker| {
+            let (table, owner, network) = (worker.attachments(), owner.clone(), network.clone());
+            async move {
+                if is_for_host {
+                    exposed::unexpose(table, network).await;
+                } else {
+                    attachments::detach(table, owner, network).await;
+                }
+            }
+        },
+        async {
+            let (owner, network) = (owner.clone(), network.clone());
+            Records::new(data_dir)
+                .abandon(move |status| status.is_of(&owner, &network))
+                .await;
+        },
+    )
+    .await
+}
+
+/// The minimum time that `drain` allows for persisting the not-ready state.
+const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Effectively no timeout. Adding `Duration::MAX` to an `Instant` would overflow.
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);

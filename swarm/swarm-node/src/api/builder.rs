@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use super::{Error, ErrorKind, Node, membership::Addresses};
-use crate::{config::NodeConfig, node::RawNode, untrusted_text::check_hostname};
+use crate::{config::NodeConfig, node::RawNode};
 
 /// Configures and starts a [`Node`]. On a host with one IP address, the defaults are enough.
 ///
@@ -35,9 +35,17 @@ impl Node {
 }
 
 impl Builder {
-    /// Sets the name that peers see for this node. Defaults to the system's hostname.
+    /// Sets the name that peers see for this node. Defaults to the system's hostname. `init` and `join`
+    /// reject a name with control characters.
     pub fn hostname(mut self, hostname: impl Into<String>) -> Self {
         self.config.hostname = hostname.into();
+        self
+    }
+
+    /// Sets the version of your program, which the node reports to the managers. It is only for display, and
+    /// defaults to the version of this crate.
+    pub fn version(mut self, version: impl Into<String>) -> Self {
+        self.config.version = version.into();
         self
     }
 
@@ -100,12 +108,9 @@ impl Builder {
     /// - **Needs:** nothing.
     ///
     /// # Errors
-    /// `DataDirInUse`; `InvalidArgument` for a malformed host name or port 0; `Internal` if the data directory
-    /// cannot be created.
+    /// `DataDirInUse`; `InvalidArgument` for port 0; `Internal` if the data directory
+    /// cannot be created; `FailedPrecondition` if it belongs to a version that is too old or too new.
     pub async fn start(self) -> Result<Node, Error> {
-        check_hostname(&self.config.hostname)
-            .map_err(|error| Error::new(ErrorKind::InvalidArgument, error.plain_message()))?;
-
         if self.config.manager_port == 0 || self.config.gossip_port == 0 {
             let message = "port 0 is not allowed, because other nodes must know the port";
             return Err(Error::new(ErrorKind::InvalidArgument, message));

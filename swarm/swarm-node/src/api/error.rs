@@ -11,6 +11,7 @@ use crate::node::StartError;
 pub struct Error {
     kind: ErrorKind,
     message: String,
+    http_status: Option<u16>,
 }
 
 /// The category of an [`Error`].
@@ -66,10 +67,18 @@ impl Error {
         matches!(self.kind, ErrorKind::Unavailable)
     }
 
+    /// Returns the status that Docker's Engine API has for this error, if any. It is exempt from semver.
+    #[cfg(feature = "unstable")]
+    #[must_use]
+    pub const fn http_status(&self) -> Option<u16> {
+        self.http_status
+    }
+
     pub(super) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
+            http_status: None,
         }
     }
 
@@ -95,7 +104,10 @@ impl Error {
             Raw::Closed => ErrorKind::Closed,
             Raw::Internal => ErrorKind::Internal,
         };
-        Self::new(kind, wording().message(&error))
+        Self {
+            http_status: Some(error.kind.http_status()),
+            ..Self::new(kind, wording().message(&error))
+        }
     }
 
     pub(super) fn from_start(error: StartError) -> Self {

@@ -1,16 +1,17 @@
 //! The public handle to a node.
 
+use std::path::Path;
+
 use swarm_diagnosis::findings::Finding;
 
 use super::{
-    Attachment, Error, LeaveOptions, Status, Ticket,
+    Error, LeaveOptions, Status, Ticket,
     membership::{self, Addresses},
     store::{Leadership, Store},
 };
 use crate::{
     model::{Id, Network, NetworkOptions, Peer, Role, Service, ServiceOptions},
     node::{Events, RawNode},
-    worker::attachments::AttachOptions,
 };
 
 /// A handle to the cluster member running on this host. Clones refer to the same node.
@@ -113,6 +114,51 @@ impl Node {
         self.raw.shutdown().await;
     }
 
+    /// Prepares for the host to power off or reboot; call [`shutdown`](Self::shutdown) next.
+    ///
+    /// Tasks and attachments leave the load balancers of all nodes, and then each task receives its stop signal
+    /// and the rest of its grace period, which starts with this call. The node stays in its cluster, and accepts
+    /// tasks again after its next start.
+    ///
+    /// - **Repeating:** safe.
+    /// - **Cancelling:** runs to completion.
+    /// - **Needs:** nothing.
+    #[cfg(feature = "tasks")]
+    pub async fn evacuate(&self) {
+        self.raw.evacuate().await;
+    }
+
+    /// Waits until one of the node's background tasks panics, which a healthy node never does. The node then
+    /// shuts down, after which [`status`](Self::status) has the reason.
+    ///
+    /// - **Repeating** and **cancelling:** safe, because it changes nothing.
+    /// - **Needs:** nothing.
+    pub async fn failed(&self) {
+        self.raw.failed().await;
+    }
+
+    /// Returns once the async runtime, the gossip thread and the data plane have each done a piece of work.
+    /// It hangs if one of them does, so it can feed a watchdog. It does not wait for other nodes, because
+    /// restarting this one would not bring them back.
+    ///
+    /// - **Repeating** and **cancelling:** safe, because it changes nothing.
+    /// - **Needs:** nothing.
+    pub async fn prove_progress(&self) {
+        self.raw.prove_progress().await;
+    }
+
+    /// Returns the name that peers see for this node.
+    #[must_use]
+    pub fn hostname(&self) -> &str {
+        &self.raw.config().hostname
+    }
+
+    /// Returns the directory that was given to [`builder`](Self::builder).
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.raw.config().data_dir
+    }
+
     /// Returns the node's membership state and identity. Available in every state.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -144,7 +190,7 @@ impl Node {
         self.raw.events()
     }
 
-    /// Returns the lower-level interface that `swarm-bin` uses, which is exempt from semver.
+    /// Returns the interface for Docker's semantics, such as services with tasks, which is exempt from semver.
     #[cfg(feature = "unstable")]
     #[must_use]
     pub const fn raw(&self) -> &RawNode {
@@ -243,6 +289,18 @@ impl Node {
         result.map_err(Error::from_request)
     }
 
+    /// Returns the network with this name or id, or `None` if there is none.
+    ///
+    /// - **Repeating** and **cancelling:** safe, because it changes nothing.
+    /// - **Needs:** a leader, unless this node is already in the network.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if the network does not accept attachments.
+    pub async fn network(&self, name: &str) -> Result<Option<Network>, Error> {
+        let result = self.raw.find_network_to_attach(name).await;
+        result.map_err(Error::from_request)
+    }
+
     /// Returns the cluster's networks, ordered by name.
     ///
     /// - **Repeating** and **cancelling:** safe, because it changes nothing.
@@ -270,7 +328,7 @@ impl Node {
     }
 
     /// Returns the service with this name. It is created if it does not exist, and its ports are replaced
-    /// if they differ. Its members are the attachments that [join](AttachOptions::member_of) it.
+    /// if they differ. Its members are the attachments that [join](crate::AttachOptions::member_of) it.
     ///
     /// - **Repeating:** returns the same service.
     /// - **Cancelling:** runs to completion, ahead of this node's next change.
@@ -312,87 +370,13 @@ impl Node {
     }
 }
 
-/// The workloads of this host.
-impl Node {
-    /// Connects a network namespace or a virtual machine to a network. When this returns, the workload
-    /// has its interface, DNS, the network's VIPs and its host ports, and its program can start.
-    /// Attachments survive a restart of the node.
-    ///
-    /// - **Repeating:** returns the same attachment. If the device or the options differ, the call replaces
-    ///   the owner's attachment in this network, keeping its addresses unless you request new ones.
-    /// - **Cancelling:** runs to completion. A later [`detach`](Self::detach) undoes it.
-    /// - **Needs:** a leader, unless the node has a suitable address in reserve. It keeps the addresses of
-    ///   detached workloads for a day, plus up to four spares in each network it uses. A workload on a spare
-    ///   address appears in DNS and joins its service once a leader is available.
-    ///
-    /// # Errors
-    /// A failed call changes nothing, with one exception: if a replacement fails because the kernel rejects
-    /// it or another process holds its host port, the previous attachment is lost as well.
-    ///
-    /// | kind | cause |
-    /// |---|---|
-    /// | `NotFound` | no such network, service, namespace or TAP device |
-    /// | `PermissionDenied` | the network or the service does not accept attachments |
-    /// | `AlreadyExists` | the address, MAC address, name, interface name or host port is taken |
-    /// | `InvalidArgument` | the host's own namespace; a malformed option |
-    /// | `ResourceExhausted` | the subnet is full, or the process is out of file descriptors |
-    pub async fn attach(&self, options: AttachOptions) -> Result<Attachment, Error> {
-        let result = self.raw.attach(options).await;
-        result.map(Attachment).map_err(Error::from_request)
-    }
-
-    /// Removes an owner's attachment from the network with this name or id. Its connections break, so
-    /// [`drain`](Attachment::drain) a member of a service first.
-    ///
-    /// - **Repeating:** succeeds if there is no such attachment.
-    /// - **Cancelling:** runs to completion.
-    /// - **Needs:** nothing. Without a leader, the managers learn of it later.
-    ///
-    /// # Errors
-    /// `Closed` if the node has been shut down.
-    pub async fn detach(&self, owner: &str, network: &str) -> Result<(), Error> {
-        let result = self.raw.detach(owner, network).await;
-        result.map_err(Error::from_request)
-    }
-
-    /// Gives processes on this host, such as a reverse proxy or a monitoring agent, access to a network's
-    /// workloads and VIPs. The setting persists across reboots until you call [`unexpose`](Self::unexpose).
-    ///
-    /// The network sees the host at the addresses of the returned attachment, but cannot connect to it.
-    /// Port 53 of the IPv4 address answers the host's queries for names such as `SERVICE.NETWORK`.
-    /// Nothing is opened to other machines, or to workloads of other networks.
-    ///
-    /// - **Repeating:** returns the same attachment.
-    /// - **Cancelling:** runs to completion.
-    /// - **Needs:** a leader, unless the node holds a suitable address, as for [`attach`](Self::attach); a
-    ///   manager if the network does not accept attachments.
-    ///
-    /// # Errors
-    /// `NotFound`; `PermissionDenied` for the ingress network, or on a worker for a network that does
-    /// not accept attachments; `ResourceExhausted` if the subnet is full; `Internal` if the host already
-    /// has a route into the subnet, or the process may not mount a namespace.
-    pub async fn expose(&self, network: &str) -> Result<Attachment, Error> {
-        let result = self.raw.expose(network).await;
-        result.map(Attachment).map_err(Error::from_request)
-    }
-
-    /// Undoes [`expose`](Self::expose) for the network with this name or id.
-    ///
-    /// - **Repeating:** succeeds if the network is not exposed.
-    /// - **Cancelling:** runs to completion.
-    /// - **Needs:** nothing. Without a leader, the managers learn of it later.
-    ///
-    /// # Errors
-    /// `Internal` if the data directory cannot be written; `Closed` if the node has been shut down.
-    pub async fn unexpose(&self, network: &str) -> Result<(), Error> {
-        let result = self.raw.unexpose(network).await;
-        result.map_err(Error::from_request)
-    }
-
-    /// Returns this node's attachments, including any made before a restart. The list is empty unless the
-    /// node is active.
-    #[must_use]
-    pub fn attachments(&self) -> Vec<Attachment> {
-        self.raw.attachments().into_iter().map(Attachment).collect()
+/// For a node that was started with settings that the builder does not offer.
+#[cfg(feature = "unstable")]
+impl From<RawNode> for Node {
+    fn from(raw: RawNode) -> Self {
+        Self {
+            raw,
+            addresses: Addresses::default(),
+        }
     }
 }

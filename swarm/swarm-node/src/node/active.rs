@@ -25,7 +25,7 @@ pub(crate) struct ActiveNode {
     pub(crate) cluster_id: ClusterId,
     pub(crate) addresses: NodeAddresses,
     pub(crate) manager: Option<Arc<Manager>>,
-    pub(super) worker: Arc<Worker>,
+    pub(crate) worker: Arc<Worker>,
     /// The membership with which it was started.
     pub(super) state: StateFile,
     /// Raised if a task of the worker or the manager panics.

@@ -40,7 +40,7 @@ impl RawNode {
     ///
     /// # Errors
     /// The network is not attachable, or no leader has answered within 10 s.
-    pub async fn find_network(&self, name: &str) -> Result<Option<Network>, RequestError> {
+    async fn find_network(&self, name: &str) -> Result<Option<Network>, RequestError> {
         match self.find(Request::FindNetwork(name.to_owned())).await? {
             Some(Response::Network(network)) => Ok(Some(network)),
             Some(_) | None => Ok(None),
@@ -52,7 +52,7 @@ impl RawNode {
     ///
     /// # Errors
     /// The same as for `find_network`.
-    pub async fn find_network_to_attach(
+    pub(crate) async fn find_network_to_attach(
         &self,
         name: &str,
     ) -> Result<Option<Network>, RequestError> {
@@ -81,27 +81,25 @@ impl RawNode {
     ///
     /// # Errors
     /// The service does not accept attachments, or no leader has answered within 10 s.
-    pub async fn find_service(&self, name: &str) -> Result<Option<Service>, RequestError> {
+    async fn find_service(&self, name: &str) -> Result<Option<Service>, RequestError> {
         match self.find(Request::FindService(name.to_owned())).await? {
             Some(Response::Service(service)) => Ok(Some(service)),
             Some(_) | None => Ok(None),
         }
     }
 
-    /// See [`Node::ensure_network`](crate::Node::ensure_network).
-    ///
-    /// # Errors
-    /// The same as for `Node::ensure_network`.
-    pub async fn ensure_network(&self, options: NetworkOptions) -> Result<Network, RequestError> {
+    pub(crate) async fn ensure_network(
+        &self,
+        options: NetworkOptions,
+    ) -> Result<Network, RequestError> {
         self.change_in_turn(async move |node| node.find_or_create_network(&options).await)
             .await
     }
 
-    /// See [`Node::ensure_service`](crate::Node::ensure_service).
-    ///
-    /// # Errors
-    /// The same as for `Node::ensure_service`.
-    pub async fn ensure_service(&self, options: ServiceOptions) -> Result<Service, RequestError> {
+    pub(crate) async fn ensure_service(
+        &self,
+        options: ServiceOptions,
+    ) -> Result<Service, RequestError> {
         self.change_in_turn(async move |node| node.find_or_change_service(&options).await)
             .await
     }

@@ -18,7 +18,7 @@ impl RawNode {
     /// Returns the swarm-wide problems visible in the cluster state, including which other nodes have
     /// findings. No other node is contacted. The list is empty on a worker or when there is no leader.
     #[must_use]
-    pub fn swarm_findings(&self) -> Vec<Finding> {
+    pub(crate) fn swarm_findings(&self) -> Vec<Finding> {
         let Some(node) = self.active() else {
             return Vec::new();
         };
@@ -29,7 +29,7 @@ impl RawNode {
     }
 
     /// Follows a connection with real probes: see [`Node::trace`](crate::Node::trace).
-    pub async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
+    pub(crate) async fn trace(&self, request: TraceRequest) -> Result<Trace, RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         let node = self.require_active().map_err(|error| {
             // Docker has one text for most of the states in which a node does not run.
@@ -52,7 +52,7 @@ impl RawNode {
     }
 
     /// Asks all nodes what they observe: see [`Node::diagnose`](crate::Node::diagnose).
-    pub async fn diagnose(&self) -> Result<ClusterReport, RequestError> {
+    pub(crate) async fn diagnose(&self) -> Result<ClusterReport, RequestError> {
         let node = self
             .require_active()
             .map_err(|error| error.for_docker(wording().not_in_swarm()))?;

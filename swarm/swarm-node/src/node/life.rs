@@ -1,31 +1,21 @@
-//! Starts and stops a node, and runs the calls that must not be cancelled halfway.
+//! Starts and stops a node.
 //!
 //! A supervisor task owns all other tasks and the data directory lock. Calling `shutdown`, dropping the last
 //! handle and a panic all just signal the supervisor to stop the node. If the tokio runtime shuts down first,
 //! it drops the supervisor, which releases everything as well.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::sync::{Arc, Mutex};
 
 use swarm_io::{Alarm, TaskGroup, files};
-use swarm_state::RequestError;
-use tokio::{
-    sync::{OwnedMutexGuard, broadcast, watch},
-    time::timeout,
-};
+use tokio::sync::{broadcast, watch};
 
 use super::{
     Inner, Membership, RawNode,
     data_dir::{DataDirLock, Stage, StartError},
 };
-use crate::{
-    config::NodeConfig,
-    errors::{closed, unavailable},
-    state_file::check_version,
-    worker::attachments::CallOrder,
-};
+#[cfg(feature = "tasks")]
+use crate::worker::tasks::{Shutdown, stop_unsupervised};
+use crate::{config::NodeConfig, state_file::check_version, worker::attachments::CallOrder};
 
 /// Shared by the handles that a program holds. Dropping it stops the node.
 #[derive(Debug)]
@@ -108,116 +98,42 @@ impl RawNode {
     }
 
     /// Returns when one of the node's tasks has failed. The node then shuts down.
-    pub async fn failed(&self) {
+    pub(crate) async fn failed(&self) {
         self.inner.alarm.raised().await;
     }
 
-    /// Describes that failure, if there has been one.
-    #[must_use]
-    pub fn failure(&self) -> Option<String> {
-        Some(self.inner.alarm.failure()?.to_string())
-    }
+    #[cfg(feature = "tasks")]
+    pub(crate) async fn evacuate(&self) {
+        let shutdown = Shutdown::begin();
 
-    /// Waits until no other transition is running. Fails once the node is stopping, because another
-    /// node may soon have the data directory.
-    ///
-    /// Call it only in the node's own tasks. A caller's future may never be polled again, and would
-    /// then block everyone behind it in the queue, including the shutdown.
-    pub(super) async fn begin_transition(&self) -> Result<OwnedMutexGuard<()>, RequestError> {
-        let transition = Arc::clone(&self.inner.transition).lock_owned().await;
-        if *self.inner.stage.borrow() != Stage::Running {
-            return Err(self.why_closed());
-        }
-        Ok(transition)
-    }
-
-    /// Runs a transition to completion even if the caller gives up, because a half-finished join cannot be
-    /// resumed. Transitions run in the order in which they were first polled.
-    pub(super) async fn transition<T, F>(
-        &self,
-        work: impl FnOnce(Self) -> F,
-    ) -> Result<T, RequestError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, RequestError>> + Send + 'static,
-    {
-        let turn = self.inner.calls.enqueue(TRANSITIONS);
-        let node = self.unowned();
-
-        // These futures are large. Each `async` block around one would copy it on the caller's stack.
-        let work = Box::pin(work(self.unowned()));
-
-        self.run_to_completion("transition", async move {
-            turn.wait().await;
-            let _transition = node.begin_transition().await?;
-            work.await
-        })
-        .await
-    }
-
-    /// Runs a transition that creates or joins a swarm. Until it ends, other calls say "try again".
-    pub(super) async fn enter_swarm<T, F>(
-        &self,
-        work: impl FnOnce(Self) -> F,
-    ) -> Result<T, RequestError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, RequestError>> + Send + 'static,
-    {
-        let entering = self.inner.calls.enqueue(ENTRIES);
-        let work = Box::pin(work(self.unowned()));
-
-        self.transition(|_| async move {
-            let _entering = entering;
-            work.await
-        })
-        .await
-    }
-
-    pub(super) fn is_entering_swarm(&self) -> bool {
-        self.inner.calls.has_calls(ENTRIES)
-    }
-
-    /// Like [`transition`](Self::transition), but for changes to networks, services and peers. Without this
-    /// ordering, a removal could overtake a cancelled creation and report success for an object that appears
-    /// a moment later.
-    pub(super) async fn change_in_turn<T, F>(
-        &self,
-        work: impl FnOnce(Self) -> F,
-    ) -> Result<T, RequestError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, RequestError>> + Send + 'static,
-    {
-        let turn = self.inner.calls.enqueue(CHANGES);
-        let work = Box::pin(work(self.unowned()));
-
-        self.run_to_completion("change", async move {
-            if timeout(TURN_TIMEOUT, turn.wait()).await.is_err() {
-                let text = "earlier changes are still waiting for a leader; try again";
-                return Err(unavailable(text));
+        // As a transition, because a change of role would replace the worker halfway through.
+        let evacuated = self.transition(async move |node| {
+            let standby = super::lock(&node.inner.standby).clone();
+            if let Some(active) = node.active() {
+                active.worker.evacuate(shutdown).await;
+            } else if let Some(standby) = standby {
+                standby.drain().await;
             }
-            work.await
-        })
-        .await
-    }
+            stop_unsupervised(&node.inner.config, shutdown).await;
+            Ok(())
+        });
 
-    /// Runs a call as one of the node's tasks, so that it ends with the node and not with the caller.
-    pub(super) async fn run_to_completion<T: Send + 'static>(
-        &self,
-        name: &'static str,
-        call: impl Future<Output = Result<T, RequestError>> + Send + 'static,
-    ) -> Result<T, RequestError> {
-        let result = self.inner.tasks.spawn(name, call).await;
-        result.unwrap_or_else(|| Err(self.why_closed()))
-    }
-
-    fn why_closed(&self) -> RequestError {
-        let membership = self.membership();
-        if matches!(membership, Membership::Closed(_)) {
-            return membership.why_not_active();
+        if let Err(error) = evacuated.await {
+            tracing::warn!(%error, "cannot stop the tasks before the host shuts down");
         }
-        closed()
+    }
+
+    pub(crate) async fn prove_progress(&self) {
+        let node = self.unowned();
+        let check = async move {
+            if let Some(active) = node.active() {
+                active.worker.network().prove_progress().await;
+            }
+
+            // Collecting the findings takes locks all over the node, and so runs into a deadlock there.
+            drop(node.findings());
+        };
+        self.inner.tasks.spawn("progress check", check).await;
     }
 
     async fn stop(&self) {
@@ -272,14 +188,6 @@ impl Drop for Owner {
         Stage::Stopping.announce(&self.0);
     }
 }
-
-/// The queues in `Inner::calls`.
-const TRANSITIONS: &str = "transitions";
-const ENTRIES: &str = "entries";
-const CHANGES: &str = "changes";
-
-/// How long a change waits for earlier ones. Without a leader, each of those takes 10 s to fail.
-const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@
 mod active;
 mod address;
 mod advertise;
-mod attachments;
+mod calls;
 mod catalog;
 mod certificate;
 mod data_dir;
@@ -26,8 +26,6 @@ mod force_new_cluster;
 mod former_managers;
 #[cfg(feature = "unstable")]
 mod gateway;
-#[cfg(feature = "unstable")]
-mod host_service;
 #[cfg(feature = "manager")]
 mod init;
 #[cfg(feature = "unstable")]
@@ -47,7 +45,6 @@ mod restore;
 mod resume;
 #[cfg(feature = "unstable")]
 mod runnable;
-mod standby;
 #[cfg(feature = "unstable")]
 mod stats;
 #[cfg(feature = "unstable")]
@@ -69,12 +66,11 @@ pub(crate) use self::{
     membership::Membership,
     store::{StoreReader, StoreView},
 };
+use self::{data_dir::Stage, life::Owner};
 pub use self::{
-    attachments::Attachment,
     data_dir::StartError,
     events::{Event, Events},
 };
-use self::{data_dir::Stage, life::Owner};
 #[cfg(feature = "unstable")]
 pub use self::{
     gateway::GatewayEndpoint,
@@ -128,6 +124,12 @@ struct Inner {
 }
 
 impl RawNode {
+    /// The settings with which the node was started.
+    #[must_use]
+    pub fn config(&self) -> &NodeConfig {
+        &self.inner.config
+    }
+
     /// Returns a handle that does not keep the node running.
     pub(crate) fn unowned(&self) -> Self {
         Self {

@@ -15,11 +15,13 @@ use super::{
     status::{LocalState, LocalStatus, NetworkPeer},
 };
 use crate::{
-    config::NodeConfig,
     manager::temporary_states::ManagerHealth,
     rpc::{LogOptions, TaskLogs},
     runtime::{EngineStatus, NameDefaults, RuntimeError},
-    worker::tasks::health::{HealthChange, TaskHealth},
+    worker::{
+        attachments,
+        tasks::health::{HealthChange, TaskHealth},
+    },
 };
 
 impl RawNode {
@@ -30,12 +32,6 @@ impl RawNode {
             Ok((manager, worker)) => manager.managers(&worker),
             Err(_) => BTreeMap::new(),
         }
-    }
-
-    /// The settings with which the node was started.
-    #[must_use]
-    pub fn config(&self) -> &NodeConfig {
-        &self.inner.config
     }
 
     /// Host name, platform and resources, as in `docker node inspect`.
@@ -124,14 +120,17 @@ impl RawNode {
         };
 
         // Hide networks in which we only hold reservations, unless a workload was started on one without a leader.
-        let attachments = self.attachments();
+        let attachments = self
+            .active()
+            .map(|node| attachments::statuses(&node.worker.attachments()))
+            .unwrap_or_default();
         assignment
             .networks
             .iter()
             .filter(|network| {
                 let has_attachment = attachments
                     .iter()
-                    .any(|attachment| attachment.status().network_id == network.id);
+                    .any(|attachment| attachment.network_id == network.id);
                 has_attachment || !assignment.has_only_reservations_in(network.id)
             })
             .cloned()

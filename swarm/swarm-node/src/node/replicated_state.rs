@@ -44,7 +44,7 @@ impl RawNode {
     }
 
     /// If this node is changing to `role`, waits up to 20 s for the change to finish. Otherwise returns
-    /// immediately. [`propose`](Self::propose), [`trace`](Self::trace), [`read_barrier`](Self::read_barrier)
+    /// immediately. [`propose`](Self::propose), [`read_barrier`](Self::read_barrier)
     /// and [`leave`](Self::leave) already do this.
     pub async fn wait_for_role(&self, role: NodeRole) {
         wait_for_role_change(|| !self.is_changing_to(role)).await;

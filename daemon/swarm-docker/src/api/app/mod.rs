@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::extract::FromRef;
 use sha2::{Digest as _, Sha256};
 use swarm_io::Spawner;
-use swarm_node::unstable::RawNode;
+use swarm_node::Node;
 use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Timestamp};
 
 pub(crate) use self::notes::DetachNotes;
@@ -20,7 +20,7 @@ use crate::clock;
 /// The state that all handlers share. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub(crate) struct AppState {
-    pub(crate) node: RawNode,
+    pub(crate) node: Node,
     pub(crate) event_log: Arc<EventLog>,
     pub(crate) detach_notes: Arc<DetachNotes>,
     /// The engine's containers that have overlay networks.
@@ -32,12 +32,12 @@ pub(crate) struct AppState {
 }
 
 impl AppState {
-    pub(crate) fn start(node: RawNode, detach_notes: DetachNotes, tasks: Spawner) -> Self {
-        let event_log = EventLog::start(node.changes(), &tasks);
-        let health_events = Arc::clone(&event_log).follow_health(node.health_changes());
+    pub(crate) fn start(node: Node, detach_notes: DetachNotes, tasks: Spawner) -> Self {
+        let event_log = EventLog::start(node.raw().changes(), &tasks);
+        let health_events = Arc::clone(&event_log).follow_health(node.raw().health_changes());
         tasks.spawn("health events", health_events);
 
-        let containers = Arc::new(Records::new(&node.config().data_dir));
+        let containers = Arc::new(Records::new(node.data_dir()));
         Self {
             containers,
             tasks,
@@ -50,7 +50,7 @@ impl AppState {
 
     /// Reads the swarm's state. Fails if this node is not a manager.
     pub(crate) fn read<R>(&self, query: impl FnOnce(&State) -> R) -> Result<R, ApiError> {
-        Ok(self.node.read(query)?)
+        Ok(self.node.raw().read(query)?)
     }
 
     /// Reads an object that may not exist from the swarm's state.
@@ -58,22 +58,22 @@ impl AppState {
         &self,
         query: impl FnOnce(&State) -> Result<R, RequestError>,
     ) -> Result<R, ApiError> {
-        Ok(self.node.read(query)??)
+        Ok(self.node.raw().read(query)??)
     }
 
     /// Changes the swarm's state.
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, ApiError> {
-        Ok(self.node.propose(operation).await?)
+        Ok(self.node.raw().propose(operation).await?)
     }
 
     /// Returns this node's ID, or `None` outside a swarm.
     pub(crate) fn own_node_id(&self) -> Option<NodeId> {
-        self.node.local_status().node_id
+        self.node.raw().local_status().node_id
     }
 
     /// Derives a stable ID for a node-local object from its name and the data directory.
     pub(crate) fn local_id(&self, name: &str) -> String {
-        let data_dir = self.node.config().data_dir.as_os_str();
+        let data_dir = self.node.data_dir().as_os_str();
         sha256_hex(&[data_dir.as_encoded_bytes(), name.as_bytes()])
     }
 }

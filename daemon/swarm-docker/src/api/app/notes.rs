@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use swarm_io::{blocking, tick};
-use swarm_node::unstable::RawNode;
+use swarm_node::Node;
 use tokio::sync::Mutex;
 
 /// The notes next to a socket. The default has no socket, and so no notes.
@@ -30,7 +30,7 @@ impl DetachNotes {
     }
 
     /// Processes and deletes all notes. Any that fail are kept for the next call.
-    pub(crate) async fn execute(&self, node: &RawNode) {
+    pub(crate) async fn execute(&self, node: &Node) {
         let Some(socket) = &self.socket else { return };
         let _lock = self.lock.lock().await;
 
@@ -48,7 +48,7 @@ impl DetachNotes {
     }
 
     /// Polls for notes forever, because a client may write one just after the daemon has started or been unfrozen.
-    pub(crate) async fn execute_regularly(&self, node: &RawNode) {
+    pub(crate) async fn execute_regularly(&self, node: &Node) {
         loop {
             self.execute(node).await;
             tick(INTERVAL).await;

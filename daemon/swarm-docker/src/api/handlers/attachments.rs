@@ -6,11 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use swarm_node::{
-    AttachOptions, AttachmentStatus, Network, NetworkOptions,
-    unstable::{Attachment, LocalState},
-};
-use swarm_state::RequestErrorKind;
+use swarm_node::{AttachOptions, Attachment, AttachmentStatus, ErrorKind, Network, NetworkOptions};
 
 use crate::api::app::AppState;
 use crate::api::error::{ApiError, truncated};
@@ -111,7 +107,7 @@ pub(crate) async fn network(
     State(app): State<AppState>,
     Path(name): Path<String>,
 ) -> Result<Json<Network>, ApiError> {
-    let network = app.node.find_network_to_attach(&name).await?;
+    let network = app.node.network(&name).await?;
     network.map(Json).ok_or_else(|| {
         let name = truncated(&name);
         ApiError::not_found(format!(
@@ -129,37 +125,42 @@ pub(crate) async fn ensure_network(
 
     // `NotManager` maps to 503, which the plugins would retry. No retry can succeed on a worker, so report a permanent
     // error instead.
-    let network = app.node.ensure_network(options).await.map_err(|mut error| {
-        if error.kind == RequestErrorKind::NotManager {
-            error.kind = RequestErrorKind::PermissionDenied;
+    match app.node.ensure_network(options).await {
+        Err(error) if error.kind() == ErrorKind::NotManager => {
+            Err(ApiError::forbidden(error.to_string()))
         }
-        error
-    });
-    Ok(Json(network?))
+        result => Ok(Json(result?)),
+    }
 }
 
 async fn find(app: &AppState, params: &Params) -> Result<Attachment, ApiError> {
     let (owner, network) = key(params)?;
     app.detach_notes.execute(&app.node).await;
 
-    let state = app.node.local_status().state;
+    let state = app.node.status().state;
     let found = app.node.attachments().into_iter().find(|attachment| {
         let is_in_network =
             attachment.network == network || attachment.network_id().as_str() == network;
         attachment.owner == owner && is_in_network
     });
 
-    found.ok_or_else(|| match state {
-        LocalState::Active | LocalState::Inactive => ApiError::not_found(format!(
-            "{} has no attachment in network {}",
-            truncated(owner),
-            truncated(network)
-        )),
+    found.ok_or_else(|| {
+        if matches!(
+            state,
+            swarm_node::State::Active | swarm_node::State::Inactive
+        ) {
+            return ApiError::not_found(format!(
+                "{} has no attachment in network {}",
+                truncated(owner),
+                truncated(network)
+            ));
+        }
+
         // The attachment may well exist, but the node has not loaded it.
-        LocalState::Pending | LocalState::Locked | LocalState::Error => ApiError::new(
+        ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "this node is not active in its swarm; see \"docker info\"",
-        ),
+        )
     })
 }
 

@@ -15,7 +15,7 @@ use crate::api::extract::{Params, read_body};
 pub(crate) async fn backup(
     State(app): State<AppState>,
 ) -> Result<([(HeaderName, &'static str); 1], Vec<u8>), ApiError> {
-    let backup = app.node.backup().await?;
+    let backup = app.node.raw().backup().await?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], backup))
 }
 
@@ -32,6 +32,6 @@ pub(crate) async fn restore(
     let backup = read_body(&parts, body, usize::MAX).await?;
 
     let advertise_addr = params.text("advertiseAddr").to_owned();
-    let node_id = app.node.restore(backup, advertise_addr).await?;
+    let node_id = app.node.raw().restore(backup, advertise_addr).await?;
     Ok(Json(node_id.to_string()))
 }

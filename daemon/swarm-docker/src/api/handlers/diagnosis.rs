@@ -1,16 +1,16 @@
 //! Handlers for `/diagnosis`, our extension to the Engine API.
 
-use axum::Json;
-use axum::extract::{Path, State};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
 use serde::Serialize;
-use swarm_node::unstable::diagnosis::{
-    ClusterReport, ConnectionMap, NodeReport, Trace, TraceRequest, WorkloadNetwork,
+use swarm_node::{
+    diagnosis::{Diagnosis, Trace, TraceRequest},
+    unstable::diagnosis::{ConnectionMap, NodeReport, WorkloadNetwork},
 };
 
-use crate::api::app::AppState;
-use crate::api::error::ApiError;
-use crate::api::extract::RawBody;
-use crate::api::view::state_name;
+use crate::api::{app::AppState, error::ApiError, extract::RawBody, view::state_name};
 
 /// The response to `GET /diagnosis/node`.
 #[derive(Debug, Serialize)]
@@ -22,21 +22,21 @@ pub(crate) struct NodeReportView {
 }
 
 /// What all nodes of the swarm observe.
-pub(crate) async fn swarm(State(app): State<AppState>) -> Result<Json<ClusterReport>, ApiError> {
+pub(crate) async fn swarm(State(app): State<AppState>) -> Result<Json<Diagnosis>, ApiError> {
     Ok(Json(app.node.diagnose().await?))
 }
 
 /// Returns this node's own observations, even without a leader.
 pub(crate) async fn node(State(app): State<AppState>) -> Json<NodeReportView> {
     Json(NodeReportView {
-        state: state_name(app.node.local_status().state),
-        report: app.node.report(),
+        state: state_name(app.node.raw().local_status().state),
+        report: app.node.raw().report(),
     })
 }
 
 /// Which service has connected to which.
 pub(crate) async fn map(State(app): State<AppState>) -> Result<Json<ConnectionMap>, ApiError> {
-    Ok(Json(app.node.map().await?))
+    Ok(Json(app.node.raw().map().await?))
 }
 
 /// Traces a connection. A failing connection is a normal result, not an HTTP error.
@@ -54,5 +54,5 @@ pub(crate) async fn workload(
     State(app): State<AppState>,
     Path(name): Path<String>,
 ) -> Result<Json<WorkloadNetwork>, ApiError> {
-    Ok(Json(app.node.workload_network(&name)?))
+    Ok(Json(app.node.raw().workload_network(&name)?))
 }

@@ -10,8 +10,11 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::{BoxStream, SelectAll};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
-use swarm_node::runtime::Stream as OutputStream;
-use swarm_node::unstable::{LogItem, LogOptions, RawNode, TaskLine};
+use swarm_node::{
+    Node,
+    runtime::Stream as OutputStream,
+    unstable::{LogItem, LogOptions, TaskLine},
+};
 use swarm_state::object::{Task, TaskState};
 use swarm_state::spec::TaskSpec;
 use swarm_state::{ServiceId, TaskId};
@@ -39,7 +42,7 @@ pub(crate) async fn service_logs(
 
     let options = swarm_options(&params)?;
     if !options.follow {
-        return Ok(respond(app.node.logs(tasks, options).await?, format));
+        return Ok(respond(app.node.raw().logs(tasks, options).await?, format));
     }
 
     let lines = produce(|sender| follow(app.node.clone(), format.service, options, sender));
@@ -55,6 +58,7 @@ pub(crate) async fn task_logs(
     let task = app.find(|state| state.find_task(&term).cloned())?;
     let logs = app
         .node
+        .raw()
         .logs(vec![task.id], swarm_options(&params)?)
         .await?;
     let format = LogFormat::new(&params, task.service_id, &task.spec);
@@ -70,14 +74,14 @@ pub(crate) async fn own_task_logs(
     let options = options(params)?;
     let until = params.time("until")?.map(|time| time.as_nanos());
     let until_ns = until.and_then(|nanos| u64::try_from(nanos).ok().filter(|nanos| *nanos > 0));
-    let mut reader = app.node.own_task_logs(task.id, options).await?;
+    let mut reader = app.node.raw().own_task_logs(task.id, options).await?;
 
     let node = app.node.clone();
     let node_id = task.node_id;
     let task_id = task.id;
     let lines = produce(|sender| async move {
         let mut ended = std::pin::pin!(async {
-            node.wait_for_own_task(task_id).await;
+            node.raw().wait_for_own_task(task_id).await;
             sleep(LAST_LINES_DELAY).await;
         });
 
@@ -114,13 +118,16 @@ pub(crate) async fn own_task_logs(
 /// Sends the output of all tasks of a service, including those that start later. Ends when the
 /// service is removed, or this node ceases to be a manager.
 async fn follow(
-    node: RawNode,
+    node: Node,
     service: ServiceId,
     mut options: LogOptions,
     sender: mpsc::Sender<TaskLine>,
 ) {
-    let mut changes = node.changes();
-    let mut ended = std::pin::pin!(node.wait_until(|state| state.service(service).is_none()));
+    let mut changes = node.raw().changes();
+    let mut ended = std::pin::pin!(
+        node.raw()
+            .wait_until(|state| state.service(service).is_none())
+    );
     let mut followed = FollowedTasks {
         node: node.clone(),
         tasks: BTreeMap::new(),
@@ -157,8 +164,8 @@ async fn follow(
 
 /// The tasks of a service that may have output. `None` if the service is removed, or this node is
 /// no longer a manager.
-fn started_tasks(node: &RawNode, service: ServiceId) -> Option<Vec<TaskId>> {
-    let tasks = node.read(|state| {
+fn started_tasks(node: &Node, service: ServiceId) -> Option<Vec<TaskId>> {
+    let tasks = node.raw().read(|state| {
         state.service(service)?;
         let started = state.tasks_of(service).filter(|task| {
             task.status.container.is_some() || task.status.state >= TaskState::Running
@@ -170,7 +177,7 @@ fn started_tasks(node: &RawNode, service: ServiceId) -> Option<Vec<TaskId>> {
 
 /// The tasks whose output a client follows, and the requests that deliver it.
 struct FollowedTasks {
-    node: RawNode,
+    node: Node,
     tasks: BTreeMap<TaskId, Followed>,
     /// Items are tagged with the id of the request that produced them.
     requests: SelectAll<BoxStream<'static, (u64, LogItem)>>,
@@ -221,7 +228,7 @@ impl FollowedTasks {
         let node = self.node.clone();
         let logs = async move {
             sleep(delay).await;
-            stream::iter(node.logs(tasks, options).await.ok()).flatten()
+            stream::iter(node.raw().logs(tasks, options).await.ok()).flatten()
         };
 
         self.last_request += 1;
@@ -265,7 +272,10 @@ impl FollowedTasks {
         let mut followed = self.tasks.remove(&task)?;
 
         // Stop following a task that has been deleted.
-        self.node.read(|state| state.task(task).map(drop)).ok()??;
+        self.node
+            .raw()
+            .read(|state| state.task(task).map(drop))
+            .ok()??;
 
         let now_ns = clock::now_ns();
         let lasted = Duration::from_nanos(now_ns.saturating_sub(followed.requested_at_ns));
@@ -290,11 +300,11 @@ impl FollowedTasks {
 }
 
 /// A line in place of the output that is missing.
-fn gap_notice(node: &RawNode, task: TaskId, reason: &str) -> Option<TaskLine> {
+fn gap_notice(node: &Node, task: TaskId, reason: &str) -> Option<TaskLine> {
     let text = format!("warning: incomplete log stream: {reason}; trying again\n");
     Some(TaskLine {
         task,
-        node: node.read(|state| state.task(task)?.node_id).ok()??,
+        node: node.raw().read(|state| state.task(task)?.node_id).ok()??,
         stream: OutputStream::Stderr,
         at_ns: clock::now_ns(),
         line: text.into_bytes(),

@@ -20,7 +20,7 @@ pub(crate) async fn list(
     filters.check_values("role", &["manager", "worker"])?;
     filters.check_values("membership", &["accepted", "pending"])?;
 
-    let health = app.node.managers();
+    let health = app.node.raw().managers();
     let nodes = app.read(|state| {
         let matching = state.nodes().values().filter(|node| {
             filters.prefix("id", node.id.as_str())
@@ -40,7 +40,7 @@ pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<Json<NodeView>, ApiError> {
-    let health = app.node.managers();
+    let health = app.node.raw().managers();
     let id = find(&app, &term)?;
     let view = app.read(|state| state.node(id).map(|node| NodeView::new(node, &health)))?;
     view.map(Json)

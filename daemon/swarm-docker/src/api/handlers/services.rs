@@ -80,7 +80,7 @@ pub(crate) async fn create(
     spec.registry_auth = registry_auth(&headers)?;
     let spec = Box::new(normalise(&app, spec)?);
     let rejection = rejection_warning(&app, &spec);
-    let unencrypted = app.node.unencrypted_ingress(&spec);
+    let unencrypted = app.node.raw().unencrypted_ingress(&spec);
 
     let reply = app.propose(Operation::CreateService { id, spec }).await?;
     let response = CreateResponse {
@@ -124,7 +124,7 @@ pub(crate) async fn update(
     } else {
         Some(&*spec)
     };
-    let unencrypted = next_spec.and_then(|spec| app.node.unencrypted_ingress(spec));
+    let unencrypted = next_spec.and_then(|spec| app.node.raw().unencrypted_ingress(spec));
 
     let reply = app
         .propose(Operation::UpdateService {
@@ -167,7 +167,7 @@ fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     let template = &spec.task_template;
-    let rejection = app.node.why_not_runnable(template);
+    let rejection = app.node.raw().why_not_runnable(template);
     rejection.or_else(|| ignored_options_warning(template))
 }
 

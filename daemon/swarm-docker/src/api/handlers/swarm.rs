@@ -24,7 +24,7 @@ pub(crate) async fn init(
     headers: HeaderMap,
     Spec(body): Spec<InitBody>,
 ) -> Result<Json<String>, ApiError> {
-    match app.node.init_with(body.request()?).await {
+    match app.node.raw().init_with(body.request()?).await {
         Ok(node_id) => Ok(Json(node_id.to_string())),
         Err(error) => Err(without_repeated_advice(error.into(), &headers)),
     }
@@ -58,7 +58,7 @@ pub(crate) async fn join(
         token: body.join_token,
         availability: body.availability,
     };
-    app.node.join_with(request).await?;
+    app.node.raw().join_with(request).await?;
     Ok(StatusCode::OK)
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn leave(
     State(app): State<AppState>,
     params: Params,
 ) -> Result<StatusCode, ApiError> {
-    app.node.leave(params.flag("force")).await?;
+    app.node.raw().leave(params.flag("force")).await?;
     Ok(StatusCode::OK)
 }
 
@@ -143,7 +143,7 @@ pub(crate) async fn unlock(
     State(app): State<AppState>,
     Body(body): Body<UnlockKeyBody>,
 ) -> Result<StatusCode, ApiError> {
-    app.node.unlock(body.unlock_key).await?;
+    app.node.raw().unlock(body.unlock_key).await?;
     Ok(StatusCode::OK)
 }
 

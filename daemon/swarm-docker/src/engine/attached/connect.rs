@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
-use swarm_node::{Network, unstable::LocalState};
+use swarm_node::Network;
 
 use super::lifecycle::{make_way_for_engine, reconcile};
 use super::{engine_networks, pause, policy};
@@ -145,7 +145,7 @@ pub(super) async fn overlay_network(
 ) -> Result<Option<Network>, ApiError> {
     // Modes such as `container:ID` have a colon.
     let is_mode = matches!(term, "" | "default") || is_predefined(term) || term.contains(':');
-    let is_in_swarm = app.node.local_status().state == LocalState::Active;
+    let is_in_swarm = app.node.status().state == swarm_node::State::Active;
     if is_mode || !is_in_swarm || is_of_engine(app, term).await {
         return Ok(None);
     }
@@ -154,7 +154,7 @@ pub(super) async fn overlay_network(
         .filter(|network| network.scope == "swarm")
         .map(|network| network.id);
     let term = id.as_deref().unwrap_or(term);
-    Ok(app.node.find_network_to_attach(term).await?)
+    Ok(app.node.network(term).await?)
 }
 
 async fn connect(

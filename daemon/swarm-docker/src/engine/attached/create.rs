@@ -199,7 +199,12 @@ async fn create_attached(
     mut body: Value,
     mut record: Record,
 ) -> Result<Value, ApiError> {
-    if let Some(reason) = app.node.engine().and_then(|engine| engine.incompatibility) {
+    if let Some(reason) = app
+        .node
+        .raw()
+        .engine()
+        .and_then(|engine| engine.incompatibility)
+    {
         return Err(ApiError::unimplemented(reason));
     }
 

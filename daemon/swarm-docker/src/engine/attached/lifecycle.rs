@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
-use swarm_node::{AttachOptions, unstable::Attachment};
+use swarm_node::{AttachOptions, Attachment};
 
 use super::{engine_networks, files, pause, policy, ports};
 use crate::api::app::AppState;
@@ -165,6 +165,7 @@ async fn connect(
 
     let defaults = app
         .node
+        .raw()
         .name_defaults()
         .await
         .map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;

@@ -18,7 +18,7 @@ use nix::sys::fanotify::{
 };
 use serde_json::Value;
 use swarm_io::blocking;
-use swarm_node::unstable::Attachment;
+use swarm_node::Attachment;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{sleep, timeout};
 

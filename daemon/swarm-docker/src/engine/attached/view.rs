@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use swarm_node::{MacAddr, unstable::Attachment};
+use swarm_node::{Attachment, MacAddr};
 use swarm_state::object::NetworkAttachment;
 
 use super::{engine_networks, lifecycle, pause};

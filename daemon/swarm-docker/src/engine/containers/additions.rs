@@ -32,14 +32,14 @@ pub(super) struct Additions<'a> {
 
 impl<'a> Additions<'a> {
     pub(super) fn new(app: &'a AppState) -> Self {
-        let tasks = app.node.own_tasks().into_iter();
+        let tasks = app.node.raw().own_tasks().into_iter();
         Self {
             app,
             tasks: tasks
                 .map(|task| (task.container.id.clone(), task))
                 .collect(),
-            networks: app.node.networks(),
-            assignment: app.node.assignment(),
+            networks: app.node.raw().networks(),
+            assignment: app.node.raw().assignment(),
         }
     }
 
@@ -232,7 +232,7 @@ impl<'a> Additions<'a> {
     }
 
     fn health(&self, container: &Value) -> Option<TaskHealth> {
-        self.app.node.task_health(task_of(container)?)
+        self.app.node.raw().task_health(task_of(container)?)
     }
 }
 

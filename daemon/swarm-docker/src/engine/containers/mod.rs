@@ -117,7 +117,7 @@ async fn forward(
 
 /// Refuses to stop a task that the managers would not start again.
 fn check_restart(app: &AppState, task: TaskId) -> Result<(), ApiError> {
-    let Some(assignment) = app.node.assignment() else {
+    let Some(assignment) = app.node.raw().assignment() else {
         return Ok(());
     };
 
@@ -137,6 +137,6 @@ fn check_restart(app: &AppState, task: TaskId) -> Result<(), ApiError> {
 /// Starts a replacement task, because an exited task's container has lost its network and cannot be reused.
 async fn start_again(app: &AppState, task: TaskId, request: Request) -> Result<Response, ApiError> {
     unsupported::drain(request.into_body()).await;
-    app.node.start_own_task_again(task).await?;
+    app.node.raw().start_own_task_again(task).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -165,13 +165,17 @@ async fn stop(app: &AppState, own: &OwnTask, params: &Params) -> StatusCode {
         Err(_) => DEFAULT_GRACE,
     };
 
-    app.node.stop_own_task(own.task.id, signal, grace).await;
+    app.node
+        .raw()
+        .stop_own_task(own.task.id, signal, grace)
+        .await;
     StatusCode::NO_CONTENT
 }
 
 async fn kill(app: &AppState, own: &OwnTask) -> StatusCode {
     let node = &app.node;
-    node.stop_own_task(own.task.id, "SIGKILL", Duration::ZERO)
+    node.raw()
+        .stop_own_task(own.task.id, "SIGKILL", Duration::ZERO)
         .await;
     StatusCode::NO_CONTENT
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Map, Value, json};
-use swarm_node::unstable::LocalState;
 use tokio::time::timeout;
 
 use super::swarm_info::{swarm_info, warnings};
@@ -32,9 +31,9 @@ pub(crate) async fn info(State(app): State<AppState>) -> Json<Map<String, Value>
 /// The fields about containers and images, and the warnings of the container engine.
 async fn runtime_fields(app: &AppState) -> (Map<String, Value>, Vec<String>) {
     let mut info = fields_without_engine();
-    let data_dir = app.node.config().data_dir.to_string_lossy();
+    let data_dir = app.node.data_dir().to_string_lossy();
     info.insert("DockerRootDir".to_owned(), data_dir.into());
-    let Some(engine) = app.node.engine() else {
+    let Some(engine) = app.node.raw().engine() else {
         return (info, Vec::new());
     };
 
@@ -91,7 +90,13 @@ async fn ask_engine(app: &AppState, engine: &Engine) -> Result<Map<String, Value
 
 /// Adds process tasks to the container counts, because `docker ps` lists them.
 fn count_processes(info: &mut Map<String, Value>, app: &AppState) {
-    for process in app.node.own_tasks().iter().filter(|task| task.is_process) {
+    for process in app
+        .node
+        .raw()
+        .own_tasks()
+        .iter()
+        .filter(|task| task.is_process)
+    {
         let has_ended = process.task.has_ended();
         count_container(info, if has_ended { "exited" } else { "running" });
     }
@@ -198,8 +203,8 @@ fn fields_without_engine() -> Map<String, Value> {
 
 /// The fields that do not depend on the engine.
 fn host_fields(app: &AppState) -> Map<String, Value> {
-    let config = app.node.config();
-    let description = app.node.description();
+    let config = app.node.raw().config();
+    let description = app.node.raw().description();
     let (operating_system, os_version) = operating_system();
 
     fields(json!({
@@ -230,7 +235,7 @@ fn host_fields(app: &AppState) -> Map<String, Value> {
 /// The node enables forwarding when it joins a swarm, so report it as missing only after that.
 fn has_ipv4_forwarding(app: &AppState) -> bool {
     let setting = std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").unwrap_or_default();
-    app.node.local_status().state != LocalState::Active || setting.trim() != "0"
+    app.node.status().state != swarm_node::State::Active || setting.trim() != "0"
 }
 
 fn fields(object: Value) -> Map<String, Value> {

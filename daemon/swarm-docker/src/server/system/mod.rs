@@ -20,12 +20,12 @@ pub(crate) use info::info;
 
 /// `GET /_ping`. Clients read the API version and the state of the swarm from the headers.
 pub(crate) async fn ping(State(app): State<AppState>) -> Response {
-    (ping_headers(&app.node.local_status()), "OK").into_response()
+    (ping_headers(&app.node.raw().local_status()), "OK").into_response()
 }
 
 /// `HEAD /_ping`.
 pub(crate) async fn ping_head(State(app): State<AppState>) -> Response {
-    let headers = ping_headers(&app.node.local_status());
+    let headers = ping_headers(&app.node.raw().local_status());
     (headers, [(header::CONTENT_LENGTH, "0")]).into_response()
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
         version: version.clone(),
         details: details.into(),
     }];
-    if let Some(engine) = app.node.engine() {
+    if let Some(engine) = app.node.raw().engine() {
         let details = [
             ("Name".to_owned(), engine.name),
             ("ApiVersion".to_owned(), engine.api_version),
@@ -91,7 +91,7 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
 /// Clients use this to reject old Docker releases, so we report the release that matches our API version and
 /// append our own version as build metadata.
 fn server_version(app: &AppState) -> String {
-    format!("{DOCKER_RELEASE}+swarm.{}", app.node.config().version)
+    format!("{DOCKER_RELEASE}+swarm.{}", app.node.raw().config().version)
 }
 
 /// Release of the running kernel.

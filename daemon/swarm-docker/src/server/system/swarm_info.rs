@@ -2,16 +2,17 @@
 
 use serde::Serialize;
 
-use crate::api::app::AppState;
-use crate::api::view::ClusterView;
-use crate::api::view::state_name;
+use crate::api::{
+    app::AppState,
+    view::{ClusterView, state_name},
+};
 
 /// The swarm part of `docker info`. Without a quorum, it contains the error instead of the swarm's
 /// state.
 pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
-    let mut local = app.node.local_status();
+    let mut local = app.node.raw().local_status();
     if local.is_manager
-        && let Err(error) = app.node.read_barrier().await
+        && let Err(error) = app.node.raw().read_barrier().await
     {
         local.error = error.message;
     }
@@ -21,7 +22,7 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
     let mut nodes = 0;
     let mut managers = local.managers;
     if local.error.is_empty() {
-        let _ = app.node.read(|state| {
+        let _ = app.node.raw().read(|state| {
             cluster = state.cluster().map(ClusterView::new);
             nodes = state.nodes().len();
             managers = state
@@ -56,7 +57,7 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
 
 /// What needs the operator's attention.
 pub(super) fn warnings(app: &AppState) -> Vec<String> {
-    let findings = [app.node.findings(), app.node.swarm_findings()].concat();
+    let findings = [app.node.findings(), app.node.cluster_findings()].concat();
     findings
         .iter()
         .map(|finding| format!("WARNING: {finding}"))

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use overlay_lab::{Guest, GuestSettings};
-use swarm_node::{AttachOptions, unstable::RequestErrorKind};
+use swarm_node::{AttachOptions, ErrorKind};
 use test_harness::wait_until;
 
 use super::{Container, ask};
@@ -21,7 +21,7 @@ fn a_tap_device_in_another_namespace_survives_a_restart_and_goes_with_that_names
     let guest = Guest::start(&jail.netns, "tap0").unwrap();
     let options = AttachOptions::tap("vm", "tap0", "app");
     let error = cluster.try_attach(0, options.clone()).unwrap_err();
-    assert_eq!(error.kind, RequestErrorKind::NotFound);
+    assert_eq!(error.kind(), ErrorKind::NotFound);
 
     let vm = cluster
         .attach(0, options.tap_namespace(jail.path()))
@@ -67,6 +67,6 @@ fn two_hundred_attachments_fit_the_usual_file_limit_and_the_error_names_it() {
         .try_attach(0, containers[0].options("app"))
         .unwrap_err();
     drop(others);
-    assert_eq!(error.kind, RequestErrorKind::ResourceExhausted, "{error:?}");
-    assert!(error.message.contains("1225 open files"), "{error:?}");
+    assert_eq!(error.kind(), ErrorKind::ResourceExhausted, "{error:?}");
+    assert!(error.to_string().contains("1225 open files"), "{error:?}");
 }

@@ -100,7 +100,7 @@ fn a_new_namespace_at_the_path_of_a_former_one_is_not_adopted() {
     std::os::unix::fs::symlink(stranger.path(), &link).unwrap();
     cluster.restart_daemon(0);
 
-    assert!(cluster.nodes[0].handle.attachments().is_empty());
+    assert!(cluster.node(0).attachments().is_empty());
     wait_until("the managers know that it is gone", TIMEOUT, || {
         cluster.attached().is_empty()
     });

@@ -31,7 +31,7 @@ fn an_attachment_whose_record_cannot_be_loaded_keeps_its_network() {
         damage(&record);
         cluster.restart_daemon(1);
 
-        let adopted = cluster.nodes[1].handle.attachments().remove(0);
+        let adopted = cluster.node(1).attachments().remove(0);
         assert_eq!(adopted.addresses, addresses);
         cluster
             .run(1, async move { adopted.check().await })
@@ -57,12 +57,15 @@ fn without_any_record_of_an_attachment_the_node_waits_for_the_operator() {
     cluster.restart_daemon(1);
 
     let error = cluster.try_attach(1, db.options("app")).unwrap_err();
-    assert!(error.message.contains(record.to_str().unwrap()), "{error}");
+    assert!(
+        error.to_string().contains(record.to_str().unwrap()),
+        "{error}"
+    );
     assert_eq!(cluster.attached(), set(["db"]));
 
     fs::write(&record, content).unwrap();
     wait_until("the node adopts it", TIMEOUT, || {
-        cluster.nodes[1].handle.attachments().len() == 1
+        cluster.node(1).attachments().len() == 1
     });
     cluster.attach(1, db.options("app"));
     assert_eq!(interface_indexes(&db.netns), interfaces);

@@ -10,7 +10,7 @@ use std::{
 
 use overlay_linux::netns::NetNs;
 use serde_json::json;
-use swarm_node::unstable::RequestErrorKind;
+use swarm_node::ErrorKind;
 use test_harness::wait_until;
 
 use super::{Container, ask, set};
@@ -42,7 +42,7 @@ fn the_host_reaches_exposed_networks_and_containers_resolve_the_names_of_its_bri
     NetNs::unpin(&path).unwrap();
     cluster.restart_daemon(1);
     wait_until("the network is exposed again", TIMEOUT, || {
-        let attachments = cluster.nodes[1].handle.attachments();
+        let attachments = cluster.node(1).attachments();
         attachments
             .iter()
             .any(|attachment| attachment.options.name == "swarm.host")
@@ -65,10 +65,7 @@ fn only_a_manager_exposes_a_network_that_is_not_attachable(cluster: &Cluster) {
     cluster.create_network(json!({"Name": "closed"}));
     for (node, network) in [(1, "closed"), (0, "ingress")] {
         let refused = cluster.call(node, async move |node| node.expose(network).await);
-        assert_eq!(
-            refused.unwrap_err().kind,
-            RequestErrorKind::PermissionDenied
-        );
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::PermissionDenied);
     }
 
     let router = cluster.call(0, async |node| node.expose("closed").await);

@@ -22,10 +22,7 @@ use std::{
 };
 
 use overlay_linux::{link::Netlink, netns::NetNs};
-use swarm_node::{
-    AttachOptions, NetworkOptions,
-    unstable::{Attachment, RawNode, RequestError},
-};
+use swarm_node::{AttachOptions, Attachment, Error, NetworkOptions, Node};
 use test_harness::wait_until;
 
 use crate::{
@@ -128,11 +125,15 @@ impl Cluster {
         cluster
     }
 
-    fn call<T: Send + 'static, F>(&self, node: usize, call: impl FnOnce(RawNode) -> F) -> T
+    fn node(&self, node: usize) -> Node {
+        self.nodes[node].handle.clone().into()
+    }
+
+    fn call<T: Send + 'static, F>(&self, node: usize, call: impl FnOnce(Node) -> F) -> T
     where
         F: Future<Output = T> + Send + 'static,
     {
-        self.run(node, call(self.nodes[node].handle.clone()))
+        self.run(node, call(self.node(node)))
     }
 
     fn ensure_network(&self, options: NetworkOptions) {
@@ -144,7 +145,7 @@ impl Cluster {
         self.try_attach(node, options).unwrap()
     }
 
-    fn try_attach(&self, node: usize, options: AttachOptions) -> Result<Attachment, RequestError> {
+    fn try_attach(&self, node: usize, options: AttachOptions) -> Result<Attachment, Error> {
         self.call(node, async |node| node.attach(options).await)
     }
 

@@ -22,7 +22,7 @@ fn detach_undoes_a_cancelled_attach() {
     // An attach that had been overtaken would be complete by the time this one is.
     let control = Container::new("control");
     cluster.attach(0, control.options("app"));
-    assert_eq!(cluster.nodes[0].handle.attachments().len(), 1);
+    assert_eq!(cluster.node(0).attachments().len(), 1);
     assert!(
         containers
             .iter()

@@ -8,8 +8,8 @@ use std::{
 
 use serde_json::json;
 use swarm_node::{
-    AccessPolicy, Event, HostPort, NetworkOptions, Service, ServiceOptions, ServicePolicy,
-    unstable::{Attachment, RequestError, RequestErrorKind},
+    AccessPolicy, Attachment, Error, ErrorKind, Event, HostPort, NetworkOptions, Service,
+    ServiceOptions, ServicePolicy,
 };
 use test_harness::wait_until;
 use tokio::time::timeout;
@@ -157,7 +157,7 @@ fn members_follow_their_sockets_and_the_managers_learn_about_it() {
     ] {
         let result = cluster.call(0, async |node| node.ensure_service(options).await);
         let error = result.unwrap_err();
-        assert!(error.message.contains("in use by late"), "{error}");
+        assert!(error.to_string().contains("in use by late"), "{error}");
     }
 }
 
@@ -202,9 +202,15 @@ fn drain_waits_for_a_host_whose_daemon_is_away() {
     for stop in [Cluster::stop_daemon, Cluster::crash_daemon] {
         stop(&mut cluster, 1);
         let error = drain(&cluster, &member, GOSSIP_TIMEOUT).unwrap_err();
-        assert_eq!(error.kind, RequestErrorKind::Unavailable);
-        assert!(error.message.contains(&cluster.nodes[1].name), "{error}");
-        assert!(!error.message.contains(&cluster.nodes[2].name), "{error}");
+        assert_eq!(error.kind(), ErrorKind::Unavailable);
+        assert!(
+            error.to_string().contains(&cluster.nodes[1].name),
+            "{error}"
+        );
+        assert!(
+            !error.to_string().contains(&cluster.nodes[2].name),
+            "{error}"
+        );
 
         cluster.restart_daemon(1);
         drain(&cluster, &member, TIMEOUT).unwrap();
@@ -231,16 +237,19 @@ fn drain_waits_only_for_hosts_in_the_network_and_ends_with_a_later_call() {
     drain(&cluster, &alone, TIMEOUT).unwrap();
 
     let error = drain(&cluster, &db, GOSSIP_TIMEOUT).unwrap_err();
-    assert!(error.message.contains(&cluster.nodes[1].name), "{error}");
-    assert!(!error.message.contains(&cluster.nodes[2].name), "{error}");
+    assert!(
+        error.to_string().contains(&cluster.nodes[1].name),
+        "{error}"
+    );
+    assert!(
+        !error.to_string().contains(&cluster.nodes[2].name),
+        "{error}"
+    );
 
     let (drained, _) = cluster.run(0, async move {
         tokio::join!(db.drain(Duration::MAX), db.set_ready(true))
     });
-    assert_eq!(
-        drained.unwrap_err().kind,
-        RequestErrorKind::FailedPrecondition
-    );
+    assert_eq!(drained.unwrap_err().kind(), ErrorKind::FailedPrecondition);
 }
 
 #[test(slow, namespaces)]
@@ -283,7 +292,7 @@ fn a_program_can_repeat_its_setup_on_every_node() {
             ),
         ];
         for (error, cause) in errors {
-            assert!(error.message.contains(cause), "{error}");
+            assert!(error.to_string().contains(cause), "{error}");
         }
     });
 }
@@ -370,7 +379,7 @@ fn servers_of(cluster: &Cluster, client: &Container) -> BTreeSet<String> {
     all
 }
 
-fn drain(cluster: &Cluster, member: &Attachment, timeout: Duration) -> Result<(), RequestError> {
+fn drain(cluster: &Cluster, member: &Attachment, timeout: Duration) -> Result<(), Error> {
     let member = member.clone();
     cluster.run(0, async move { member.drain(timeout).await })
 }

@@ -7,9 +7,7 @@ use std::{
 
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
-use swarm_node::{
-    AttachOptions, HostPort, NetworkOptions, ServiceOptions, unstable::RequestErrorKind,
-};
+use swarm_node::{AttachOptions, ErrorKind, HostPort, NetworkOptions, ServiceOptions};
 use test_harness::wait_until;
 
 use super::{Container, ask, set};
@@ -145,7 +143,7 @@ fn host_ports_are_open_at_their_own_addresses() {
 #[test(namespaces)]
 #[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn bad_input_names_its_cause_and_changes_nothing() {
-    use RequestErrorKind::{AlreadyExists, InvalidArgument, NotFound, PermissionDenied};
+    use ErrorKind::{AlreadyExists, InvalidArgument, NotFound, PermissionDenied};
 
     let cluster = Cluster::with_app(1);
     cluster.create_network(json!({"Name": "closed", "Driver": "overlay"}));
@@ -169,7 +167,7 @@ fn bad_input_names_its_cause_and_changes_nothing() {
     let at = |path| AttachOptions::namespace("new", path, "app");
     let cases = [
         (new.options("none"), NotFound, "network none not found"),
-        (new.options("closed"), PermissionDenied, "--attachable"),
+        (new.options("closed"), PermissionDenied, "attach"),
         (
             at("/run/netns/none".into()),
             NotFound,
@@ -230,7 +228,7 @@ fn bad_input_names_its_cause_and_changes_nothing() {
     for (options, kind, cause) in cases {
         let error = cluster.try_attach(1, options).unwrap_err();
         assert!(
-            error.kind == kind && error.message.contains(cause),
+            error.kind() == kind && error.to_string().contains(cause),
             "{cause}: {error:?}"
         );
         assert_eq!(new.links(), set([]), "{cause}");
@@ -240,10 +238,7 @@ fn bad_input_names_its_cause_and_changes_nothing() {
     wait_until("no other attachment is left", TIMEOUT, || {
         cluster.attached() == set(["db"])
     });
-    assert_eq!(
-        cluster.nodes[1].handle.attachments()[0].status(),
-        taken.status()
-    );
+    assert_eq!(cluster.node(1).attachments()[0].status(), taken.status());
     assert!(ask(&cluster.client, (cluster.nodes[1].addr, 5432).into()).is_ok());
 }
 

@@ -306,6 +306,7 @@ impl<'a> Subject<'a> {
                 ManagerAndLeader,
                 node.trace(TraceRequest::new("host1", "192.0.2.1:9")),
             ),
+            call("network", Leader, node.network("none")),
             call("networks", Leader, node.networks()),
             call("missing network", Leader, node.remove_network("none")),
             call(

@@ -12,7 +12,7 @@ use crate::api::error::{ApiError, truncated};
 
 /// Stores the network of the gateway bridge and returns its ID.
 pub(super) async fn create(app: &AppState, spec: &NetworkSpec) -> Result<String, ApiError> {
-    if app.node.gateway_network().is_some() {
+    if app.node.raw().gateway_network().is_some() {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
             format!("network with name {GATEWAY_BRIDGE} already exists"),
@@ -35,7 +35,7 @@ pub(super) async fn create(app: &AppState, spec: &NetworkSpec) -> Result<String,
             "{GATEWAY_BRIDGE} needs one IPv4 --subnet, and can have a --gateway in it; leave out all other flags"
         ))
     })?;
-    app.node.set_gateway_network(Some(address)).await?;
+    app.node.raw().set_gateway_network(Some(address)).await?;
     Ok(app.local_id(GATEWAY_BRIDGE))
 }
 

@@ -14,9 +14,11 @@ use crate::api::view::{NetworkView, SubnetView};
 pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
     let mut networks: Vec<NetworkView> = app
         .node
+        .raw()
         .read(|state| state.networks().values().map(NetworkView::new).collect())
         .unwrap_or_else(|_| {
             app.node
+                .raw()
                 .networks()
                 .iter()
                 .map(NetworkView::assigned)
@@ -26,7 +28,7 @@ pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
     for (name, driver) in PREDEFINED {
         networks.push(local_network(app, name, driver));
     }
-    if let Some(subnet) = app.node.gateway_network() {
+    if let Some(subnet) = app.node.raw().gateway_network() {
         networks.push(gateway_bridge(app, subnet));
     }
     networks

@@ -12,7 +12,6 @@ use axum::http::StatusCode;
 use overlay_core::mtu;
 use overlay_core::wire::IpVersion;
 use serde::{Deserialize, Serialize};
-use swarm_node::unstable::LocalState;
 use swarm_state::spec::{IpamConfig, NETWORK_OPTIONS, NetworkSpec, NetworkTarget, max_mtu};
 use swarm_state::{NetworkId, Operation, RequestErrorKind};
 
@@ -73,7 +72,7 @@ pub(crate) async fn inspect(
     let view = lookup::find(lookup::all(&app), &term, scope)?;
 
     if view.name == lookup::GATEWAY_BRIDGE {
-        let endpoints = app.node.gateway_endpoints();
+        let endpoints = app.node.raw().gateway_endpoints();
         return Ok(Json(view.with_gateway_endpoints(endpoints)));
     }
 
@@ -124,8 +123,8 @@ pub(crate) async fn remove(
         )));
     }
 
-    if name == lookup::GATEWAY_BRIDGE && app.node.local_status().state == LocalState::Inactive {
-        app.node.set_gateway_network(None).await?;
+    if name == lookup::GATEWAY_BRIDGE && app.node.status().state == swarm_node::State::Inactive {
+        app.node.raw().set_gateway_network(None).await?;
         return Ok(StatusCode::NO_CONTENT);
     }
 
@@ -208,7 +207,7 @@ pub(crate) async fn prune(
 ) -> Result<Json<PruneResponse>, ApiError> {
     let filters = params.filters(&["label", "label!", "until"])?;
 
-    let is_manager = app.node.local_status().is_manager;
+    let is_manager = app.node.status().role == Some(swarm_node::Role::Manager);
     let networks_deleted = if is_manager {
         remove_unused(&app, &filters).await?
     } else {
@@ -246,7 +245,7 @@ pub(crate) async fn disconnect(
 
 /// Adds the network's containers, peers and address usage; with `verbose` also its services.
 fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool) -> NetworkView {
-    let details = app.node.read(|state| {
+    let details = app.node.raw().read(|state| {
         let network = state.network(id)?;
         let services = verbose.then(|| network_services(state, network));
         let status = Some(NetworkStatusView::new(state, id, clock::now()));
@@ -258,7 +257,7 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
     });
 
     // A worker has no cluster state, so fall back on its assignment.
-    let mut view = match (details, app.node.assignment()) {
+    let mut view = match (details, app.node.raw().assignment()) {
         (Ok(Some(details)), _) => details,
         (_, Some(assignment)) => NetworkView {
             services: verbose.then(|| assigned_network_services(&assignment, id)),
@@ -267,7 +266,7 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
         (_, None) => view,
     };
 
-    let mut peers = app.node.network_peers(id);
+    let mut peers = app.node.raw().network_peers(id);
     peers.sort_by_key(|peer| peer.addr);
     view.peers = peers
         .into_iter()
@@ -336,11 +335,10 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
 }
 
 fn check_is_manager(app: &AppState) -> Result<(), ApiError> {
-    let local = app.node.local_status();
-    if local.state == LocalState::Active && !local.is_manager {
+    if app.node.status().role == Some(swarm_node::Role::Worker) {
         return Err(ApiError::forbidden(NOT_ON_WORKERS));
     }
-    if let Err(error) = app.node.read(|_| ()) {
+    if let Err(error) = app.node.raw().read(|_| ()) {
         return Err(ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             error.message,
@@ -429,7 +427,12 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
     let mut deleted = Vec::new();
     for network in unused {
         let Ok(id) = network.id.parse() else { continue };
-        match app.node.propose(Operation::RemoveNetwork { id }).await {
+        match app
+            .node
+            .raw()
+            .propose(Operation::RemoveNetwork { id })
+            .await
+        {
             Ok(_) => deleted.push(network.name),
             Err(error) if CHANGED_SINCE_CHECK.contains(&error.kind) => {}
             Err(error) => return Err(incomplete_prune(error.into(), &deleted)),
@@ -462,7 +465,7 @@ fn is_dangling(app: &AppState, network: &NetworkView) -> bool {
         return false;
     };
 
-    let unused = app.node.read(|state| {
+    let unused = app.node.raw().read(|state| {
         let attached = state.attachments_in(id).next().is_some();
         state.network_users(id).is_empty() && !attached
     });

@@ -1,0 +1,208 @@
+//! Runs the calls of a program in order, and to completion even if the caller gives up.
+
+use std::{sync::Arc, time::Duration};
+
+use swarm_state::{RequestError, RequestErrorKind};
+use tokio::{sync::OwnedMutexGuard, time::timeout};
+
+use super::{Membership, RawNode, data_dir::Stage};
+use crate::{
+    errors::{closed, unavailable},
+    worker::Worker,
+};
+
+impl RawNode {
+    /// Waits until no other transition is running. Fails once the node is stopping, because another
+    /// node may soon have the data directory.
+    ///
+    /// Call it only in the node's own tasks. A caller's future may never be polled again, and would
+    /// then block everyone behind it in the queue, including the shutdown.
+    pub(super) async fn begin_transition(&self) -> Result<OwnedMutexGuard<()>, RequestError> {
+        let transition = Arc::clone(&self.inner.transition).lock_owned().await;
+        if *self.inner.stage.borrow() != Stage::Running {
+            return Err(self.why_closed());
+        }
+        Ok(transition)
+    }
+
+    /// Runs a transition to completion even if the caller gives up, because a half-finished join cannot be
+    /// resumed. Transitions run in the order in which they were first polled.
+    pub(super) async fn transition<T, F>(
+        &self,
+        work: impl FnOnce(Self) -> F,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
+    {
+        let turn = self.inner.calls.enqueue(TRANSITIONS);
+        let node = self.unowned();
+
+        // These futures are large. Each `async` block around one would copy it on the caller's stack.
+        let work = Box::pin(work(self.unowned()));
+
+        self.run_to_completion("transition", async move {
+            turn.wait().await;
+            let _transition = node.begin_transition().await?;
+            work.await
+        })
+        .await
+    }
+
+    /// Runs a transition that creates or joins a swarm. Until it ends, other calls say "try again".
+    pub(super) async fn enter_swarm<T, F>(
+        &self,
+        work: impl FnOnce(Self) -> F,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
+    {
+        let entering = self.inner.calls.enqueue(ENTRIES);
+        let work = Box::pin(work(self.unowned()));
+
+        self.transition(|_| async move {
+            let _entering = entering;
+            work.await
+        })
+        .await
+    }
+
+    pub(super) fn is_entering_swarm(&self) -> bool {
+        self.inner.calls.has_calls(ENTRIES)
+    }
+
+    /// Like [`transition`](Self::transition), but for changes to networks, services and peers. Without this
+    /// ordering, a removal could overtake a cancelled creation and report success for an object that appears
+    /// a moment later.
+    pub(super) async fn change_in_turn<T, F>(
+        &self,
+        work: impl FnOnce(Self) -> F,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
+    {
+        let turn = self.inner.calls.enqueue(CHANGES);
+        let work = Box::pin(work(self.unowned()));
+
+        self.run_to_completion("change", async move {
+            if timeout(TURN_TIMEOUT, turn.wait()).await.is_err() {
+                let text = "earlier changes are still waiting for a leader; try again";
+                return Err(unavailable(text));
+            }
+            work.await
+        })
+        .await
+    }
+
+    /// Like [`transition`](Self::transition), but waits only for the earlier calls for the same workload.
+    pub(crate) async fn in_turn_of<T, F>(
+        &self,
+        owner: &str,
+        work: impl FnOnce(Self) -> F,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, RequestError>> + Send + 'static,
+    {
+        // Take a place in the queue before spawning, so that calls run in the order in which they were made.
+        let turn = self.inner.attachment_calls.enqueue(owner);
+        let work = Box::pin(work(self.unowned()));
+
+        self.run_to_completion("attachment call", async move {
+            turn.wait().await;
+            work.await
+        })
+        .await
+    }
+
+    /// Like [`on_worker`](Self::on_worker), but runs `change_files` instead if the node has no worker.
+    pub(crate) async fn on_worker_or_files<F>(
+        &self,
+        operation: impl Fn(&Worker) -> F,
+        change_files: impl Future<Output = ()>,
+    ) -> Result<(), RequestError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        loop {
+            let Err(error) = self.on_worker(&operation).await else {
+                return Ok(());
+            };
+
+            // There is no worker, or it has just stopped. A transition may be starting the next one.
+            let _transition = self.begin_transition().await?;
+            match self.active() {
+                Some(node) if node.worker.has_stopped() => return Err(error),
+                Some(_) => continue,
+                None => {}
+            }
+
+            // The standby network has to read the files again, or it would keep a detached namespace alive.
+            self.stop_standby().await;
+            change_files.await;
+            self.start_standby().await;
+            return Ok(());
+        }
+    }
+
+    /// Runs an idempotent operation that is cancelled when the worker stops. If a role or address change
+    /// replaces the worker, the operation is retried on the new one.
+    pub(crate) async fn on_worker<T, F>(
+        &self,
+        operation: impl Fn(&Worker) -> F,
+    ) -> Result<T, RequestError>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        loop {
+            let worker = self.worker()?;
+
+            // Discard the result if the worker has stopped, since that may be why the operation failed.
+            if let Some(result) = worker.run(operation(&worker)).await
+                && !worker.has_stopped()
+            {
+                return Ok(result);
+            }
+
+            // An empty transition waits for the one in progress. If the worker is still the same afterwards,
+            // it wasn't being replaced and must have failed.
+            self.transition(async |_| Ok(())).await?;
+            if Arc::ptr_eq(&worker, &self.worker()?) {
+                let text = "the node's worker has failed; its log has the reason";
+                return Err(RequestError::new(RequestErrorKind::NodeFailed, text));
+            }
+        }
+    }
+
+    fn worker(&self) -> Result<Arc<Worker>, RequestError> {
+        Ok(Arc::clone(&self.require_active()?.worker))
+    }
+
+    /// Runs a call as one of the node's tasks, so that it ends with the node and not with the caller.
+    pub(super) async fn run_to_completion<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        call: impl Future<Output = Result<T, RequestError>> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let result = self.inner.tasks.spawn(name, call).await;
+        result.unwrap_or_else(|| Err(self.why_closed()))
+    }
+
+    fn why_closed(&self) -> RequestError {
+        let membership = self.membership();
+        if matches!(membership, Membership::Closed(_)) {
+            return membership.why_not_active();
+        }
+        closed()
+    }
+}
+
+/// The queues in `Inner::calls`.
+const TRANSITIONS: &str = "transitions";
+const ENTRIES: &str = "entries";
+const CHANGES: &str = "changes";
+/// How long a change waits for earlier ones. Without a leader, each of those takes 10 s to fail.
+const TURN_TIMEOUT: Duration = Duration::from_secs(10);
