@@ -77,7 +77,7 @@ pub struct Vtep {
 #[derive(Debug, Default)]
 struct State {
     networks: BTreeMap<Vni, Tables>,
-    ports: HashMap<PortId, Attachment, FastHash>,
+    ports: HashMap<PortId, PortBinding, FastHash>,
     reply: ReplyBuffer,
     /// The earliest time at which a learned entry of any network may expire.
     deadline: Option<Instant>,
@@ -85,7 +85,7 @@ struct State {
 
 /// The network of a port, and what the port may do there.
 #[derive(Debug)]
-struct Attachment {
+struct PortBinding {
     vni: Vni,
     source_guard: Option<SourceGuard>,
     error_limit: ErrorLimit,
@@ -126,7 +126,7 @@ impl Vtep {
 
         ports.retain(|_, attachment| attachment.vni != vni);
         for port in tables.ports() {
-            let attachment = Attachment {
+            let attachment = PortBinding {
                 vni,
                 source_guard: allowed_sources.get(port).map(|allowed| {
                     SourceGuard::new(allowed, routers.contains(port), confined.contains(port))
@@ -302,7 +302,7 @@ impl State {
             reply,
             deadline,
         } = self;
-        let Attachment {
+        let PortBinding {
             vni,
             source_guard,
             error_limit,

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 
 use crate::error::PluginError;
 use crate::input::is_rootless;
-use crate::request::{AttachRequest, Attachment, Key};
+use crate::request::{AttachRequest, AttachmentReply, Key};
 
 /// The daemon of this host.
 #[derive(Debug)]
@@ -55,7 +55,10 @@ impl Daemon {
     }
 
     /// Attaches a container.
-    pub(crate) fn attach(&self, mut request: AttachRequest) -> Result<Attachment, PluginError> {
+    pub(crate) fn attach(
+        &self,
+        mut request: AttachRequest,
+    ) -> Result<AttachmentReply, PluginError> {
         // The service's name must resolve to its virtual IP only.
         request
             .aliases
@@ -105,13 +108,13 @@ impl Daemon {
     }
 
     /// Returns an attachment, or fails if it is missing or broken.
-    pub(crate) fn check(&self, key: &Key) -> Result<Attachment, PluginError> {
+    pub(crate) fn check(&self, key: &Key) -> Result<AttachmentReply, PluginError> {
         let path = path("/check", key);
         self.decode(self.call(LOCAL_TIMEOUT, self.client.get(&path))?)
     }
 
     /// Returns all attachments of this node.
-    pub(crate) fn attachments(&self) -> Result<Vec<Attachment>, PluginError> {
+    pub(crate) fn attachments(&self) -> Result<Vec<AttachmentReply>, PluginError> {
         self.decode(self.call(LOCAL_TIMEOUT, self.client.get("/attachments"))?)
     }
 

@@ -56,7 +56,7 @@ pub(crate) struct HostPort {
 /// The parts of the daemon's description of an attachment that plugins need.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Attachment {
+pub(crate) struct AttachmentReply {
     pub(crate) owner: String,
     pub(crate) network: String,
     pub(crate) interface: String,
@@ -100,7 +100,7 @@ impl HostPort {
     }
 }
 
-impl Attachment {
+impl AttachmentReply {
     /// The gateway of the subnet containing `address`, falling back to the subnet's first host.
     ///
     /// The container's default route uses another interface, but results must always have a gateway:
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn every_address_has_a_gateway_even_if_the_daemon_reports_none() {
-        let attachment: Attachment = serde_json::from_value(json!({
+        let attachment: AttachmentReply = serde_json::from_value(json!({
             "Owner": "", "Network": "app", "Interface": "eth0", "Mac": "", "Mtu": 1450,
             "DnsServer": "127.0.0.11", "Addresses": [], "SubnetGateways": ["10.0.1.254"],
         }))

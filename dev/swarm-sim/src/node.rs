@@ -12,7 +12,7 @@ use swarm_state::object::Epoch;
 use swarm_state::{QuarantinedAddress, TaskId, Timestamp};
 use swarm_state::{
     leader::Move,
-    worker::{AbsentMembers, Liveness, Member},
+    worker::{AbsentMembers, GossipMember, Liveness},
 };
 
 use crate::manager::{DiskSpeed, Manager, ManagerDisk, Time};
@@ -403,12 +403,12 @@ impl RunningNode {
     }
 
     /// The members of the gossip.
-    pub(crate) fn members(&self) -> Vec<Member> {
+    pub(crate) fn members(&self) -> Vec<GossipMember> {
         self.gossip
             .iter()
             .flat_map(Membership::members)
             .filter_map(|member| {
-                Some(Member {
+                Some(GossipMember {
                     node: member.name.as_str().parse().ok()?,
                     addr: member.addr.ip(),
                     is_up: member.state.is_up(),

@@ -9,7 +9,7 @@ use std::{
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use swarm_io::files::{self, LoadError};
-use swarm_state::object::{Epoch, RootCa};
+use swarm_state::object::{Epoch, StoredCa};
 use tokio::sync::watch;
 
 /// An epoch with proof that a manager started it. Workers relay new epochs to replaced managers to make them
@@ -30,7 +30,7 @@ pub(crate) struct KnownEpoch {
 
 impl ProvenEpoch {
     /// `ca` is `None` on a manager that has not received the cluster state yet, and there is no proof then.
-    pub(crate) fn new(epoch: Epoch, ca: Option<&RootCa>) -> Self {
+    pub(crate) fn new(epoch: Epoch, ca: Option<&StoredCa>) -> Self {
         let tag = ca.map(|ca| hmac::sign(&key_of(ca), &message(epoch)));
         Self {
             epoch,
@@ -39,7 +39,7 @@ impl ProvenEpoch {
     }
 
     /// Whether the proof was made with the key of `ca` or, during a root rotation, of its successor.
-    pub(crate) fn is_proven_by(&self, ca: &RootCa) -> bool {
+    pub(crate) fn is_proven_by(&self, ca: &StoredCa) -> bool {
         let Some(proof) = &self.proof else {
             return false;
         };
@@ -133,7 +133,7 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("epoch.json")
 }
 
-fn key_of(ca: &RootCa) -> hmac::Key {
+fn key_of(ca: &StoredCa) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, ca.key.as_bytes())
 }
 
@@ -152,10 +152,10 @@ mod tests {
         Epoch::default().next(Timestamp::from_millis(millis), manager)
     }
 
-    fn ca(key: &str) -> RootCa {
-        RootCa {
+    fn ca(key: &str) -> StoredCa {
+        StoredCa {
             key: key.to_owned(),
-            ..RootCa::default()
+            ..StoredCa::default()
         }
     }
 

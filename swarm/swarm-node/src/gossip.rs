@@ -1,14 +1,14 @@
 //! Converts between the types of the gossip agent and those of the swarm.
 
 use overlay_gossip::{Key, MemberState, tokio::Agent};
-use swarm_state::{Assignment, worker::Member};
+use swarm_state::{Assignment, worker::GossipMember};
 
 /// Returns the gossip members that are swarm nodes, skipping any whose name is not a node id.
-pub(crate) fn members(agent: &Agent) -> Vec<Member> {
+pub(crate) fn members(agent: &Agent) -> Vec<GossipMember> {
     let mut nodes = Vec::new();
     for member in agent.members().iter() {
         if let Ok(node) = member.name.as_str().parse() {
-            nodes.push(Member {
+            nodes.push(GossipMember {
                 node,
                 addr: member.addr.ip(),
                 is_up: member.state.is_up(),

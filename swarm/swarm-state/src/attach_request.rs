@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use overlay_core::MacAddr;
 use serde::{Deserialize, Serialize};
 
-use crate::object::Attachment;
+use crate::object::AttachmentGrant;
 use crate::{RequestError, RequestErrorKind, TaskId};
 
 /// A request for one attachment, sent in
@@ -119,14 +119,14 @@ impl AttachRequest {
     }
 
     /// Whether the managers have recorded this request in `attachment`.
-    pub fn is_confirmed_by(&self, attachment: &Attachment) -> bool {
+    pub fn is_confirmed_by(&self, attachment: &AttachmentGrant) -> bool {
         attachment.is_active()
             && attachment.owner == self.owner
             && self.names().eq(&attachment.requested_names)
     }
 
     /// Whether `attachment` has all addresses that this request specifies, including the MAC address.
-    pub(crate) fn fits_addresses_of(&self, attachment: &Attachment) -> bool {
+    pub(crate) fn fits_addresses_of(&self, attachment: &AttachmentGrant) -> bool {
         let interface = &attachment.interface;
         let has_addresses = self.addresses.iter().all(|addr| {
             interface

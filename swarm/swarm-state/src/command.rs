@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::object::{
-    AttachmentReport, Cluster, Epoch, GossipKey, HostNetworks, JoinTokens, KeyBytes, RootCa,
+    AttachmentReport, Cluster, Epoch, GossipKey, HostNetworks, JoinTokens, KeyBytes, StoredCa,
     TaskState, TaskStatus, UpdateStatus,
 };
 use crate::spec::{
@@ -201,7 +201,7 @@ pub enum Operation {
     },
     /// Starts rotating the certificate authority, abandoning any rotation in progress.
     StartRootRotation {
-        successor: Box<RootCa>,
+        successor: Box<StoredCa>,
     },
     /// Makes the successor with this certificate the certificate authority, once all nodes have a
     /// certificate from it. This also replaces the join tokens, which contain the certificate's digest,

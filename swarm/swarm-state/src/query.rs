@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use crate::object::{
-    Attachment, Cluster, Config, Network, Node, Readiness, Secret, Service, Task, TaskState,
+    AttachmentGrant, Cluster, Config, Network, Node, Readiness, Secret, Service, Task, TaskState,
 };
 use crate::spec::{NodeRole, NodeState, ServiceMode, ServiceSpec};
 use crate::table::{Indexed, Key, Table};
@@ -145,7 +145,7 @@ impl State {
     }
 
     /// The attachments that are members of a service, by id.
-    pub fn members_of(&self, service: &Service) -> impl Iterator<Item = &Attachment> {
+    pub fn members_of(&self, service: &Service) -> impl Iterator<Item = &AttachmentGrant> {
         let id = service.id;
         let candidates = self.attachments.find(&Key::Name(service.spec.name.clone()));
         candidates.filter(move |attachment| attachment.service_id == Some(id))
@@ -153,7 +153,7 @@ impl State {
 
     /// Explains why a member receives none of its service's connections, or returns `None` if it
     /// receives them.
-    pub fn member_obstacle(&self, member: &Attachment) -> Option<&'static str> {
+    pub fn member_obstacle(&self, member: &AttachmentGrant) -> Option<&'static str> {
         let node = self.node(member.node_id);
         if node.is_none_or(|node| node.status.state == NodeState::Down) {
             return Some("its node is down");
@@ -170,7 +170,7 @@ impl State {
     }
 
     /// The attachments in a network, by id.
-    pub fn attachments_in(&self, network: NetworkId) -> impl Iterator<Item = &Attachment> {
+    pub fn attachments_in(&self, network: NetworkId) -> impl Iterator<Item = &AttachmentGrant> {
         self.attachments.find(&Key::Network(network))
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::object::{Attachment, Config, Network, Node, Secret, Service, Task};
+use crate::object::{AttachmentGrant, Config, Network, Node, Secret, Service, Task};
 use crate::spec::{FixedAddresses, Protocol};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 
@@ -471,7 +471,7 @@ impl Indexed for Task {
     }
 }
 
-impl Indexed for Attachment {
+impl Indexed for AttachmentGrant {
     fn keys(&self) -> Vec<Key> {
         let mut keys = vec![Key::Node(self.node_id)];
         keys.extend(

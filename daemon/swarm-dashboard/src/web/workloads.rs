@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
-use swarm_state::object::{Attachment, NetworkAttachment, Service, Task, TaskState};
+use swarm_state::object::{AttachmentGrant, NetworkAttachment, Service, Task, TaskState};
 use swarm_state::spec::NodeState;
 use swarm_state::{NetworkId, NodeId, ServiceId, State, TaskId};
 
@@ -100,7 +100,7 @@ impl Workload {
         }
     }
 
-    fn of_attachment(state: &State, attachment: &Attachment) -> Self {
+    fn of_attachment(state: &State, attachment: &AttachmentGrant) -> Self {
         let obstacle = attachment.service_id.and(state.member_obstacle(attachment));
         let condition = if is_down(state, attachment.node_id) {
             Condition::Lost

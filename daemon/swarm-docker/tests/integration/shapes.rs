@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 use swarm_docker::view::{
-    ClusterView, ConfigView, NetworkView, NodeView, SecretView, ServiceView, SwarmView, TaskView,
+    ConfigView, NetworkView, NodeView, SecretView, ServiceView, SwarmSettingsView, SwarmView,
+    TaskView,
 };
 use swarm_node::unstable::ManagerHealth;
 use swarm_state::spec::NetworkTarget;
@@ -21,7 +22,7 @@ fn the_swarm_equals_the_recorded_one() {
     let swarm = recorded("swarm_init", "/swarm");
     assert_eq!(scrubbed(&SwarmView::new(cluster)), scrub(swarm.clone()));
     let info = recorded("info_manager", "/info")["Swarm"]["Cluster"].clone();
-    let mut ours = scrubbed(&ClusterView::new(cluster));
+    let mut ours = scrubbed(&SwarmSettingsView::new(cluster));
     ours["TLSInfo"] = info["TLSInfo"].clone(); // from another recorded swarm
     assert_eq!(ours, scrub(info));
 }
@@ -79,7 +80,7 @@ fn encrypted_networks_have_the_option_encrypted_and_no_keys() {
     let options = serde_json::to_value(&view).unwrap()["Options"].clone();
     assert_eq!(options["encrypted"], "");
     let service = ServiceView::new(world.state.service(service).unwrap());
-    let cluster = ClusterView::new(world.state.cluster().unwrap());
+    let cluster = SwarmSettingsView::new(world.state.cluster().unwrap());
     let assigned = assignment(&world.state, world.nodes[0]).unwrap().networks;
     let assigned: Vec<NetworkView> = assigned.iter().map(NetworkView::assigned).collect();
     let all = json!([view, service, cluster, assigned]).to_string();

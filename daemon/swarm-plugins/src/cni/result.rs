@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::error::PluginError;
 use crate::input::decode;
-use crate::request::Attachment;
+use crate::request::AttachmentReply;
 
 /// An ADD result. Fields from earlier plugins in the chain are preserved, even unknown ones.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -64,7 +64,7 @@ impl AddResult {
     pub(super) fn extended(
         mut self,
         version: &str,
-        attachment: &Attachment,
+        attachment: &AttachmentReply,
         namespace: &str,
         resolver: &Dns,
     ) -> Value {
@@ -113,7 +113,7 @@ impl AddResult {
     /// Checks that this result contains the attachment's interface and addresses. We ignore extra
     /// addresses, which later plugins may add, and prefix lengths, which change when a network
     /// grows.
-    pub(super) fn compare(&self, attachment: &Attachment) -> Result<(), PluginError> {
+    pub(super) fn compare(&self, attachment: &AttachmentReply) -> Result<(), PluginError> {
         let name = &attachment.interface;
         let position = self
             .interfaces

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use swarm_state::Timestamp;
 use swarm_state::{
     leader::Claim,
-    worker::{AssignmentSource, Member, Report, Reports, WorkerInput},
+    worker::{AssignmentSource, GossipMember, Report, Reports, WorkerInput},
 };
 
 use super::{Worker, WorkerOutput};
@@ -89,7 +89,7 @@ impl Worker {
     }
 
     /// Sets the members of the gossip.
-    pub(crate) fn set_members(&mut self, now: Instant, members: Vec<Member>) {
+    pub(crate) fn set_members(&mut self, now: Instant, members: Vec<GossipMember>) {
         self.session.set_members(now, members);
     }
 

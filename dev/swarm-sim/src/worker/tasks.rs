@@ -11,8 +11,8 @@ use swarm_state::object::{
     ContainerStatus, NetworkAttachment, Task, TaskExit, TaskPort, TaskState, TaskStatus,
 };
 use swarm_state::worker::{
-    AssignmentSource, Condition, EarlierTasks, EndpointPhase, LocalTasks, NodeNetwork, TaskAction,
-    TaskHistory, TaskInput, TaskOutput, TaskSupervisor,
+    AssignmentSource, Condition, EarlierTasks, EndpointPhase, LocalTasks, NetworkConditions,
+    TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor,
 };
 use swarm_state::{Assignment, NetworkId, TaskId};
 
@@ -117,7 +117,7 @@ impl Worker {
     /// Passes an assignment to the supervisors, and creates those of new tasks.
     fn supervise(&mut self, time: Time, assignment: &Assignment, source: AssignmentSource) {
         let ingress = assignment.networks.iter().find(|network| network.ingress);
-        let node = NodeNetwork {
+        let node = NetworkConditions {
             has_gossip: true,
             ingress: ingress.map(|network| network.id),
         };

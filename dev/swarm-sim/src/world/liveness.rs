@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use swarm_state::worker::{AbsentMembers, HostAnswer, Member};
+use swarm_state::worker::{AbsentMembers, GossipMember, HostAnswer};
 use swarm_state::{AssignedNode, NodeId};
 
 use super::{Failure, World};
@@ -216,7 +216,7 @@ impl World {
 }
 
 /// Takes the verdicts of the gossip for those on the hosts.
-fn ignore_answers(absent: &mut AbsentMembers, members: &[Member]) {
+fn ignore_answers(absent: &mut AbsentMembers, members: &[GossipMember]) {
     for member in members.iter().filter(|member| !member.is_up) {
         if absent.away.remove(&member.node) {
             absent.dead.insert(member.node);

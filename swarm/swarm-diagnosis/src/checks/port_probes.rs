@@ -22,7 +22,7 @@ use crate::{
     findings::{
         Finding,
         leader_contact::LeaderContact,
-        links::{ControlPort, Endpoint, Evidence, Fault, LinkMonitor, Port, explain},
+        links::{ControlPort, Endpoint, Fault, LinkEvidence, LinkMonitor, Port, explain},
     },
 };
 
@@ -208,11 +208,11 @@ impl Prober<'_> {
             let heard = tunnel_to(tunnels, peer).last_heard;
             let is_heard = heard.is_some_and(|at| now < at + SIGN_OF_LIFE);
             let evidence = if is_heard || alive.contains(peer.as_str()) {
-                Evidence::Answers
+                LinkEvidence::Answers
             } else if has_leader {
-                Evidence::Ready
+                LinkEvidence::Ready
             } else {
-                Evidence::None
+                LinkEvidence::None
             };
             self.monitor.lost(peer, port, evidence);
         }

@@ -20,7 +20,7 @@ use crate::{
     LocalNode, clock,
     findings::{
         Finding,
-        listening::{self, LOOPBACK_LABEL, Listener, Unreachable},
+        listening::{self, LOOPBACK_LABEL, ListeningSocket, Unreachable},
     },
 };
 
@@ -166,9 +166,9 @@ fn examine(published: &[PortConfig]) -> Option<Unreachable> {
     listening::examine(published, all)
 }
 
-fn listeners(protocol: Protocol) -> io::Result<Vec<Listener>> {
+fn listeners(protocol: Protocol) -> io::Result<Vec<ListeningSocket>> {
     Ok(program_sockets(protocol)?
         .into_iter()
-        .map(|addr| Listener { addr, protocol })
+        .map(|addr| ListeningSocket { addr, protocol })
         .collect())
 }

@@ -26,7 +26,7 @@ pub(crate) const LOOPBACK_LABEL: &str = "loopback-only";
 
 /// A listening socket.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct Listener {
+pub(crate) struct ListeningSocket {
     pub(crate) addr: SocketAddr,
     pub(crate) protocol: Protocol,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Listener {
 pub struct Unreachable {
     /// The published ports whose target port is not open to clients.
     closed: Vec<PortConfig>,
-    listeners: Vec<Listener>,
+    listeners: Vec<ListeningSocket>,
     /// The ports that clients could use, and that are not the target of a published port.
     unused: BTreeSet<TaskPort>,
 }
@@ -45,14 +45,14 @@ pub struct Unreachable {
 /// is fine unless all its sockets are on loopback.
 pub(crate) fn examine(
     published: &[PortConfig],
-    mut listeners: Vec<Listener>,
+    mut listeners: Vec<ListeningSocket>,
 ) -> Option<Unreachable> {
     // SCTP sockets are not listed, so their ports cannot be checked.
     let mut closed = published.to_vec();
     closed.retain(|port| port.protocol() != Protocol::Sctp);
 
     let reachable = listeners.iter().filter(|listener| !listener.is_loopback());
-    let mut unused: BTreeSet<TaskPort> = reachable.map(Listener::port).collect();
+    let mut unused: BTreeSet<TaskPort> = reachable.map(ListeningSocket::port).collect();
 
     // Ignore ephemeral ports here, because they probably belong to a UDP client or a debugger, not to a server.
     let is_loopback_only = unused.iter().all(|port| is_ephemeral_udp(*port))
@@ -181,7 +181,7 @@ impl fmt::Display for Unreachable {
     }
 }
 
-impl Listener {
+impl ListeningSocket {
     const fn port(&self) -> TaskPort {
         TaskPort {
             number: self.addr.port(),
@@ -291,9 +291,9 @@ mod tests {
         }
     }
 
-    fn listener(text: &str) -> Listener {
+    fn listener(text: &str) -> ListeningSocket {
         let (addr, protocol) = text.split_once('/').unwrap();
-        Listener {
+        ListeningSocket {
             addr: addr.parse().unwrap(),
             protocol: if protocol == "tcp" {
                 Protocol::Tcp

@@ -10,7 +10,7 @@ use super::Remedy;
 /// the packets were seen to disappear.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Cause {
+pub(crate) enum LossCause {
     /// A rule matches the packet and drops it. `command` would accept it.
     FirewallRule {
         packets: String,
@@ -31,7 +31,7 @@ pub(crate) enum Cause {
     FullAcceptQueue { overflows: u64 },
 }
 
-impl Cause {
+impl LossCause {
     /// The value of [`Step::cause`](super::Step::cause).
     pub(super) const fn name(&self) -> &'static str {
         match self {

@@ -80,7 +80,7 @@ pub struct Step {
     /// What to do about a failure or warning: one line of advice. If there is a second line, it is a command
     /// for a shell.
     pub remedy: Option<String>,
-    /// Where packets were lost, in the steps [`Request`](StepKind::Request) and [`Reply`](StepKind::Reply).
+    /// Where packets were lost, in the steps [`Request`](StepKind::Request) and [`ProbeReply`](StepKind::Reply).
     pub loss: Option<Loss>,
     /// Why packets are lost, such as `firewall_rule`. Only set if there is evidence for it.
     pub cause: Option<String>,

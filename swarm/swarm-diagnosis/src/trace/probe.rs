@@ -11,7 +11,7 @@ use overlay_dataplane::AccessPolicy;
 use serde::{Deserialize, Serialize};
 use swarm_state::{NetworkId, TaskId, spec::Protocol};
 
-use super::{Direction, cause::Cause};
+use super::{Direction, cause::LossCause};
 
 /// The maximum number of flows from one source.
 pub(crate) const MAX_FLOWS: usize = 256;
@@ -141,12 +141,12 @@ pub struct Attempt {
     pub(crate) to: SocketAddr,
     pub(crate) client_port: u16,
     /// Has an entry for each packet that was sent.
-    pub(crate) replies: BTreeMap<PacketKind, Reply>,
+    pub(crate) replies: BTreeMap<PacketKind, ProbeReply>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Reply {
+pub(crate) enum ProbeReply {
     Answered {
         micros: u32,
     },
@@ -287,7 +287,7 @@ pub(crate) enum Passage {
 /// What a host's kernel says about a [`HostPacket`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Examination {
-    pub(crate) cause: Option<Cause>,
+    pub(crate) cause: Option<LossCause>,
     /// Something unusual that may well be intended, so it is shown but not blamed.
     pub(crate) clue: Option<String>,
 }
@@ -303,12 +303,12 @@ impl From<Probe> for Envelope {
 }
 
 impl Attempt {
-    pub(crate) fn opening(&self) -> Option<&Reply> {
+    pub(crate) fn opening(&self) -> Option<&ProbeReply> {
         self.replies.get(&PacketKind::Opening)
     }
 }
 
-impl Reply {
+impl ProbeReply {
     pub(crate) const fn is_answered(&self) -> bool {
         matches!(self, Self::Answered { .. })
     }
@@ -328,7 +328,7 @@ impl Recording {
     }
 }
 
-impl fmt::Display for Reply {
+impl fmt::Display for ProbeReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Answered { micros } => {

@@ -19,7 +19,7 @@ use super::{
     path::Path,
     policy,
     probe::{
-        Attempt, Flows, InspectRequest, Inspection, MAX_FLOWS, Probe, ProbeResult, Reply,
+        Attempt, Flows, InspectRequest, Inspection, MAX_FLOWS, Probe, ProbeReply, ProbeResult,
         ResolveRequest,
     },
     remedies,
@@ -300,7 +300,7 @@ impl<S: Swarm> Tracer<'_, S> {
         // Only the flows with a slow or missing reply need a closer look.
         let suspects: BTreeSet<u16> = attempts
             .iter()
-            .filter(|attempt| !attempt.replies.values().all(Reply::is_prompt))
+            .filter(|attempt| !attempt.replies.values().all(ProbeReply::is_prompt))
             .map(|attempt| attempt.client_port)
             .collect();
         let endpoints: Vec<_> = path

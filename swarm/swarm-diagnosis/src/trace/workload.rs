@@ -4,7 +4,7 @@ use std::{fmt, net::IpAddr};
 
 use swarm_state::{
     NetworkId, NodeId, ServiceId, State, TaskId,
-    object::{Attachment, NetworkAttachment, Node, Task, TaskState},
+    object::{AttachmentGrant, NetworkAttachment, Node, Task, TaskState},
     spec::NetworkTarget,
 };
 
@@ -104,7 +104,7 @@ impl Workload {
         })
     }
 
-    fn of_attachment(state: &State, attachment: &Attachment) -> Option<Self> {
+    fn of_attachment(state: &State, attachment: &AttachmentGrant) -> Option<Self> {
         Some(Self {
             id: attachment.id,
             name: attachment.name.clone(),

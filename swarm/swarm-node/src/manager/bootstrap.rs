@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use overlay_raft::tokio::Start;
 use swarm_state::{
     ClusterId, NetworkId, NewNode, NodeId, Operation, RequestError,
-    object::{Cluster, GossipKey, JoinTokens, KeyBytes, RootCa as StoredCa},
+    object::{Cluster, GossipKey, JoinTokens, KeyBytes, StoredCa},
     spec::{Availability, NodeRole},
 };
 

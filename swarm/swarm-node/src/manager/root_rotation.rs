@@ -17,7 +17,7 @@ use std::{error::Error, sync::Arc, time::Duration};
 
 use swarm_state::{
     Operation, State,
-    object::{Cluster, JoinTokens, RootCa as StoredCa},
+    object::{Cluster, JoinTokens, StoredCa},
 };
 use tokio::time::sleep;
 

@@ -10,7 +10,7 @@ use swarm_state::{
 use super::{raft_member::ManagerCore, store_feed::StoreFeed};
 use crate::{
     clock,
-    model::{Catalog, Network, Service},
+    model::{AttachableObjects, Network, Service},
     rpc::session::{MAX_IMAGES_PER_REQUEST, MAX_TASKS_PER_REQUEST, Request, Response},
 };
 
@@ -35,8 +35,9 @@ pub(super) async fn answer(
             Ok(Response::Service(Service::new(state, service)))
         }),
         Request::Catalog { known } => {
-            let catalog =
-                manager.read(|state| (known != Some(state.index())).then(|| Catalog::new(state)));
+            let catalog = manager.read(|state| {
+                (known != Some(state.index())).then(|| AttachableObjects::new(state))
+            });
             Ok(Response::Catalog(catalog))
         }
         Request::Time => manager.read(|state| {

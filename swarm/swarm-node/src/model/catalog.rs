@@ -7,14 +7,14 @@ use super::{Network, Service};
 
 /// Everything that a worker may know about the cluster's networks and services.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Catalog {
+pub(crate) struct AttachableObjects {
     /// The Raft log index at which this snapshot was taken.
     pub(crate) index: u64,
     pub(crate) networks: Vec<Network>,
     pub(crate) services: Vec<Service>,
 }
 
-impl Catalog {
+impl AttachableObjects {
     pub(crate) fn new(state: &State) -> Self {
         let mut networks: Vec<Network> = (state.networks().values())
             .filter(|network| network.spec.attachable && !network.is_ingress())

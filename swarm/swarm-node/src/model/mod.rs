@@ -9,7 +9,7 @@ mod protocol;
 mod service;
 mod term;
 
-pub(crate) use catalog::Catalog;
+pub(crate) use catalog::AttachableObjects;
 pub use host_port::HostPort;
 pub use id::{Id, ParseError};
 pub use network::{Network, NetworkOptions};

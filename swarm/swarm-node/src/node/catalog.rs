@@ -12,13 +12,13 @@ use super::RawNode;
 use crate::{
     clock,
     errors::{internal, unavailable},
-    model::{Catalog, Id, Network, NetworkOptions, Service, ServiceOptions},
+    model::{AttachableObjects, Id, Network, NetworkOptions, Service, ServiceOptions},
     rpc::session::{Request, Response},
     worker::attachments::LEADER_TIMEOUT,
 };
 
 impl RawNode {
-    pub(crate) async fn catalog(&self) -> Result<Catalog, RequestError> {
+    pub(crate) async fn catalog(&self) -> Result<AttachableObjects, RequestError> {
         let catalog = self.catalog_since(None, LEADER_TIMEOUT).await?;
         Ok(catalog.unwrap_or_default())
     }
@@ -28,7 +28,7 @@ impl RawNode {
         &self,
         known: Option<u64>,
         limit: Duration,
-    ) -> Result<Option<Catalog>, RequestError> {
+    ) -> Result<Option<AttachableObjects>, RequestError> {
         let response = self.ask_leader(Request::Catalog { known }, limit).await?;
         let Response::Catalog(catalog) = response else {
             return Err(internal("unexpected response from the leader"));

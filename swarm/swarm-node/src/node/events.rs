@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Membership, RawNode, active::ActiveNode};
 use crate::{
-    model::{Catalog, Id, Member, Network, Peer, Service},
+    model::{AttachableObjects, Id, Member, Network, Peer, Service},
     worker::{
         Worker,
         attachments::{self, AttachmentStatus},
@@ -77,7 +77,7 @@ struct Subscription {
     reported: Snapshot,
     pending: VecDeque<Event>,
     /// The leader's last answer, which stays valid while there is no leader.
-    catalog: Option<Catalog>,
+    catalog: Option<AttachableObjects>,
     next_catalog_request: Option<Instant>,
 }
 
@@ -234,7 +234,7 @@ impl Subscription {
 }
 
 impl Snapshot {
-    fn of(worker: &Worker, catalog: Option<&Catalog>) -> Self {
+    fn of(worker: &Worker, catalog: Option<&AttachableObjects>) -> Self {
         let mut snapshot = Self::default();
         for status in attachments::statuses(&worker.attachments()) {
             snapshot.attachments.insert(status.id(), Box::new(status));

@@ -18,7 +18,7 @@ use super::{
     questions::{Answer, Question},
 };
 use crate::{
-    model::{Catalog, Network, Service},
+    model::{AttachableObjects, Network, Service},
     untrusted_text::clean_task_status,
 };
 
@@ -194,7 +194,7 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     Network(Network),
     Service(Service),
-    Catalog(Option<Catalog>),
+    Catalog(Option<AttachableObjects>),
     /// The leader's wall-clock time and its name.
     Time {
         time: Timestamp,

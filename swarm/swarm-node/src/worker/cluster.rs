@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 /// The node's assignment from the leader, and its gossip agent. Clones share them.
 #[derive(Clone)]
-pub(super) struct ClusterView {
+pub(super) struct ClusterWatch {
     /// `None` before the first session. The data plane gets each assignment before it appears here.
     pub(super) assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// The last assignment that this daemon has saved, or has failed to save.
@@ -25,7 +25,7 @@ pub(super) struct ClusterView {
     pub(super) original: watch::Sender<Option<IpAddr>>,
 }
 
-impl ClusterView {
+impl ClusterWatch {
     /// Starts with the assignment that the node had before its restart, if any.
     pub(super) fn new(assignment: Option<Arc<Assignment>>) -> Self {
         Self {

@@ -43,11 +43,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     attachments::Attachments,
-    cluster::ClusterView,
+    cluster::ClusterWatch,
     leader_requests::LeaderRequests,
     network::{NodeNetwork, gossip, host_routes, release_acks, saved_endpoints},
-    recovery::{StartError, recover},
-    reports::Reports,
+    recovery::{StartWorkerError, recover},
+    reports::ReportSenders,
     session::{Session, clock_check, managers::ManagerAccess},
     store_copy::StoreCopy,
 };
@@ -63,13 +63,13 @@ use crate::{config::NodeConfig, credentials::Credentials, model::Role};
 ///
 /// The background tasks never see this struct. Each receives the handles that it reads and writes.
 pub(crate) struct Worker {
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     managers: Arc<ManagerAccess>,
     leader: LeaderRequests,
     network: Arc<NodeNetwork>,
     attachments: Arc<Attachments>,
     diagnostics: Arc<Diagnostics>,
-    reports: Arc<Reports>,
+    reports: Arc<ReportSenders>,
     store: Arc<StoreCopy>,
     /// `None` if the node has no runtime.
     tasks: Option<Arc<tasks::Tasks>>,
@@ -97,7 +97,7 @@ pub(crate) async fn start(
     role: Role,
     health_changes: HealthChanges,
     alarm: &Alarm,
-) -> Result<Arc<Worker>, StartError> {
+) -> Result<Arc<Worker>, StartWorkerError> {
     let node = credentials.identity.subject().node_id;
 
     // A missing file means that this node has never had any networks. An unreadable one tells us nothing, so
@@ -124,7 +124,7 @@ pub(crate) async fn start(
     let leader = LeaderRequests::default();
     let store = StoreCopy::open(&config.node.data_dir, node, role, leader.clone()).await;
     let mut worker = Worker::new(
-        ClusterView::new(saved),
+        ClusterWatch::new(saved),
         managers,
         leader,
         store,
@@ -225,7 +225,7 @@ impl Worker {
     }
 
     fn new(
-        cluster: ClusterView,
+        cluster: ClusterWatch,
         managers: ManagerAccess,
         leader: LeaderRequests,
         store: StoreCopy,

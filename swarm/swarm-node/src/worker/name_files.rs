@@ -5,10 +5,10 @@ use overlay_dataplane::dns;
 use swarm_diagnosis::trace::runner::NameFiles;
 use swarm_state::TaskId;
 
-use super::{cluster::ClusterView, network::NodeNetwork, tasks};
+use super::{cluster::ClusterWatch, network::NodeNetwork, tasks};
 
 /// Returns the files for a task or an attachment. Does blocking I/O.
-pub(super) fn name_files(cluster: &ClusterView, network: &NodeNetwork, id: TaskId) -> NameFiles {
+pub(super) fn name_files(cluster: &ClusterWatch, network: &NodeNetwork, id: TaskId) -> NameFiles {
     if let Some(mut files) = tasks::name_files(cluster, network, id) {
         files.hosts.insert_str(0, LOCALHOST);
         return files;

@@ -11,7 +11,7 @@ use swarm_state::{
     object::{TaskState, TaskStatus},
 };
 
-use super::{cluster::ClusterView, reports::Reports};
+use super::{cluster::ClusterWatch, reports::ReportSenders};
 use crate::clock;
 
 /// Warns about tasks left by a previous runtime, which this node can neither connect nor stop.
@@ -27,7 +27,7 @@ pub(super) async fn warn_about_former_tasks(data_dir: &Path) {
 }
 
 /// Rejects every assigned task, until the worker stops.
-pub(super) async fn reject_tasks(cluster: ClusterView, reports: Arc<Reports>) {
+pub(super) async fn reject_tasks(cluster: ClusterWatch, reports: Arc<ReportSenders>) {
     let mut assignments = cluster.assignment.subscribe();
     assignments.mark_changed();
 

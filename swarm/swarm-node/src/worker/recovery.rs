@@ -21,7 +21,7 @@ pub(super) struct Recovered {
 
 /// Why a worker did not start. The workloads and their networks are unchanged.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StartError {
+pub(crate) enum StartWorkerError {
     #[error(transparent)]
     DataPlane(#[from] overlay_dataplane::StartError),
     #[error(transparent)]
@@ -37,7 +37,7 @@ pub(super) async fn recover(
     config: &WorkerConfig,
     node: NodeId,
     saved: Option<&Arc<Assignment>>,
-) -> Result<Recovered, StartError> {
+) -> Result<Recovered, StartWorkerError> {
     let data_dir = &config.node.data_dir;
 
     // Find all workloads before starting the data plane, because it disconnects any that it isn't told about.

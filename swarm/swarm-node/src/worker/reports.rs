@@ -13,7 +13,7 @@ use tokio::{
 
 /// The node's reports. The session sends each change.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(super) struct ReportSenders {
     /// The statuses of local tasks, kept until the managers know that they have finished.
     pub(super) tasks: watch::Sender<BTreeMap<TaskId, TaskStatus>>,
     /// The networks that the host has its own routes to. `None` until they have been read.
@@ -38,7 +38,7 @@ const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 /// a busy host.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Reports {
+impl ReportSenders {
     pub(super) fn set_task_status(&self, task: TaskId, status: TaskStatus) {
         self.tasks.send_modify(|tasks| {
             tasks.insert(task, status);

@@ -14,7 +14,7 @@ use swarm_io::files::{self, LoadError};
 use swarm_state::{Assignment, NodeId, Timestamp, worker::batch_interval};
 use tokio::time::timeout;
 
-use super::cluster::ClusterView;
+use super::cluster::ClusterWatch;
 use crate::clock;
 
 const MIN_PAUSE: Duration = Duration::from_millis(50);
@@ -38,7 +38,7 @@ pub(super) async fn load_any(data_dir: &Path) -> Result<Option<Assignment>, Load
 
 /// Saves each new assignment in the background. Changes that only affect services and other nodes are
 /// batched, because they are frequent and the file can be large.
-pub(super) async fn run(data_dir: PathBuf, cluster: ClusterView) {
+pub(super) async fn run(data_dir: PathBuf, cluster: ClusterWatch) {
     let mut assignments = cluster.assignment.subscribe();
 
     // The first assignment may have arrived before this task started.
@@ -75,7 +75,7 @@ pub(super) fn pause_after(write: Duration, assignment: Option<&Assignment>) -> D
 }
 
 /// Saves the current assignment. Returns false on failure.
-pub(super) async fn save(data_dir: &Path, cluster: &ClusterView) -> bool {
+pub(super) async fn save(data_dir: &Path, cluster: &ClusterWatch) -> bool {
     let Some(assignment) = cluster.assignment() else {
         return true;
     };

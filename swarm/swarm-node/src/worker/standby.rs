@@ -13,7 +13,7 @@ use swarm_state::{
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{
-    cluster::ClusterView,
+    cluster::ClusterWatch,
     config::WorkerConfig,
     network::{
         NodeNetwork,
@@ -60,7 +60,7 @@ impl Standby {
             return;
         }
 
-        let cluster = ClusterView::new(Some(Arc::clone(&self.assignment)));
+        let cluster = ClusterWatch::new(Some(Arc::clone(&self.assignment)));
         let drain = async {
             cluster.wait_for_gossip().await;
             let drains = workloads.into_iter().map(|(id, networks)| {

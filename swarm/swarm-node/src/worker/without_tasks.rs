@@ -11,7 +11,7 @@ use swarm_state::{Assignment, NodeId, TaskId};
 
 use super::{
     Worker,
-    cluster::ClusterView,
+    cluster::ClusterWatch,
     network::{ConnectError, NodeNetwork},
 };
 use crate::{
@@ -52,7 +52,7 @@ impl Tasks {
 
 pub(super) async fn remove_leftovers(_: &NodeConfig) {}
 
-pub(super) fn name_files(_: &ClusterView, _: &NodeNetwork, _: TaskId) -> Option<NameFiles> {
+pub(super) fn name_files(_: &ClusterWatch, _: &NodeNetwork, _: TaskId) -> Option<NameFiles> {
     None
 }
 

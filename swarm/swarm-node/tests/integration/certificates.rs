@@ -19,7 +19,7 @@ use swarm_node::unstable::{
 };
 use swarm_state::{
     Operation, State,
-    object::{Node, RootCa as StoredCa},
+    object::{Node, StoredCa},
     spec::{Nanos, NodeRole, NodeState, TlsInfo},
 };
 use test_harness::wait_until;

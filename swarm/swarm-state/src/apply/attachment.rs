@@ -6,7 +6,7 @@ use overlay_core::MacAddr;
 use overlay_ipam::{AddressRequest, AddressState, Command as IpamCommand, IpamError, Lease};
 
 use super::address::{network_attachment, network_key, request, task_owner};
-use crate::object::{Attachment, AttachmentReport, Meta, Network};
+use crate::object::{AttachmentGrant, AttachmentReport, Meta, Network};
 use crate::spec::NodeRole;
 use crate::state::FormerAttachment;
 use crate::table::Key;
@@ -24,7 +24,7 @@ struct Checked<'r> {
     /// The ingress network, if the service publishes ports.
     ingress: Option<NetworkId>,
     dns_names: Vec<String>,
-    replaced: Option<Attachment>,
+    replaced: Option<AttachmentGrant>,
 }
 
 impl State {
@@ -107,7 +107,7 @@ impl State {
         changes.push(Change::removed(ObjectKind::Task, id, &attachment.name));
     }
 
-    pub(super) fn release_addresses_of(&mut self, attachment: &Attachment) {
+    pub(super) fn release_addresses_of(&mut self, attachment: &AttachmentGrant) {
         self.release_all(task_owner(attachment.id));
 
         // A spare has no owner that could ask for its addresses again.
@@ -174,7 +174,7 @@ impl State {
         }
 
         let service = checked.service.and_then(|id| self.service(id));
-        let attachment = Attachment {
+        let attachment = AttachmentGrant {
             id,
             meta: Meta::new(self.index, self.now),
             node_id: node,
@@ -196,7 +196,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn attachment_of(&self, node: NodeId, id: TaskId) -> Option<&Attachment> {
+    pub(super) fn attachment_of(&self, node: NodeId, id: TaskId) -> Option<&AttachmentGrant> {
         self.attachments
             .get(&id)
             .filter(|attachment| attachment.node_id == node)

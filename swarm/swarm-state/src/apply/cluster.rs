@@ -8,7 +8,7 @@ use overlay_ipam::{Command as IpamCommand, Ipam, IpamError, PoolSpec, Quarantine
 
 use super::keys::no_random_bytes;
 use super::{check_version, failed_precondition, invalid_argument, no_swarm};
-use crate::object::{Cluster, GossipKey, JoinTokens, KeyBytes, KeyRotation, Meta, RootCa};
+use crate::object::{Cluster, GossipKey, JoinTokens, KeyBytes, KeyRotation, Meta, StoredCa};
 use crate::spec::{IpamSpec, NetworkSpec, NodeRole, SwarmSpec};
 use crate::{
     Change, ClusterId, NetworkId, NewNode, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
@@ -132,7 +132,7 @@ impl State {
     pub(super) fn start_root_rotation(
         &mut self,
         changes: &mut Vec<Change>,
-        successor: &RootCa,
+        successor: &StoredCa,
     ) -> ReplyValue {
         if let Some(cluster) = &mut self.cluster {
             cluster.root_ca.successor = Some(Box::new(successor.clone()));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use overlay_ipam::{AddressRequest, Lease};
 
 use super::address::{network_attachment, request, task_owner};
-use crate::object::{Attachment, Network, Node, Service};
+use crate::object::{AttachmentGrant, Network, Node, Service};
 use crate::spec::ServiceSpec;
 use crate::table::Key;
 use crate::{AttachRequest, NetworkId, RequestError, RequestErrorKind, ServiceId, State, TaskId};
@@ -109,7 +109,7 @@ impl State {
     }
 
     /// Tells the user where to find an attachment that is in the way.
-    pub(super) fn describe_holder(&self, attachment: &Attachment) -> String {
+    pub(super) fn describe_holder(&self, attachment: &AttachmentGrant) -> String {
         let node = self.node(attachment.node_id).map_or("", Node::display_name);
         let network = self
             .network(attachment.interface.network_id)
@@ -133,7 +133,7 @@ impl State {
     /// [`member_requests`](Self::member_requests).
     pub(super) fn update_members(&mut self, service: &Service, leases: &[Lease]) {
         let ingress = self.ingress_of_members(service);
-        let candidates: Vec<Attachment> = self.attachments_naming(service).cloned().collect();
+        let candidates: Vec<AttachmentGrant> = self.attachments_naming(service).cloned().collect();
 
         for mut attachment in candidates {
             let is_member = accepts_members_in(&service.spec, attachment.interface.network_id);
@@ -146,7 +146,7 @@ impl State {
 
     /// The members of a removed service stay in their networks.
     pub(super) fn release_members(&mut self, service: &Service) {
-        let members: Vec<Attachment> = self.attachments_naming(service).cloned().collect();
+        let members: Vec<AttachmentGrant> = self.attachments_naming(service).cloned().collect();
         for mut member in members {
             self.set_service_of(&mut member, service, false);
             member.ingress = None;
@@ -154,7 +154,7 @@ impl State {
         }
     }
 
-    fn set_service_of(&self, attachment: &mut Attachment, service: &Service, is_member: bool) {
+    fn set_service_of(&self, attachment: &mut AttachmentGrant, service: &Service, is_member: bool) {
         if is_member {
             attachment.former_access = None;
         } else if attachment.service_id.is_some() {
@@ -166,11 +166,11 @@ impl State {
         attachment.service_id = is_member.then_some(service.id);
     }
 
-    fn attachments_naming(&self, service: &Service) -> impl Iterator<Item = &Attachment> {
+    fn attachments_naming(&self, service: &Service) -> impl Iterator<Item = &AttachmentGrant> {
         self.attachments.find(&Key::Name(service.spec.name.clone()))
     }
 
-    fn store_membership(&mut self, mut attachment: Attachment) {
+    fn store_membership(&mut self, mut attachment: AttachmentGrant) {
         let Some(before) = self.attachments.get(&attachment.id) else {
             return;
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_ipam::IdPool;
 
 use super::invalid_argument;
-use crate::object::{Attachment, Service, ServiceEndpoint};
+use crate::object::{AttachmentGrant, Service, ServiceEndpoint};
 use crate::spec::{
     EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode, ServiceMode, ServiceSpec,
 };
@@ -96,7 +96,7 @@ impl State {
         Ok(())
     }
 
-    fn host_port_user(&self, protocol: Protocol, port: u16) -> Option<&Attachment> {
+    fn host_port_user(&self, protocol: Protocol, port: u16) -> Option<&AttachmentGrant> {
         self.attachments
             .values()
             .find(|attachment| attachment.report.has_host_port(protocol, port))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use overlay_ipam::{AddressRequest, AddressState, Usage};
 
 use super::address::{network_attachment, network_key, request, task_owner};
-use crate::object::{Attachment, AttachmentReport, Meta, Node, Reservation, Service};
+use crate::object::{AttachmentGrant, AttachmentReport, Meta, Node, Reservation, Service};
 use crate::spec::NodeRole;
 use crate::state::RESERVATIONS_FORMAT;
 use crate::table::Key;
@@ -70,12 +70,12 @@ impl State {
     pub(crate) fn grants<'a>(
         &'a self,
         key: &Key,
-    ) -> impl Iterator<Item = &'a Arc<Attachment>> + use<'a> {
+    ) -> impl Iterator<Item = &'a Arc<AttachmentGrant>> + use<'a> {
         let attachments = self.attachments.find_shared(key);
         attachments.chain(self.reservations.find_shared(key))
     }
 
-    pub(super) fn reservation_of(&self, node: NodeId, id: TaskId) -> Option<&Attachment> {
+    pub(super) fn reservation_of(&self, node: NodeId, id: TaskId) -> Option<&AttachmentGrant> {
         self.reservations
             .get(&id)
             .filter(|grant| grant.node_id == node)
@@ -131,7 +131,7 @@ impl State {
         };
         self.bind_mac(&mut interface, id.as_str());
 
-        let spare = Attachment {
+        let spare = AttachmentGrant {
             id,
             meta: Meta::new(self.index, self.now),
             node_id: node,
@@ -175,7 +175,7 @@ impl State {
     pub(super) fn activate(
         &mut self,
         changes: &mut Vec<Change>,
-        grant: Attachment,
+        grant: AttachmentGrant,
         wanted: &AttachRequest,
     ) -> Result<(), RequestError> {
         let id = grant.id;
@@ -190,7 +190,7 @@ impl State {
         let service_name = service.map(|service| service.spec.name.as_str()).or(term);
         let ingress = service.and_then(|service| self.ingress_of_members(service));
 
-        let mut attachment = Attachment {
+        let mut attachment = AttachmentGrant {
             id,
             meta: Meta::new(self.index, self.now),
             node_id: grant.node_id,
@@ -227,7 +227,7 @@ impl State {
         Ok(())
     }
 
-    fn leave_ingress(&mut self, attachment: &mut Attachment) {
+    fn leave_ingress(&mut self, attachment: &mut AttachmentGrant) {
         if let Some(ingress) = attachment.ingress.take() {
             self.release(ingress.network_id, task_owner(attachment.id));
         }
@@ -246,7 +246,7 @@ impl State {
                         .any(|name| self.is_name_of(service, network, name))
             })
         });
-        let concerned: Vec<Attachment> = concerned.cloned().collect();
+        let concerned: Vec<AttachmentGrant> = concerned.cloned().collect();
 
         for mut dormant in concerned {
             let network = dormant.interface.network_id;
@@ -367,7 +367,7 @@ impl State {
 
             // A node that is down would not answer. Earlier recalls count towards the shortage, and
             // spares go last because there are few of them.
-            let mut candidates: Vec<&Attachment> = reservations
+            let mut candidates: Vec<&AttachmentGrant> = reservations
                 .filter(|reservation| {
                     self.node(reservation.node_id)
                         .is_some_and(Node::may_be_running)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment};
-use crate::object::{Attachment, Config, Secret};
+use crate::object::{AttachmentGrant, Config, Secret};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 
 /// An incremental update of an [`Assignment`], which the leader sends once the worker has a complete
@@ -22,7 +22,7 @@ pub struct AssignmentChanges {
     pub tasks: ListChanges<TaskId, AssignedTask>,
     /// Changes of [`Assignment::attachments`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
-    pub attachments: ListChanges<TaskId, Arc<Attachment>>,
+    pub attachments: ListChanges<TaskId, Arc<AttachmentGrant>>,
     /// Changes of [`Assignment::networks`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
     pub networks: ListChanges<NetworkId, AssignedNetwork>,
@@ -183,7 +183,7 @@ macro_rules! items {
 
 items! {
     AssignedTask: TaskId = task.id;
-    Arc<Attachment>: TaskId = id;
+    Arc<AttachmentGrant>: TaskId = id;
     AssignedNetwork: NetworkId = id;
     Arc<AssignedService>: ServiceId = id;
     Secret: SecretId = id;

@@ -15,7 +15,7 @@ use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
 use crate::object::{
-    Attachment, Config, DataPlaneMode, Epoch, GossipKey, Keyring, Network, NetworkAttachment,
+    AttachmentGrant, Config, DataPlaneMode, Epoch, GossipKey, Keyring, Network, NetworkAttachment,
     Secret, Service, Task, TaskState, VirtualIp,
 };
 use crate::quarantine::PendingReleases;
@@ -49,7 +49,7 @@ pub struct Assignment {
     /// The node's tasks with their desired states, by id. Other tasks must not run.
     pub tasks: Vec<AssignedTask>,
     /// The attachments and reservations of all nodes in its networks, by id.
-    pub attachments: Vec<Arc<Attachment>>,
+    pub attachments: Vec<Arc<AttachmentGrant>>,
     /// The ingress network, and the networks of its own tasks and attachments.
     pub networks: Vec<AssignedNetwork>,
     /// The services in those networks, and all services whose ports the routing mesh publishes.
@@ -147,7 +147,7 @@ impl Assignment {
     }
 
     /// Returns the attachment with this id, whichever node it is on.
-    pub fn attachment(&self, id: TaskId) -> Option<&Arc<Attachment>> {
+    pub fn attachment(&self, id: TaskId) -> Option<&Arc<AttachmentGrant>> {
         let at = self
             .attachments
             .binary_search_by_key(&id, |attachment| attachment.id)
@@ -156,7 +156,7 @@ impl Assignment {
     }
 
     /// The attachments and reservations of this node.
-    pub fn own_attachments(&self) -> impl Iterator<Item = &Arc<Attachment>> {
+    pub fn own_attachments(&self) -> impl Iterator<Item = &Arc<AttachmentGrant>> {
         self.attachments
             .iter()
             .filter(|attachment| attachment.node_id == self.node)
@@ -520,7 +520,7 @@ fn network_ids(state: &State, assignment: &Assignment) -> BTreeSet<NetworkId> {
     ids
 }
 
-fn attachments(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<Attachment>> {
+fn attachments(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<AttachmentGrant>> {
     let mut attachments = Vec::new();
     for network in networks {
         attachments.extend(state.grants(&Key::Network(*network)).cloned());

@@ -10,7 +10,7 @@ use crate::{NetworkId, NodeId, ServiceId, TaskId};
 /// removes attachments, while the managers allocate their addresses and approve their names and
 /// services.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Attachment {
+pub struct AttachmentGrant {
     /// The attachment's id, which is unique among both attachments and tasks.
     pub id: TaskId,
     /// Version and timestamps.
@@ -63,7 +63,7 @@ impl Reservation {
     pub const SPARES_PER_NETWORK: usize = 4;
 }
 
-impl Attachment {
+impl AttachmentGrant {
     /// Whether a workload uses the attachment, as far as the managers know.
     pub const fn is_active(&self) -> bool {
         self.reservation.is_none()

@@ -21,7 +21,7 @@ pub struct Cluster {
     /// The cluster's specification, with defaults.
     pub spec: SwarmSpec,
     /// The certificate authority of its nodes.
-    pub root_ca: RootCa,
+    pub root_ca: StoredCa,
     /// The tokens with which nodes join.
     pub tokens: JoinTokens,
     /// The pools that subnets are allocated from. If empty, 10.0.0.0/8 is used.
@@ -55,7 +55,7 @@ impl Cluster {
             id,
             meta: Meta::default(),
             spec: SwarmSpec::default().with_defaults(),
-            root_ca: RootCa::default(),
+            root_ca: StoredCa::default(),
             tokens: JoinTokens::default(),
             default_pools: Vec::new(),
             subnet_size: 24,
@@ -83,7 +83,7 @@ impl Cluster {
 /// Rotation takes two steps. First a successor is created and issues all new certificates, while nodes
 /// still trust the current authority. Once every node has such a certificate, the successor takes over.
 #[derive(Clone, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub struct RootCa {
+pub struct StoredCa {
     /// The self-signed certificate in PEM.
     pub certificate: String,
     /// The private key in PEM.
@@ -103,7 +103,7 @@ pub struct RootCa {
     pub successor: Option<Box<Self>>,
 }
 
-impl RootCa {
+impl StoredCa {
     /// The authority that issues new certificates to nodes.
     pub fn issuer(&self) -> &Self {
         self.successor.as_deref().unwrap_or(self)
@@ -122,9 +122,9 @@ impl RootCa {
     }
 }
 
-impl fmt::Debug for RootCa {
+impl fmt::Debug for StoredCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RootCa")
+        f.debug_struct("StoredCa")
             .field("certificate", &self.certificate)
             .field("successor", &self.successor)
             .finish_non_exhaustive()

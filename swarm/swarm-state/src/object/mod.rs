@@ -11,9 +11,9 @@ mod secret;
 mod service;
 mod task;
 
-pub use attachment::{Attachment, Reservation};
+pub use attachment::{AttachmentGrant, Reservation};
 pub use attachment_report::{AttachmentReport, PortRange, Readiness};
-pub use cluster::{Cluster, GossipKey, JoinTokens, RootCa};
+pub use cluster::{Cluster, GossipKey, JoinTokens, StoredCa};
 pub use encryption::{Cipher, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys};
 pub use epoch::Epoch;
 pub use network::{DataPlaneMode, Network};

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::Attachment;
+use crate::object::AttachmentGrant;
 use crate::{NetworkId, NodeId};
 
 /// The last [`MAX_ENTRIES`] removed attachments, oldest first. Their addresses are not reserved.
@@ -45,7 +45,7 @@ impl FormerAttachments {
 }
 
 impl FormerAttachment {
-    pub(crate) fn new(attachment: &Attachment, release_seq: u64) -> Self {
+    pub(crate) fn new(attachment: &AttachmentGrant, release_seq: u64) -> Self {
         let addresses = attachment.interface.addresses.iter();
         Self {
             node: attachment.node_id,

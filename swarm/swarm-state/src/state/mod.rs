@@ -15,7 +15,8 @@ pub(crate) use self::former_attachments::FormerAttachment;
 use self::former_attachments::FormerAttachments;
 use self::plan_cache::PlanCache;
 use crate::object::{
-    Attachment, Cluster, Config, HostNetworks, KeyRotation, Network, Node, Secret, Service, Task,
+    AttachmentGrant, Cluster, Config, HostNetworks, KeyRotation, Network, Node, Secret, Service,
+    Task,
 };
 use crate::recent_changes::RecentChanges;
 use crate::spec::Protocol;
@@ -56,11 +57,11 @@ pub struct State {
     pub(crate) services: Table<ServiceId, Service>,
     #[serde(with = "stored_tasks")]
     pub(crate) tasks: Table<TaskId, Task>,
-    pub(crate) attachments: Table<TaskId, Attachment>,
-    /// Attachments with a [`reservation`](Attachment::reservation). These are kept apart because they
+    pub(crate) attachments: Table<TaskId, AttachmentGrant>,
+    /// Attachments with a [`reservation`](AttachmentGrant::reservation). These are kept apart because they
     /// are not workloads: they own no names and belong to no service.
     #[serde(default = "Table::new", skip_serializing_if = "Table::is_empty")]
-    pub(crate) reservations: Table<TaskId, Attachment>,
+    pub(crate) reservations: Table<TaskId, AttachmentGrant>,
     pub(crate) former_attachments: FormerAttachments,
     pub(crate) secrets: Table<SecretId, Secret>,
     pub(crate) configs: Table<ConfigId, Config>,
@@ -224,12 +225,12 @@ impl State {
     }
 
     /// All attachments.
-    pub fn attachments(&self) -> &Table<TaskId, Attachment> {
+    pub fn attachments(&self) -> &Table<TaskId, AttachmentGrant> {
         &self.attachments
     }
 
     /// The addresses that nodes hold for workloads that start without a leader.
-    pub fn reservations(&self) -> &Table<TaskId, Attachment> {
+    pub fn reservations(&self) -> &Table<TaskId, AttachmentGrant> {
         &self.reservations
     }
 

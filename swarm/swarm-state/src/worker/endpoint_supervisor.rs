@@ -20,7 +20,7 @@ use crate::spec::{PortConfig, Protocol, PublishMode};
 #[derive(Debug)]
 pub struct EndpointSupervisor {
     endpoints: Endpoints,
-    node: NodeNetwork,
+    node: NetworkConditions,
     stage: Stage,
     /// When the current stage times out, if it can.
     deadline: Option<Instant>,
@@ -40,7 +40,7 @@ pub struct Endpoints {
 
 /// What a supervisor needs to know about the network of its node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct NodeNetwork {
+pub struct NetworkConditions {
     /// Whether the gossip agent is running, which is required for publishing endpoints.
     pub has_gossip: bool,
     /// The ingress network, if there is one.
@@ -146,7 +146,7 @@ impl Endpoints {
 
 impl EndpointSupervisor {
     /// Creates the supervisor for a new workload, without publishing anything yet.
-    pub const fn new(endpoints: Endpoints, node: NodeNetwork) -> Self {
+    pub const fn new(endpoints: Endpoints, node: NetworkConditions) -> Self {
         Self {
             endpoints,
             node,
@@ -159,7 +159,7 @@ impl EndpointSupervisor {
 
     /// Creates the supervisor for a workload that a previous daemon connected, and whose published
     /// ports therefore already have their rules.
-    pub fn adopted(endpoints: Endpoints, node: NodeNetwork) -> Self {
+    pub fn adopted(endpoints: Endpoints, node: NetworkConditions) -> Self {
         let mut supervisor = Self::new(endpoints, node);
         supervisor.serves_ports = true;
         supervisor
@@ -246,7 +246,7 @@ impl EndpointSupervisor {
     }
 
     /// Sets the state of the node's network. Publishes the endpoints when the gossip has started.
-    pub fn set_node_network(&mut self, node: NodeNetwork) {
+    pub fn set_node_network(&mut self, node: NetworkConditions) {
         let gossip_has_started = node.has_gossip && !self.node.has_gossip;
         self.node = node;
 
@@ -459,7 +459,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the origin of virtual time")]
     fn networks_that_arrive_after_a_drain_are_drained_too() {
         let now = Instant::now();
-        let node = NodeNetwork {
+        let node = NetworkConditions {
             has_gossip: true,
             ingress: None,
         };

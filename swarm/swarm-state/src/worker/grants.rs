@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::object::{Attachment, Reservation};
+use crate::object::{AttachmentGrant, Reservation};
 use crate::{Assignment, AttachRequest, NetworkId, TaskId, Timestamp};
 
 /// A node's decisions about its grants.
@@ -185,7 +185,8 @@ impl Grants {
     ) -> Vec<GrantChange> {
         let in_use: BTreeSet<TaskId> = workloads.iter().map(|workload| workload.id).collect();
         let own = assignment.own_attachments().map(|attachment| &**attachment);
-        let mut idle: Vec<&Attachment> = own.filter(|grant| !in_use.contains(&grant.id)).collect();
+        let mut idle: Vec<&AttachmentGrant> =
+            own.filter(|grant| !in_use.contains(&grant.id)).collect();
 
         // Sort by what is most worth keeping: recently stopped workloads first, and spares last.
         idle.sort_by_key(|grant| {
@@ -266,7 +267,7 @@ impl Grants {
         assignment: &'a Assignment,
         request: &'a AttachRequest,
         is_in_use: impl Fn(TaskId) -> bool,
-    ) -> impl Iterator<Item = &'a Attachment> {
+    ) -> impl Iterator<Item = &'a AttachmentGrant> {
         let network = network_of(assignment, request);
         let own = assignment.own_attachments().map(|attachment| &**attachment);
         own.filter(move |grant| {
@@ -280,7 +281,7 @@ impl Grants {
 }
 
 impl VoidGrants {
-    fn contains(&self, grant: &Attachment) -> bool {
+    fn contains(&self, grant: &AttachmentGrant) -> bool {
         self.version_of(grant.id)
             .is_some_and(|version| grant.meta.version <= version)
     }
@@ -325,18 +326,18 @@ fn network_of(assignment: &Assignment, request: &AttachRequest) -> Option<Networ
     found.map(|network| network.id)
 }
 
-fn is_spare(grant: &Attachment) -> bool {
+fn is_spare(grant: &AttachmentGrant) -> bool {
     grant.reservation == Some(Reservation::Spare)
 }
 
-fn is_for_same_request(grant: &Attachment, request: &AttachRequest) -> bool {
+fn is_for_same_request(grant: &AttachmentGrant, request: &AttachRequest) -> bool {
     has_same_role(grant, request)
         && grant.owner == request.owner
         && request.names().eq(&grant.requested_names)
 }
 
 /// Whether clients that reach the grant by its name or its service mean this workload.
-fn has_same_role(grant: &Attachment, request: &AttachRequest) -> bool {
+fn has_same_role(grant: &AttachmentGrant, request: &AttachRequest) -> bool {
     let service_id = grant.service_id.map(|id| id.to_string());
     let has_same_service = request.service == grant.service_name
         || (request.service.is_some() && request.service == service_id);

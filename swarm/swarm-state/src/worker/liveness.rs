@@ -24,7 +24,7 @@ use crate::{Assignment, NodeId};
 
 /// A node as the gossip layer sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Member {
+pub struct GossipMember {
     /// The node.
     pub node: NodeId,
     /// The node's address.
@@ -133,8 +133,8 @@ impl Liveness {
     }
 
     /// Updates the swarm's nodes and their gossip status.
-    pub fn set_nodes(&mut self, now: Instant, assignment: &Assignment, members: &[Member]) {
-        let members: BTreeMap<NodeId, &Member> =
+    pub fn set_nodes(&mut self, now: Instant, assignment: &Assignment, members: &[GossipMember]) {
+        let members: BTreeMap<NodeId, &GossipMember> =
             members.iter().map(|member| (member.node, member)).collect();
         let mut former = std::mem::take(&mut self.peers);
 

@@ -22,10 +22,10 @@ mod socket_readiness;
 mod task_supervisor;
 
 pub use endpoint_supervisor::{
-    Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
+    Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NetworkConditions,
 };
 pub use grants::{GrantChange, Grants, VoidGrants};
-pub use liveness::{AbsentMembers, HostAnswer, HostReport, Liveness, Member};
+pub use liveness::{AbsentMembers, GossipMember, HostAnswer, HostReport, Liveness};
 pub use local_tasks::{AssignmentSource, EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};
 pub(crate) use session::queueing_time;

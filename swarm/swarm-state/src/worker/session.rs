@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::Member;
+use super::GossipMember;
 use crate::object::{HostNetworks, TaskStatus};
 use crate::{Assignment, NodeId, TaskId, TaskStatusUpdate};
 
@@ -30,7 +30,7 @@ pub struct WorkerSession {
     managers: Vec<Manager>,
     /// All nodes of the last assignment.
     nodes: Vec<IpAddr>,
-    members: Vec<Member>,
+    members: Vec<GossipMember>,
     /// When we last heard from a leader, or when we started.
     last_contact: Instant,
     /// The last node that we tried on the chance that it has been promoted.
@@ -169,7 +169,7 @@ impl WorkerSession {
 
     /// Updates the gossip membership. If the current manager has failed or moved, the connection is
     /// dropped without waiting for its timeout.
-    pub fn set_members(&mut self, now: Instant, members: impl IntoIterator<Item = Member>) {
+    pub fn set_members(&mut self, now: Instant, members: impl IntoIterator<Item = GossipMember>) {
         self.members = members.into_iter().collect();
         let Some(connection) = &self.connection else {
             return;

@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::endpoint_supervisor::{
-    Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
+    Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NetworkConditions,
 };
 use super::readiness::{Listeners, describe};
 use crate::object::{ContainerStatus, ExitCause, Task, TaskExit, TaskPort, TaskState, TaskStatus};
@@ -149,7 +149,7 @@ impl TaskSupervisor {
         assigned: Option<AssignedTask>,
         now: Instant,
         history: TaskHistory,
-        node: NodeNetwork,
+        node: NetworkConditions,
     ) -> Self {
         let reported_state = assigned.as_ref().map(|assigned| assigned.task.status.state);
         let endpoints = endpoints(assigned.as_ref());
@@ -226,7 +226,7 @@ impl TaskSupervisor {
     }
 
     /// Sets the state of the node's network. Publishes a running task when the gossip has started.
-    pub fn set_node_network(&mut self, node: NodeNetwork) {
+    pub fn set_node_network(&mut self, node: NetworkConditions) {
         self.endpoints.set_node_network(node);
         self.follow_endpoints();
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::json;
-use swarm_state::object::{Attachment, AttachmentReport, Readiness};
+use swarm_state::object::{AttachmentGrant, AttachmentReport, Readiness};
 use swarm_state::spec::{
     EndpointSpec, NetworkTarget, NodeState, PortConfig, Protocol, ServiceSpec,
 };
@@ -479,7 +479,7 @@ fn attach(
     node: usize,
     name: &str,
     change: impl FnOnce(&mut AttachRequest),
-) -> Attachment {
+) -> AttachmentGrant {
     let mut request = world.attach_request(name, "app");
     change(&mut request);
     world.attach(world.nodes[node], request).unwrap()
@@ -500,7 +500,7 @@ fn assert_refused(world: &mut World, node: usize, request: AttachRequest, cause:
     assert_eq!(world.state.audit(), Vec::<String>::new(), "{cause}");
 }
 
-fn addresses_of(attachment: &Attachment) -> Vec<IpAddr> {
+fn addresses_of(attachment: &AttachmentGrant) -> Vec<IpAddr> {
     attachment
         .interface
         .addresses

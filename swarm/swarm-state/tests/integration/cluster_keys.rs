@@ -1,6 +1,6 @@
 //! The certificate authority, which is replaced in two steps, and the unlock key.
 
-use swarm_state::object::{JoinTokens, RootCa};
+use swarm_state::object::{JoinTokens, StoredCa};
 use swarm_state::{Assignment, Operation, assignment};
 
 use crate::support::World;
@@ -161,11 +161,11 @@ fn request_rotation(world: &mut World) {
     });
 }
 
-fn root(certificate: &str, forced_rotation: u64) -> Box<RootCa> {
-    Box::new(RootCa {
+fn root(certificate: &str, forced_rotation: u64) -> Box<StoredCa> {
+    Box::new(StoredCa {
         certificate: certificate.to_owned(),
         forced_rotation,
-        ..RootCa::default()
+        ..StoredCa::default()
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use swarm_state::worker::{HostAnswer, Liveness, Member};
+use swarm_state::worker::{GossipMember, HostAnswer, Liveness};
 use swarm_state::{AssignedNode, Assignment, NodeId, assignment};
 
 use crate::support::World;
@@ -11,7 +11,7 @@ use crate::support::World;
 fn a_host_is_checked_from_the_suspicion_on_and_fails_only_with_its_daemon() {
     let (assignment, peer) = two_nodes();
     let (mut liveness, now) = (Liveness::default(), Instant::now());
-    let mut member = Member {
+    let mut member = GossipMember {
         is_up: true,
         ..dead(peer)
     };
@@ -114,8 +114,8 @@ fn two_nodes() -> (Assignment, NodeId) {
     (assignment, world.nodes[1])
 }
 
-fn dead(node: NodeId) -> Member {
-    Member {
+fn dead(node: NodeId) -> GossipMember {
+    GossipMember {
         node,
         addr: [192, 0, 2, 2].into(),
         is_up: false,

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use swarm_state::object::{TaskState, TaskStatus};
-use swarm_state::worker::{Member, Report, Reports, WorkerInput, WorkerSession};
+use swarm_state::worker::{GossipMember, Report, Reports, WorkerInput, WorkerSession};
 use swarm_state::{Assignment, NodeId, TaskId, assignment};
 
 use crate::support::World;
@@ -65,7 +65,7 @@ fn a_session_gets_all_task_states_once_and_heartbeats_until_it_is_silent_for_3_s
 fn a_manager_that_has_failed_or_moved_is_left_at_once() {
     let mut test = SessionTest::new(2);
     let managers = test.assignment.managers.clone();
-    let member = |manager: usize, host: usize, is_up| Member {
+    let member = |manager: usize, host: usize, is_up| GossipMember {
         node: managers[manager].0,
         addr: addr(host).ip(),
         is_up,
@@ -102,7 +102,7 @@ fn a_manager_that_has_failed_or_moved_is_left_at_once() {
 #[test]
 fn the_leader_is_found_after_two_managers_have_swapped_their_addresses() {
     let mut test = SessionTest::new(2);
-    let swapped = [(0, 1), (1, 0)].map(|(manager, host): (usize, usize)| Member {
+    let swapped = [(0, 1), (1, 0)].map(|(manager, host): (usize, usize)| GossipMember {
         node: test.assignment.managers[manager].0,
         addr: addr(host).ip(),
         is_up: true,

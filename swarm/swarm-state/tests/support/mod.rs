@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use swarm_state::object::{
-    Attachment, Cluster, ContainerStatus, Task, TaskState, TaskStatus, UpdateState,
+    AttachmentGrant, Cluster, ContainerStatus, Task, TaskState, TaskStatus, UpdateState,
 };
 use swarm_state::spec::{
     Availability, IpamConfig, NodeDescription, NodeRole, NodeSpec, NodeState, Platform,
@@ -184,7 +184,7 @@ impl World {
         &mut self,
         node: NodeId,
         request: AttachRequest,
-    ) -> Result<Attachment, RequestError> {
+    ) -> Result<AttachmentGrant, RequestError> {
         let id = request.id;
         let reply = self.ok(Operation::UpdateAttachments {
             node,

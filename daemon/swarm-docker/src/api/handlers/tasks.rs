@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use swarm_state::object::{Attachment, Task, TaskState};
+use swarm_state::object::{AttachmentGrant, Task, TaskState};
 use swarm_state::{NodeId, ServiceId, State as SwarmState};
 
 use crate::api::app::AppState;
@@ -115,7 +115,7 @@ impl TaskFilter {
         views
     }
 
-    fn matches_member(&self, member: &Attachment) -> bool {
+    fn matches_member(&self, member: &AttachmentGrant) -> bool {
         let filters = &self.filters;
         (self.nodes.is_empty() || self.nodes.contains(&member.node_id))
             && filters.prefix("id", member.id.as_str())

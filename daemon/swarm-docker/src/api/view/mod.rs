@@ -27,7 +27,7 @@ pub use service::{
 };
 pub(crate) use service::{move_networks_into_template, without_fixed_values};
 pub(crate) use swarm::state_name;
-pub use swarm::{ClusterView, JoinTokensView, SwarmView};
+pub use swarm::{JoinTokensView, SwarmSettingsView, SwarmView};
 pub use task::{
     AttachedNetworkView, AttachmentView, ContainerStatusView, PortStatusView, TaskStatusView,
     TaskView,

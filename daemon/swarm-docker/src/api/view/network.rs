@@ -8,7 +8,7 @@ use overlay_core::MacAddr;
 use overlay_ipam::Subnet;
 use serde::Serialize;
 use swarm_node::unstable::GatewayEndpoint;
-use swarm_state::object::{Attachment, Network, NetworkAttachment, Task};
+use swarm_state::object::{AttachmentGrant, Network, NetworkAttachment, Task};
 use swarm_state::spec::{IpamConfig, Labels};
 use swarm_state::{AssignedNetwork, Assignment, NetworkId, NodeId, State, Timestamp};
 
@@ -259,7 +259,7 @@ impl NetworkView {
         &mut self,
         network: NetworkId,
         node: NodeId,
-        attachments: impl Iterator<Item = &'a Attachment>,
+        attachments: impl Iterator<Item = &'a AttachmentGrant>,
     ) {
         let containers = self.containers.get_or_insert_default();
         for attachment in attachments {

@@ -12,7 +12,7 @@ use super::MetaView;
 /// The settings of the swarm, as in `docker info`.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct ClusterView {
+pub struct SwarmSettingsView {
     #[serde(flatten)]
     pub meta: MetaView,
     pub spec: SwarmSpec,
@@ -24,7 +24,7 @@ pub struct ClusterView {
     pub data_path_port: u16,
 }
 
-impl ClusterView {
+impl SwarmSettingsView {
     pub fn new(cluster: &Cluster) -> Self {
         let mut pools = cluster.default_pools.clone();
         if pools.is_empty() {
@@ -51,7 +51,7 @@ impl ClusterView {
 #[serde(rename_all = "PascalCase")]
 pub struct SwarmView {
     #[serde(flatten)]
-    pub cluster: ClusterView,
+    pub cluster: SwarmSettingsView,
     pub join_tokens: JoinTokensView,
 }
 
@@ -63,7 +63,7 @@ impl SwarmView {
             manager: tokens.manager.clone(),
         };
         Self {
-            cluster: ClusterView::new(cluster),
+            cluster: SwarmSettingsView::new(cluster),
             join_tokens,
         }
     }

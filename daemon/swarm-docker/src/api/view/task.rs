@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use serde::Serialize;
-use swarm_state::object::{Attachment, Network, NetworkAttachment, Service, Task, TaskState};
+use swarm_state::object::{AttachmentGrant, Network, NetworkAttachment, Service, Task, TaskState};
 use swarm_state::spec::{ContainerSpec, Labels, PortConfig, TaskSpec};
 use swarm_state::{State, Timestamp};
 
@@ -124,7 +124,7 @@ impl TaskView {
 
     /// Presents a member attachment as a task with no image, with its name in the `attachment` label. While
     /// it is out of rotation, it is shown as pending with the reason as its error.
-    pub fn of_member(state: &State, service: &Service, member: &Attachment) -> Self {
+    pub fn of_member(state: &State, service: &Service, member: &AttachmentGrant) -> Self {
         let obstacle = state.member_obstacle(member);
         let task_state = obstacle.map_or(TaskState::Running, |_| TaskState::Pending);
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
-use swarm_state::object::{Attachment, Network, Task, TaskState};
+use swarm_state::object::{AttachmentGrant, Network, Task, TaskState};
 use swarm_state::spec::PortConfig;
 use swarm_state::{Assignment, NetworkId, NodeId, ServiceTask, State};
 
@@ -159,7 +159,11 @@ fn backend(state: &State, network: &Network, task: &Task) -> Option<BackendView>
     })
 }
 
-fn member_backend(state: &State, network: &Network, member: &Attachment) -> Option<BackendView> {
+fn member_backend(
+    state: &State,
+    network: &Network,
+    member: &AttachmentGrant,
+) -> Option<BackendView> {
     let addr = member.in_network(network.id)?.addresses.first()?;
 
     Some(BackendView {

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::api::{
     app::AppState,
-    view::{ClusterView, state_name},
+    view::{SwarmSettingsView, state_name},
 };
 
 /// The swarm part of `docker info`. Without a quorum, it contains the error instead of the swarm's
@@ -23,7 +23,7 @@ pub(super) async fn swarm_info(app: &AppState) -> SwarmInfoView {
     let mut managers = local.managers;
     if local.error.is_empty() {
         let _ = app.node.raw().read(|state| {
-            cluster = state.cluster().map(ClusterView::new);
+            cluster = state.cluster().map(SwarmSettingsView::new);
             nodes = state.nodes().len();
             managers = state
                 .nodes()
@@ -79,7 +79,7 @@ pub(super) struct SwarmInfoView {
     #[serde(skip_serializing_if = "is_zero")]
     managers: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    cluster: Option<ClusterView>,
+    cluster: Option<SwarmSettingsView>,
 }
 
 #[derive(Debug, Serialize)]

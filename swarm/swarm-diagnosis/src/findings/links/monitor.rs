@@ -17,7 +17,7 @@ pub(crate) enum Port {
 
 /// The reason to believe that a peer's daemon is running even though it missed a probe.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Evidence {
+pub(crate) enum LinkEvidence {
     /// The peer responds on another port, or to other nodes.
     Answers,
     /// The leader has not marked the peer as down. This is weaker, because it also holds for a daemon that
@@ -40,11 +40,11 @@ struct Peer {
     probed: u64,
     /// Only the ports whose last probe was lost.
     losses: BTreeMap<Port, Losses>,
-    /// Whether its last lost probe had [`Evidence::Answers`].
+    /// Whether its last lost probe had [`LinkEvidence::Answers`].
     answers_elsewhere: bool,
 }
 
-/// The lost probes since the last answer, by their [`Evidence`].
+/// The lost probes since the last answer, by their [`LinkEvidence`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Losses {
     while_answering: u8,
@@ -89,19 +89,21 @@ impl LinkMonitor {
         }
     }
 
-    pub(crate) fn lost(&mut self, peer: NodeId, port: Port, evidence: Evidence) {
+    pub(crate) fn lost(&mut self, peer: NodeId, port: Port, evidence: LinkEvidence) {
         let Some(peer) = self.peers.get_mut(&peer) else {
             return;
         };
 
-        peer.answers_elsewhere = evidence == Evidence::Answers;
+        peer.answers_elsewhere = evidence == LinkEvidence::Answers;
 
         let losses = peer.losses.entry(port).or_default();
         match evidence {
-            Evidence::Answers => losses.while_answering = losses.while_answering.saturating_add(1),
-            Evidence::Ready => losses.while_ready = losses.while_ready.saturating_add(1),
+            LinkEvidence::Answers => {
+                losses.while_answering = losses.while_answering.saturating_add(1)
+            }
+            LinkEvidence::Ready => losses.while_ready = losses.while_ready.saturating_add(1),
             // The peer may simply be down, so the losses so far prove nothing.
-            Evidence::None => *losses = Losses::default(),
+            LinkEvidence::None => *losses = Losses::default(),
         }
     }
 

@@ -6,9 +6,9 @@ use super::*;
 
 #[test]
 fn a_port_is_blocked_only_if_the_peer_is_known_to_run() {
-    assert_eq!(rounds_until_blocked(Evidence::Answers), Some(4));
-    assert_eq!(rounds_until_blocked(Evidence::Ready), Some(9));
-    assert_eq!(rounds_until_blocked(Evidence::None), None);
+    assert_eq!(rounds_until_blocked(LinkEvidence::Answers), Some(4));
+    assert_eq!(rounds_until_blocked(LinkEvidence::Ready), Some(9));
+    assert_eq!(rounds_until_blocked(LinkEvidence::None), None);
 }
 
 #[test]
@@ -17,9 +17,9 @@ fn the_longest_restart_blocks_no_port() {
     monitor.start_round(&nodes(1));
 
     let evidence = [
-        [Evidence::Answers; 2].as_slice(),
-        &[Evidence::Ready; 7],
-        &[Evidence::Answers],
+        [LinkEvidence::Answers; 2].as_slice(),
+        &[LinkEvidence::Ready; 7],
+        &[LinkEvidence::Answers],
     ];
     for evidence in evidence.concat() {
         monitor.lost(node(0), Port::GossipTcp, evidence);
@@ -36,7 +36,7 @@ fn a_large_swarm_has_bounded_rounds_that_reach_all_peers() {
         let selected = monitor.start_round(&peers);
         assert!(selected.len() <= 44);
         for peer in selected {
-            monitor.lost(peer, Port::GossipUdp, Evidence::Answers);
+            monitor.lost(peer, Port::GossipUdp, LinkEvidence::Answers);
         }
     }
     assert_eq!(monitor.blocked().count(), 250);
@@ -66,7 +66,7 @@ fn a_block_among_19_nodes_is_found_within_13_rounds() {
 
         for _ in 0..12 {
             if monitor.start_round(&peers).contains(victim) {
-                monitor.lost(*victim, Port::GossipTcp, Evidence::Answers);
+                monitor.lost(*victim, Port::GossipTcp, LinkEvidence::Answers);
             }
         }
         assert_eq!(monitor.blocked().count(), 1);
@@ -78,13 +78,13 @@ fn a_peer_is_silent_only_without_any_sign_of_its_daemon() {
     let mut monitor = LinkMonitor::default();
     monitor.start_round(&nodes(1));
 
-    monitor.lost(node(0), Port::GossipUdp, Evidence::Ready);
+    monitor.lost(node(0), Port::GossipUdp, LinkEvidence::Ready);
     assert!(!monitor.is_silent(node(0)), "its tunnel answers");
 
-    monitor.lost(node(0), Port::Tunnel, Evidence::Answers);
+    monitor.lost(node(0), Port::Tunnel, LinkEvidence::Answers);
     assert!(!monitor.is_silent(node(0)), "other nodes reach it");
 
-    monitor.lost(node(0), Port::Tunnel, Evidence::Ready);
+    monitor.lost(node(0), Port::Tunnel, LinkEvidence::Ready);
     assert!(monitor.is_silent(node(0)));
 }
 
@@ -115,7 +115,7 @@ fn probes_in_100_rounds(peers: u8) -> usize {
         .sum()
 }
 
-fn rounds_until_blocked(evidence: Evidence) -> Option<u32> {
+fn rounds_until_blocked(evidence: LinkEvidence) -> Option<u32> {
     let mut monitor = LinkMonitor::default();
 
     for round in 1..100 {

@@ -3,15 +3,15 @@
 
 use std::net::SocketAddr;
 
-use super::{Evidence, Question, Topic};
+use super::{Evidence, LossQuestion, Topic};
 use crate::trace::{
     Remedy, Step, StepKind,
-    cause::Cause,
+    cause::LossCause,
     path::{Path, Route},
     probe::{Header, HostPacket, Passage},
 };
 
-pub(super) fn questions(path: &Path, client_port: u16) -> Vec<Question> {
+pub(super) fn questions(path: &Path, client_port: u16) -> Vec<LossQuestion> {
     let arrival = match path.route {
         _ if path.source.client.is_none() => return Vec::new(),
         Route::Mesh { .. } | Route::HostPort => Passage::Published,
@@ -55,7 +55,7 @@ pub(super) fn questions(path: &Path, client_port: u16) -> Vec<Question> {
             protocol: path.destination.protocol,
             is_tunnel: false,
         };
-        Some(Question {
+        Some(LossQuestion {
             topic,
             host: path.entry.clone(),
             packet,
@@ -92,7 +92,7 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
 
     // A rule that appears to drop the probes, although they passed, comes after DNAT and is harmless.
     let refuted = if evidence.has_any_passed() {
-        of_stand_in.map(Cause::name)
+        of_stand_in.map(LossCause::name)
     } else {
         None
     };
@@ -106,12 +106,12 @@ pub(super) fn judge(evidence: &Evidence) -> Option<Step> {
     };
 
     // Whether the other causes affect this client depends on the network in front of the node.
-    let Cause::FirewallRule { command, .. } = &mut cause else {
+    let LossCause::FirewallRule { command, .. } = &mut cause else {
         return Some(step.warning(cause.remedy(entry, "")));
     };
 
     // The next trace would fail again unless the stand-in is accepted as well.
-    if let Some(Cause::FirewallRule {
+    if let Some(LossCause::FirewallRule {
         command: second, ..
     }) = of_stand_in
     {

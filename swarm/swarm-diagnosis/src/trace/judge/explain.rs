@@ -9,15 +9,15 @@ use overlay_dataplane::host::GATEWAY_BRIDGE;
 use swarm_state::spec::Protocol;
 
 use super::{
-    Evidence, Question, Topic,
+    Evidence, LossQuestion, Topic,
     hops::{Journey, Stop},
 };
 use crate::{
     trace::{
         Checkpoint, Direction, Remedy,
-        cause::Cause,
+        cause::LossCause,
         path::{Path, Route},
-        probe::{Filter, Header, HostPacket, PacketKind, Passage, Reply, Tap},
+        probe::{Filter, Header, HostPacket, PacketKind, Passage, ProbeReply, Tap},
         remedies,
         text::{is_plain, list, shell_word},
     },
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Returns the questions about a lost packet for the hosts between its last sighting and the first stop that missed it.
-pub(super) fn questions(path: &Path, journey: &Journey<'_>) -> Vec<Question> {
+pub(super) fn questions(path: &Path, journey: &Journey<'_>) -> Vec<LossQuestion> {
     let gap = journey.gap();
     let mut questions = Vec::new();
 
@@ -52,7 +52,7 @@ fn questions_at_hop(
     from: &Stop<'_>,
     to: &Stop<'_>,
     mut header: Header,
-) -> Vec<Question> {
+) -> Vec<LossQuestion> {
     let uses_gateway = !matches!(path.route, Route::Vip { .. } | Route::Direct);
     let is_request = from.direction == Direction::Request;
     let arrival = if path.is_published() && from.host.id == path.entry.id {
@@ -93,14 +93,14 @@ fn questions_at_hop(
     vec![question(path, from, passage, header)]
 }
 
-fn question(path: &Path, at: &Stop<'_>, passage: Passage, header: Header) -> Question {
+fn question(path: &Path, at: &Stop<'_>, passage: Passage, header: Header) -> LossQuestion {
     let is_tunnel = matches!(at.tap, Tap::TunnelIn | Tap::TunnelOut);
     let protocol = if is_tunnel {
         Protocol::Udp
     } else {
         path.destination.protocol
     };
-    Question {
+    LossQuestion {
         topic: Topic::Loss,
         host: at.host.clone(),
         packet: HostPacket {
@@ -164,11 +164,11 @@ pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'sta
         .count();
     if corrupt * 2 > lost.len() {
         let packets = corrupt as u64;
-        return Some(found_at(missed, &Cause::Corruption { packets }));
+        return Some(found_at(missed, &LossCause::Corruption { packets }));
     }
-    if *journey.reply == Reply::NoRoute {
+    if *journey.reply == ProbeReply::NoRoute {
         let to = journey.attempt.to.ip();
-        return Some(found_at(last, &Cause::NoRoute { to }));
+        return Some(found_at(last, &LossCause::NoRoute { to }));
     }
 
     for (question, examination) in evidence.answers(Topic::Loss) {
@@ -182,17 +182,17 @@ pub(super) fn cause(evidence: &Evidence, lost: &[&Journey<'_>]) -> Option<(&'sta
         journey.kind == PacketKind::Opening && evidence.path.destination.protocol == Protocol::Tcp;
     let cause = if last.tap == Tap::TunnelIn {
         let packets = drops(last, "UdpInCsumErrors", lost.len())?;
-        Cause::Corruption { packets }
+        LossCause::Corruption { packets }
     } else if last.checkpoint == Checkpoint::ServerSocket && is_syn {
         let overflows = drops(last, "ListenOverflows", lost.len())?;
-        Cause::FullAcceptQueue { overflows }
+        LossCause::FullAcceptQueue { overflows }
     } else {
         return None;
     };
     Some(found_at(last, &cause))
 }
 
-fn found_at(stop: &Stop<'_>, cause: &Cause) -> (&'static str, Remedy) {
+fn found_at(stop: &Stop<'_>, cause: &LossCause) -> (&'static str, Remedy) {
     (cause.name(), cause.remedy(&stop.place(), &enter(stop)))
 }
 
@@ -273,7 +273,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
         format!(
             "Check {place} and the next hop for NAT rules, transparent proxies and other owners of {to}"
         )
-    } else if *journey.reply == Reply::Refused
+    } else if *journey.reply == ProbeReply::Refused
         && (matches!(path.route, Route::Outside) || last.checkpoint == Checkpoint::ServerSocket)
     {
         format!(
@@ -297,7 +297,7 @@ pub(super) fn what_to_check(evidence: &Evidence, journey: &Journey<'_>, pattern:
             "Check {pattern}how {hosts}the routers, firewalls and virtual switches from {} to {} treat {traffic}",
             last.host.name, missed.host.name
         )
-    } else if *journey.reply == Reply::Refused
+    } else if *journey.reply == ProbeReply::Refused
         && last.checkpoint == Checkpoint::ClientSocket
         && matches!(path.route, Route::Vip { .. })
     {

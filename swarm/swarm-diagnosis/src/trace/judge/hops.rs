@@ -10,7 +10,7 @@ use super::Evidence;
 use crate::trace::{
     Checkpoint, Direction,
     path::{Backend, Path, Route},
-    probe::{Attempt, Header, PacketId, PacketKind, Recording, Reply, Tap},
+    probe::{Attempt, Header, PacketId, PacketKind, ProbeReply, Recording, Tap},
     workload::{Host, Workload},
 };
 
@@ -18,7 +18,7 @@ use crate::trace::{
 pub(super) struct Journey<'a> {
     pub(super) attempt: &'a Attempt,
     pub(super) kind: PacketKind,
-    pub(super) reply: &'a Reply,
+    pub(super) reply: &'a ProbeReply,
     pub(super) stops: Vec<Stop<'a>>,
     pub(super) fate: Fate,
 }
@@ -161,7 +161,7 @@ impl<'a> Journey<'a> {
         // A UDP server need not respond to a datagram that it does not understand.
         let may_be_ignored = protocol == Protocol::Udp && self.kind == PacketKind::Opening;
         if may_be_ignored
-            && *self.reply == Reply::TimedOut
+            && *self.reply == ProbeReply::TimedOut
             && stop.checkpoint == Checkpoint::ServerSocket
             && stop.workload.is_some()
         {

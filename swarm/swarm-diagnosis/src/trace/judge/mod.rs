@@ -17,7 +17,8 @@ use super::{
     Checkpoint, Direction, Step, StepKind,
     path::{Backend, Path, Route},
     probe::{
-        Attempt, Examination, HostPacket, Inspection, Namespace, PacketId, Recording, Reply, Tap,
+        Attempt, Examination, HostPacket, Inspection, Namespace, PacketId, ProbeReply, Recording,
+        Tap,
     },
     remedies,
     workload::{Host, Workload},
@@ -31,12 +32,12 @@ pub(crate) struct Evidence {
     /// Nodes that did not respond are missing.
     pub(crate) inspections: BTreeMap<NodeId, Inspection>,
     /// The answers to [`questions`](Self::questions).
-    pub(crate) examinations: Vec<(Question, Examination)>,
+    pub(crate) examinations: Vec<(LossQuestion, Examination)>,
 }
 
 /// A packet to ask a host about.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(crate) struct LossQuestion {
     topic: Topic,
     pub(crate) host: Host,
     pub(crate) packet: HostPacket,
@@ -52,7 +53,7 @@ enum Topic {
 
 impl Evidence {
     /// The follow-up questions that the observations raise.
-    pub(crate) fn questions(&self) -> Vec<Question> {
+    pub(crate) fn questions(&self) -> Vec<LossQuestion> {
         let port = self
             .attempts
             .first()
@@ -123,7 +124,7 @@ impl Evidence {
         let reply = self.attempts.first()?.opening()?;
         if entry.id == self.path.source.host.id
             || self.inspections.contains_key(&entry.id)
-            || *reply == Reply::Refused
+            || *reply == ProbeReply::Refused
             || self.has_any_passed()
         {
             return None;
@@ -147,7 +148,7 @@ impl Evidence {
         let fits = if self.path.is_published() {
             has_stopped_at_entry
         } else {
-            *reply == Reply::Refused
+            *reply == ProbeReply::Refused
         };
 
         if self.has_any_passed() {
@@ -164,7 +165,7 @@ impl Evidence {
     /// Whether any flow was answered, or got past the firewall of a backend.
     fn has_any_passed(&self) -> bool {
         self.attempts.iter().any(|attempt| {
-            attempt.replies.values().any(Reply::is_answered)
+            attempt.replies.values().any(ProbeReply::is_answered)
                 || self
                     .path
                     .backends
@@ -207,7 +208,7 @@ impl Evidence {
     fn has_answered(&self, backend: &Backend) -> bool {
         self.attempts
             .iter()
-            .filter(|attempt| attempt.opening().is_some_and(Reply::is_answered))
+            .filter(|attempt| attempt.opening().is_some_and(ProbeReply::is_answered))
             .any(|attempt| {
                 Some(attempt.to) == backend.addr || self.has_seen(backend, attempt, Tap::In)
             })
@@ -229,7 +230,7 @@ impl Evidence {
         self.recording(backend.workload.host.id, Some(backend.workload.id))
     }
 
-    fn answers(&self, topic: Topic) -> impl Iterator<Item = &(Question, Examination)> {
+    fn answers(&self, topic: Topic) -> impl Iterator<Item = &(LossQuestion, Examination)> {
         self.examinations
             .iter()
             .filter(move |examination| examination.0.topic == topic)

@@ -10,8 +10,8 @@ use crate::trace::{
     Checkpoint, Direction, Outcome, Remedy, Step, StepKind,
     path::{Backend, BackendService, Path, Route},
     probe::{
-        Attempt, Filter, Inspection, Namespace, PacketId, PacketKind, Recording, Reply, Sighting,
-        Tap,
+        Attempt, Filter, Inspection, Namespace, PacketId, PacketKind, ProbeReply, Recording,
+        Sighting, Tap,
     },
     source::Source,
     workload::{Host, Workload, WorkloadKind},
@@ -104,7 +104,7 @@ fn a_counter_is_a_cause_only_at_the_hop_of_the_loss() {
 #[test]
 fn a_handshake_that_needed_a_second_syn_is_a_loss_but_a_slow_one_is_not() {
     let mut evidence = healthy();
-    set_reply(&mut evidence, Reply::Answered { micros: 1_100_000 });
+    set_reply(&mut evidence, ProbeReply::Answered { micros: 1_100_000 });
     assert!(!evidence.judge().iter().any(Step::has_failed));
 
     for ((_, tap), sighting) in &mut recording(&mut evidence, 'a', Some(9)).sightings {
@@ -183,7 +183,7 @@ fn a_missing_socket_is_described_by_those_that_exist() {
         ("0.0.0.0:3306", "but on 3306/tcp; 1 of 2 backends"),
     ] {
         let mut evidence = healthy();
-        set_reply(&mut evidence, Reply::Refused);
+        set_reply(&mut evidence, ProbeReply::Refused);
         namespace(&mut evidence).sockets = vec![(Protocol::Tcp, addr(socket))];
         namespace(&mut evidence).filters.push(filter("input"));
 
@@ -262,7 +262,7 @@ fn healthy() -> Evidence {
         to,
         client_port,
         replies: KINDS
-            .map(|kind| (kind, Reply::Answered { micros: 100 }))
+            .map(|kind| (kind, ProbeReply::Answered { micros: 100 }))
             .into(),
     });
 
@@ -350,7 +350,9 @@ fn record(evidence: &mut Evidence, port: u16, kind: PacketKind, seen: usize) {
 
 /// Loses a packet of the flow to `db.2`.
 fn lose_after(evidence: &mut Evidence, kind: PacketKind, seen: usize) {
-    evidence.attempts[2].replies.insert(kind, Reply::TimedOut);
+    evidence.attempts[2]
+        .replies
+        .insert(kind, ProbeReply::TimedOut);
     record(evidence, 2, kind, seen);
 }
 
@@ -359,7 +361,7 @@ fn lose_request(evidence: &mut Evidence) {
     lose_after(evidence, PacketKind::Opening, 4);
 }
 
-fn set_reply(evidence: &mut Evidence, reply: Reply) {
+fn set_reply(evidence: &mut Evidence, reply: ProbeReply) {
     evidence.attempts[2]
         .replies
         .insert(PacketKind::Opening, reply);

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::trace::{
     Checkpoint, Direction, Loss, Outcome, Remedy, Step, StepKind,
-    probe::{Attempt, PacketKind, Reply, Tap},
+    probe::{Attempt, PacketKind, ProbeReply, Tap},
     text::list,
 };
 
@@ -153,7 +153,7 @@ fn with_loss(
 
     let absence = if last.direction == missed.direction {
         "not"
-    } else if *journey.reply == Reply::Refused {
+    } else if *journey.reply == ProbeReply::Refused {
         "no successful reply was seen"
     } else {
         "no reply was seen"
@@ -199,13 +199,15 @@ fn with_loss(
 }
 
 /// What the client observed of a packet that the captures show as lost.
-fn describe_reply(reply: &Reply) -> String {
+fn describe_reply(reply: &ProbeReply) -> String {
     match reply {
-        Reply::Answered { .. } if reply.is_prompt() => {
+        ProbeReply::Answered { .. } if reply.is_prompt() => {
             "an answer that was not seen to come from the backend".to_owned()
         }
-        Reply::Answered { .. } => "an answer after a retransmission".to_owned(),
-        Reply::Refused | Reply::TimedOut | Reply::NoRoute | Reply::Error(_) => reply.to_string(),
+        ProbeReply::Answered { .. } => "an answer after a retransmission".to_owned(),
+        ProbeReply::Refused | ProbeReply::TimedOut | ProbeReply::NoRoute | ProbeReply::Error(_) => {
+            reply.to_string()
+        }
     }
 }
 

@@ -32,7 +32,7 @@ use crate::{
     clock,
     trace::{
         Direction,
-        probe::{Attempt, Flows, MAX_FLOWS, PacketKind, Reply},
+        probe::{Attempt, Flows, MAX_FLOWS, PacketKind, ProbeReply},
     },
 };
 
@@ -180,8 +180,8 @@ impl<'a> Flow<'a> {
                 flow.send_datagrams();
                 return Ok(flow);
             }
-            Ok(()) | Err((Some(libc::EINPROGRESS), _)) => Reply::TimedOut,
-            Err((Some(libc::ENETUNREACH | libc::EHOSTUNREACH), _)) => Reply::NoRoute,
+            Ok(()) | Err((Some(libc::EINPROGRESS), _)) => ProbeReply::TimedOut,
+            Err((Some(libc::ENETUNREACH | libc::EHOSTUNREACH), _)) => ProbeReply::NoRoute,
             Err((_, error)) => failure(&error),
         };
         flow.attempt.replies.insert(PacketKind::Opening, reply);
@@ -205,7 +205,7 @@ impl<'a> Flow<'a> {
     }
 
     fn send_datagram(&mut self, kind: PacketKind, payload: &[u8]) {
-        self.attempt.replies.insert(kind, Reply::TimedOut);
+        self.attempt.replies.insert(kind, ProbeReply::TimedOut);
         if let Err(error) = self.socket.send(payload) {
             self.attempt.replies.insert(kind, failure(&error));
         }
@@ -235,7 +235,7 @@ impl<'a> Flow<'a> {
             return;
         }
         if packet.has_flag(RST) && self.syn_ack.is_none() {
-            return self.settle(PacketKind::Opening, Reply::Refused);
+            return self.settle(PacketKind::Opening, ProbeReply::Refused);
         }
 
         let Some(id) = packet
@@ -258,7 +258,7 @@ impl<'a> Flow<'a> {
         {
             for (kind, len) in self.echoes(20, packet.mss()) {
                 let result = packet.send_echo(Direction::Request, len);
-                let reply = result.map_or_else(|error| failure(&error), |()| Reply::TimedOut);
+                let reply = result.map_or_else(|error| failure(&error), |()| ProbeReply::TimedOut);
                 self.attempt.replies.insert(kind, reply);
             }
         }
@@ -292,20 +292,20 @@ impl<'a> Flow<'a> {
             .attempt
             .replies
             .values()
-            .all(|reply| *reply != Reply::TimedOut);
+            .all(|reply| *reply != ProbeReply::TimedOut);
         is_settled || now >= self.start + TIMEOUT
     }
 
     /// Records the reply to a packet, unless it already has one.
-    fn settle(&mut self, kind: PacketKind, reply: Reply) {
-        if let Some(pending @ Reply::TimedOut) = self.attempt.replies.get_mut(&kind) {
+    fn settle(&mut self, kind: PacketKind, reply: ProbeReply) {
+        if let Some(pending @ ProbeReply::TimedOut) = self.attempt.replies.get_mut(&kind) {
             *pending = reply;
         }
     }
 
-    fn answered(&self) -> Reply {
+    fn answered(&self) -> ProbeReply {
         let time = clock::instant().duration_since(self.start);
-        Reply::Answered {
+        ProbeReply::Answered {
             micros: time.as_micros().try_into().unwrap_or(u32::MAX),
         }
     }
@@ -321,11 +321,11 @@ impl<'a> Flow<'a> {
     }
 }
 
-fn failure(error: &io::Error) -> Reply {
+fn failure(error: &io::Error) -> ProbeReply {
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        Reply::Refused
+        ProbeReply::Refused
     } else {
-        Reply::Error(error.to_string())
+        ProbeReply::Error(error.to_string())
     }
 }
 

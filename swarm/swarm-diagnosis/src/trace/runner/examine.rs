@@ -19,7 +19,7 @@ use super::transport;
 use crate::{
     findings::from_data_plane,
     trace::{
-        cause::Cause,
+        cause::LossCause,
         probe::{Examination, Header, HostPacket, Passage},
     },
 };
@@ -76,16 +76,16 @@ pub(super) fn run(mut packet: HostPacket) -> Option<Examination> {
     let cause = match (passage, netlink.route_of(&query).ok()?) {
         // A packet that never arrived may have gone to another machine that claims our address.
         (Passage::Expected, _) => duplicate_address(&netlink, interface, to.ip()),
-        (_, RouteDecision::ReversePathFilter) => Some(Cause::ReversePathFilter {
+        (_, RouteDecision::ReversePathFilter) => Some(LossCause::ReversePathFilter {
             from: from.ip(),
             device: device.to_owned(),
         }),
         // The lookup also fails if forwarding is disabled, which is the more specific explanation.
         (Passage::Received, RouteDecision::NoRoute) => {
-            no_forwarding(device, peer).or(Some(Cause::NoRoute { to: to.ip() }))
+            no_forwarding(device, peer).or(Some(LossCause::NoRoute { to: to.ip() }))
         }
         (Passage::Sent | Passage::Replied, RouteDecision::NoRoute) => {
-            Some(Cause::NoRoute { to: peer })
+            Some(LossCause::NoRoute { to: peer })
         }
 
         (_, RouteDecision::Forward(route)) if is_outgoing => {
@@ -160,7 +160,7 @@ fn route_clue(
     })
 }
 
-fn duplicate_address(netlink: &Netlink, interface: &Interface, addr: IpAddr) -> Option<Cause> {
+fn duplicate_address(netlink: &Netlink, interface: &Interface, addr: IpAddr) -> Option<LossCause> {
     let IpAddr::V4(ipv4) = addr else {
         return None;
     };
@@ -182,25 +182,25 @@ fn duplicate_address(netlink: &Netlink, interface: &Interface, addr: IpAddr) -> 
     {
         return None;
     }
-    Some(Cause::DuplicateAddress {
+    Some(LossCause::DuplicateAddress {
         addr,
         mac: mac.to_string(),
     })
 }
 
-fn no_forwarding(uplink: &str, peer: IpAddr) -> Option<Cause> {
+fn no_forwarding(uplink: &str, peer: IpAddr) -> Option<LossCause> {
     let finding = from_data_plane(check_forwarding(
         &Firewall::read().ok()?,
         uplink,
         IpVersion::of(peer),
     )?);
-    Some(Cause::NoForwarding {
+    Some(LossCause::NoForwarding {
         problem: finding.problem,
         remedy: finding.remedy,
     })
 }
 
-fn dropping_rule(asked: &HostPacket, device: &str, hooks: &[Hook]) -> Option<Cause> {
+fn dropping_rule(asked: &HostPacket, device: &str, hooks: &[Hook]) -> Option<LossCause> {
     let Header { from, to, .. } = asked.header;
     let mut packet = Packet::new(IpVersion::of(to.ip()), transport(asked.protocol), to.port());
     packet.source = Some(from.ip());
@@ -226,7 +226,7 @@ fn dropping_rule(asked: &HostPacket, device: &str, hooks: &[Hook]) -> Option<Cau
     } else {
         from.ip().to_string()
     };
-    Some(Cause::FirewallRule {
+    Some(LossCause::FirewallRule {
         packets: format!("from {sender} to {to}/{}", asked.protocol),
         rule: blocker.to_string(),
         command: accept_command(&blocker, asked, is_of_workload),

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use swarm_state::{
     Assignment, AttachRequest, TaskId,
-    object::{Attachment, AttachmentReport, Readiness},
+    object::{AttachmentGrant, AttachmentReport, Readiness},
 };
 use tokio::time::{sleep, timeout};
 
@@ -87,7 +87,7 @@ fn outdated(attachments: &Attachments, assignment: &Assignment) -> Vec<(TaskId, 
     reports.take(AttachRequest::MAX_PER_OPERATION).collect()
 }
 
-fn report(entry: &Entry, grant: &Attachment) -> AttachmentReport {
+fn report(entry: &Entry, grant: &AttachmentGrant) -> AttachmentReport {
     let state = entry.state.borrow();
     let status = state.status.as_ref();
     let is_ready = status.map_or(entry.options.is_ready_at_first(), |status| status.is_ready);

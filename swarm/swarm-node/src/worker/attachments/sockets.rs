@@ -23,13 +23,13 @@ use swarm_state::{
 use super::table::{Attachments, Entry};
 use crate::{
     clock,
-    worker::{cluster::ClusterView, network::NodeNetwork},
+    worker::{cluster::ClusterWatch, network::NodeNetwork},
 };
 
 /// Watches the listening sockets of one service member.
 pub(super) struct SocketFollower {
     id: TaskId,
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
     watcher: PortWatcher,
     readiness: SocketReadiness,
@@ -122,7 +122,7 @@ impl SocketFollower {
 
 /// Summarizes the service's other tasks and members. A record is accepted only from the node that runs the member.
 fn other_members(
-    cluster: &ClusterView,
+    cluster: &ClusterWatch,
     tables: &NodeNetwork,
     assignment: &Assignment,
     service: &AssignedService,

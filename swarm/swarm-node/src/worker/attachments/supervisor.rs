@@ -15,7 +15,7 @@ use super::{
 use crate::{
     clock,
     worker::{
-        cluster::ClusterView,
+        cluster::ClusterWatch,
         network::endpoint_io::{EndpointIo, Patience, Pending, complete, until},
     },
 };
@@ -49,7 +49,7 @@ pub(super) fn spawn(attachments: &Attachments, entry: Arc<Entry>, is_adopted: bo
 }
 
 async fn run(
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     io: EndpointIo,
     entry: Arc<Entry>,
     entries: watch::Sender<Entries>,
@@ -189,7 +189,7 @@ impl Driver {
 }
 
 /// Returns the attachment's endpoints, which are empty until it appears in the assignment.
-fn endpoints(cluster: &ClusterView, id: TaskId) -> Endpoints {
+fn endpoints(cluster: &ClusterWatch, id: TaskId) -> Endpoints {
     let Some(assignment) = cluster.assignment() else {
         return Endpoints::default();
     };

@@ -20,14 +20,14 @@ use super::{
     records::{Record, Records},
 };
 use crate::worker::{
-    cluster::ClusterView,
+    cluster::ClusterWatch,
     leader_requests::LeaderRequests,
     network::{AttachmentSettings, LocalWorkload, NodeNetwork},
 };
 
 /// The attachments of this node, including those that are being attached.
 pub(crate) struct Attachments {
-    pub(super) cluster: ClusterView,
+    pub(super) cluster: ClusterWatch,
     pub(super) network: Arc<NodeNetwork>,
     pub(super) leader: LeaderRequests,
     /// Runs the supervisor of each attachment.
@@ -88,7 +88,7 @@ pub(super) struct OwnerLock<'a> {
 
 impl Attachments {
     pub(in crate::worker) fn new(
-        cluster: ClusterView,
+        cluster: ClusterWatch,
         network: Arc<NodeNetwork>,
         leader: LeaderRequests,
         spawner: Spawner,

@@ -26,12 +26,12 @@ use super::{
     LocalWorkload, NodeNetwork, confirmations::PhaseChange, endpoints::publish_held_back,
     publish_endpoints,
 };
-use crate::{gossip::members, worker::cluster::ClusterView};
+use crate::{gossip::members, worker::cluster::ClusterWatch};
 
 /// The I/O of one workload.
 #[derive(Clone)]
 pub(in crate::worker) struct EndpointIo {
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
     patience: Patience,
     id: TaskId,
@@ -54,7 +54,7 @@ pub(in crate::worker) type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 impl EndpointIo {
     pub(in crate::worker) fn new(
-        cluster: &ClusterView,
+        cluster: &ClusterWatch,
         network: &Arc<NodeNetwork>,
         id: TaskId,
         patience: Patience,
@@ -68,8 +68,8 @@ impl EndpointIo {
         }
     }
 
-    pub(in crate::worker) fn node_network(&self) -> worker::NodeNetwork {
-        worker::NodeNetwork {
+    pub(in crate::worker) fn node_network(&self) -> worker::NetworkConditions {
+        worker::NetworkConditions {
             has_gossip: self.cluster.gossip().is_some(),
             ingress: self.cluster.ingress_network(),
         }

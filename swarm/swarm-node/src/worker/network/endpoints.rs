@@ -18,7 +18,7 @@ use overlay_gossip::{NodeName, Record, RecordChange, TableDiff, tokio::Agent};
 use serde::{Deserialize, Serialize};
 use swarm_state::{
     AssignedNode, AssignedService, Assignment, NetworkId, NodeId, ServiceId, TaskId,
-    object::{Attachment, NetworkAttachment, Task},
+    object::{AttachmentGrant, NetworkAttachment, Task},
     spec::EndpointMode,
     worker::{AbsentMembers, EndpointPhase},
 };
@@ -81,7 +81,7 @@ fn publish_record(
 
 /// An incremental join of the gossip records with the workloads in the assignment.
 #[derive(Debug, Default)]
-pub(super) struct Endpoints {
+pub(super) struct EndpointIndex {
     workloads: BTreeMap<TaskId, Assigned>,
     /// The services in DNS round-robin mode.
     round_robin: BTreeSet<ServiceId>,
@@ -97,10 +97,10 @@ pub(super) struct Endpoints {
 enum Assigned {
     /// The task's service and its index in that service's task list.
     Task(Arc<AssignedService>, usize),
-    Attachment(Arc<Attachment>),
+    Attachment(Arc<AttachmentGrant>),
 }
 
-impl Endpoints {
+impl EndpointIndex {
     /// Drops the tables of removed networks and starts tracking new ones.
     pub(super) fn set_networks(&mut self, assignment: &Assignment) {
         let networks = &assignment.networks;

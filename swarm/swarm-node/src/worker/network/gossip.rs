@@ -28,7 +28,7 @@ use super::{NodeNetwork, liveness, publish_endpoints, seeds};
 use crate::{
     clock,
     gossip::keys,
-    worker::{cluster::ClusterView, saved},
+    worker::{cluster::ClusterWatch, saved},
 };
 
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub(in crate::worker) const MAX_WAITING_MESSAGES: usize = 1024;
 ///
 /// Peers' port probes are passed to `probes`, and evidence of a clone of this node to `duplicates`.
 pub(in crate::worker) async fn run(
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
     probes: mpsc::Sender<port_probes::Message>,
     duplicates: Arc<Duplicates>,

@@ -9,13 +9,17 @@ use swarm_state::{Assignment, NetworkId, NodeId, TaskId};
 use tokio::time::timeout;
 
 use super::{NodeNetwork, confirmations::PhaseChange, endpoint_io::CONFIRMATION_TIMEOUT};
-use crate::{gossip::members, worker::cluster::ClusterView};
+use crate::{gossip::members, worker::cluster::ClusterWatch};
 
 /// Waits until the nodes of those servers have applied the workload's endpoint record, which must
 /// have been published. Returns immediately in networks without such a server.
 ///
 /// Giving up on a slow or stopped node is safe, because it keeps denying the unknown address.
-pub(in crate::worker) async fn introduce(cluster: &ClusterView, network: &NodeNetwork, id: TaskId) {
+pub(in crate::worker) async fn introduce(
+    cluster: &ClusterWatch,
+    network: &NodeNetwork,
+    id: TaskId,
+) {
     let (Some(agent), Some(assignment)) = (cluster.gossip(), cluster.assignment()) else {
         return;
     };

@@ -12,7 +12,7 @@ use swarm_state::{
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{NodeNetwork, endpoint_io::until};
-use crate::{clock, gossip::members, worker::cluster::ClusterView};
+use crate::{clock, gossip::members, worker::cluster::ClusterWatch};
 
 /// The wire form of a [`HostReport`].
 #[derive(Deserialize, Serialize)]
@@ -28,7 +28,7 @@ pub(in crate::worker) fn parse_report(payload: &[u8]) -> Option<NodeId> {
 
 /// Keeps the peers' liveness up to date until the worker stops.
 pub(in crate::worker) async fn run(
-    cluster: &ClusterView,
+    cluster: &ClusterWatch,
     network: &NodeNetwork,
     agent: &Agent,
     mut reports: mpsc::Receiver<NodeId>,
@@ -83,7 +83,7 @@ async fn send_report(agent: &Agent, HostReport { to, reached }: HostReport) {
     }
 }
 
-fn publish(cluster: &ClusterView, network: &NodeNetwork, absent: AbsentMembers) {
+fn publish(cluster: &ClusterWatch, network: &NodeNetwork, absent: AbsentMembers) {
     let former = cluster.absent.borrow().clone();
     if absent == former {
         return;
@@ -96,7 +96,7 @@ fn publish(cluster: &ClusterView, network: &NodeNetwork, absent: AbsentMembers) 
     cluster.absent.send_replace(absent);
 }
 
-async fn check_host(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) -> HostAnswer {
+async fn check_host(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> HostAnswer {
     // `None` means that no echo could be tried, so fall back on a TCP connection.
     match network.data_plane.echo(node.as_str()).await {
         Some(true) => HostAnswer::Echo,
@@ -108,7 +108,7 @@ async fn check_host(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) 
 
 /// Whether the peer's kernel is alive, which either an accepted or a refused TCP connection proves. The
 /// gossip port is used because firewalls between nodes have to allow it.
-async fn answers_connections(cluster: &ClusterView, network: &NodeNetwork, node: NodeId) -> bool {
+async fn answers_connections(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> bool {
     let assignment = cluster.assignment();
     let Some(ip) = assignment
         .iter()

@@ -39,7 +39,7 @@ use tokio::sync::watch;
 
 use self::{
     confirmations::Confirmations,
-    endpoints::{Endpoints, SavedEndpoint},
+    endpoints::{EndpointIndex, SavedEndpoint},
     profiles::Profiles,
     traffic::TrafficMeter,
     workloads::{port_limit, published_port},
@@ -82,7 +82,7 @@ pub(crate) struct ConnectError {
 #[derive(Default)]
 struct Described {
     assignment: Option<Arc<Assignment>>,
-    endpoints: Endpoints,
+    endpoints: EndpointIndex,
     profiles: Profiles,
     workloads: BTreeMap<TaskId, LocalWorkload>,
 }

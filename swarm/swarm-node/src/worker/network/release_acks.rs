@@ -7,11 +7,11 @@ use swarm_state::Assignment;
 use tokio::{sync::watch, time::sleep};
 
 use super::NodeNetwork;
-use crate::{epoch::KnownEpoch, worker::cluster::ClusterView};
+use crate::{epoch::KnownEpoch, worker::cluster::ClusterWatch};
 
 /// Updates the reported release sequence until the worker stops.
 pub(in crate::worker) async fn run(
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
     epoch: Arc<KnownEpoch>,
     release_seq: watch::Sender<u64>,

@@ -23,7 +23,7 @@ use super::{NodeNetwork, endpoints::SavedEndpoint};
 use crate::{
     clock,
     gossip::members,
-    worker::{cluster::ClusterView, saved::pause_after},
+    worker::{cluster::ClusterWatch, saved::pause_after},
 };
 
 /// The content of the file.
@@ -66,7 +66,7 @@ pub(in crate::worker) async fn restore(data_dir: &Path, network: &NodeNetwork) {
 }
 
 /// Drops each node's restored endpoints once its daemon has been up for `RECORDS_TIMEOUT`.
-pub(in crate::worker) async fn expire(cluster: ClusterView, network: Arc<NodeNetwork>) {
+pub(in crate::worker) async fn expire(cluster: ClusterWatch, network: Arc<NodeNetwork>) {
     let agent = cluster.wait_for_gossip().await;
     loop {
         // A daemon that is up both before and after the pause has had time to republish its records.

@@ -8,13 +8,13 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use overlay_gossip::tokio::Agent;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
-use swarm_state::{Assignment, worker::Member};
+use swarm_state::{Assignment, worker::GossipMember};
 use tokio::time::sleep;
 
-use crate::{clock, gossip::members, worker::cluster::ClusterView};
+use crate::{clock, gossip::members, worker::cluster::ClusterWatch};
 
 /// Runs until the worker stops.
-pub(super) async fn run(cluster: &ClusterView, agent: &Agent) {
+pub(super) async fn run(cluster: &ClusterWatch, agent: &Agent) {
     let mut rng = StdRng::from_seed(clock::random());
     let mut assignments = cluster.assignment.subscribe();
     let mut gossip = agent.changed();
@@ -55,7 +55,7 @@ pub(super) async fn run(cluster: &ClusterView, agent: &Agent) {
 }
 
 /// Returns the nodes that the agent doesn't know at their current address. It retries dead members on its own.
-fn missing_nodes(assignment: &Assignment, members: &[Member], port: u16) -> Vec<SocketAddr> {
+fn missing_nodes(assignment: &Assignment, members: &[GossipMember], port: u16) -> Vec<SocketAddr> {
     let members: BTreeMap<_, _> = members.iter().map(|member| (member.node, member)).collect();
 
     let mut missing = Vec::new();

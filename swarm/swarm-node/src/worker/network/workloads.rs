@@ -11,7 +11,7 @@ use overlay_dataplane::{
 };
 use swarm_state::{
     AssignedTask, Assignment, TaskId,
-    object::Attachment,
+    object::AttachmentGrant,
     spec::{self, PortConfig},
 };
 
@@ -169,7 +169,11 @@ fn present_access(id: TaskId, state: &State) -> Option<AccessPolicy> {
     state.workload(id.as_str())?.access.clone()
 }
 
-fn add_attachment(workload: &mut Workload, attachment: &Attachment, settings: &AttachmentSettings) {
+fn add_attachment(
+    workload: &mut Workload,
+    attachment: &AttachmentGrant,
+    settings: &AttachmentSettings,
+) {
     workload.interfaces = attachment.networks().map(interface).collect();
     workload.service = attachment.service_id.map(|id| id.as_str().into());
 

@@ -31,10 +31,10 @@ use tokio_util::sync::CancellationToken;
 
 use self::managers::ManagerAccess;
 use super::{
-    cluster::ClusterView,
+    cluster::ClusterWatch,
     leader_requests::LeaderRequests,
     network::{NodeNetwork, host_routes},
-    reports::Reports,
+    reports::ReportSenders,
     store_copy::StoreCopy,
 };
 use crate::{
@@ -56,11 +56,11 @@ const FINDING_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The state that the worker keeps across successive sessions.
 pub(super) struct Session {
     /// Where assignments, and news of removal or cloning, are published.
-    pub(super) cluster: ClusterView,
+    pub(super) cluster: ClusterWatch,
     pub(super) managers: Arc<ManagerAccess>,
     pub(super) leader: LeaderRequests,
     pub(super) network: Arc<NodeNetwork>,
-    pub(super) reports: Arc<Reports>,
+    pub(super) reports: Arc<ReportSenders>,
     pub(super) store: Arc<StoreCopy>,
     pub(super) diagnostics: Arc<Diagnostics>,
     pub(super) watches: Arc<Watches>,
@@ -77,7 +77,7 @@ struct Inboxes {
 }
 
 /// The state machine of a worker that has just started.
-pub(super) fn machine(cluster: &ClusterView, managers: &ManagerAccess) -> Mutex<WorkerSession> {
+pub(super) fn machine(cluster: &ClusterWatch, managers: &ManagerAccess) -> Mutex<WorkerSession> {
     let assignment = cluster.assignment();
     Mutex::new(WorkerSession::new(
         clock::instant(),

@@ -10,13 +10,13 @@ use swarm_io::blocking;
 
 use crate::{
     rpc::questions::{Answer, Question},
-    worker::{cluster::ClusterView, name_files::name_files, network::NodeNetwork},
+    worker::{cluster::ClusterWatch, name_files::name_files, network::NodeNetwork},
 };
 
 pub(super) async fn answer(
     diagnostics: Arc<Diagnostics>,
     watches: Arc<Watches>,
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
     question: Question,
 ) -> Answer {

@@ -12,7 +12,7 @@ use super::launch_spec::with_placeholders;
 use crate::{
     config::NodeConfig,
     runtime::{LaunchSpec, TaskFile},
-    worker::cluster::ClusterView,
+    worker::cluster::ClusterWatch,
 };
 
 /// A secret or config of the task, before its template is expanded.
@@ -26,7 +26,7 @@ struct Source<'a> {
 /// Builds the task's secret and config files. An error is the reason for rejecting the task.
 pub(super) fn task_files(
     config: &NodeConfig,
-    cluster: &ClusterView,
+    cluster: &ClusterWatch,
     assigned: &AssignedTask,
     launch: &LaunchSpec,
 ) -> Result<Vec<TaskFile>, String> {

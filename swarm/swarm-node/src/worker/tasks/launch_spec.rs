@@ -12,7 +12,7 @@ use swarm_state::{
 use crate::{
     config::NodeConfig,
     runtime::LaunchSpec,
-    worker::{cluster::ClusterView, network::NodeNetwork},
+    worker::{cluster::ClusterWatch, network::NodeNetwork},
 };
 
 /// Builds a task's launch spec, expanding its templates. Does blocking I/O.
@@ -106,7 +106,7 @@ pub(crate) fn container_labels(assigned: &AssignedTask) -> Labels {
 /// attached.
 pub(in crate::worker) fn add_own_name(
     launch: &mut LaunchSpec,
-    cluster: &ClusterView,
+    cluster: &ClusterWatch,
     network: &NodeNetwork,
     assigned: &AssignedTask,
 ) {

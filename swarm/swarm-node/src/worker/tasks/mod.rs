@@ -39,9 +39,9 @@ use self::health::{HealthStatus, HealthTable, TaskHealth};
 pub(super) use self::logs::output;
 use super::{
     Worker,
-    cluster::ClusterView,
+    cluster::ClusterWatch,
     network::{ConnectError, LocalWorkload, NodeNetwork},
-    reports::Reports,
+    reports::ReportSenders,
 };
 use crate::config::NodeConfig;
 
@@ -56,9 +56,9 @@ pub(super) struct Adopted {
 /// State shared by all task drivers.
 pub(super) struct Tasks {
     runtime: Arc<dyn TaskRuntime>,
-    cluster: ClusterView,
+    cluster: ClusterWatch,
     network: Arc<NodeNetwork>,
-    reports: Arc<Reports>,
+    reports: Arc<ReportSenders>,
     health: HealthTable,
     /// Set when the host shuts down.
     shutdown: watch::Sender<Option<Shutdown>>,
@@ -235,7 +235,7 @@ async fn remove_task_dir(config: &NodeConfig) {
 /// Returns a task's `/etc/hosts` additions and its `/etc/resolv.conf`, or `None` if it is not assigned. Does
 /// blocking I/O.
 pub(super) fn name_files(
-    cluster: &ClusterView,
+    cluster: &ClusterWatch,
     network: &NodeNetwork,
     id: TaskId,
 ) -> Option<NameFiles> {

@@ -428,8 +428,8 @@ fn assigned_task() -> AssignedTask {
     }
 }
 
-fn node_network(has_gossip: bool) -> NodeNetwork {
-    NodeNetwork {
+fn node_network(has_gossip: bool) -> NetworkConditions {
+    NetworkConditions {
         has_gossip,
         ingress: Some(ingress()),
     }

@@ -5,7 +5,7 @@ mod simulation;
 use std::time::Duration;
 
 use serde_json::json;
-use swarm_state::object::{Attachment, Reservation};
+use swarm_state::object::{AttachmentGrant, Reservation};
 use swarm_state::spec::{NetworkTarget, ServiceSpec};
 use swarm_state::worker::{GrantChange, Grants};
 use swarm_state::{
@@ -48,7 +48,7 @@ fn a_stopped_member_is_no_member_and_gets_everything_back() {
 
     let again = world.attach(world.nodes[1], request).unwrap();
     assert_eq!(
-        Attachment {
+        AttachmentGrant {
             meta: member.meta,
             ..again
         },
@@ -254,7 +254,7 @@ fn create_web(world: &mut World) -> ServiceId {
     world.create_service(serde_json::to_string(&spec).unwrap())
 }
 
-fn attach(world: &mut World, node: usize, name: &str) -> Attachment {
+fn attach(world: &mut World, node: usize, name: &str) -> AttachmentGrant {
     let request = world.attach_request(name, "app");
     world.attach(world.nodes[node], request).unwrap()
 }
