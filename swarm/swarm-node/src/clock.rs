@@ -43,6 +43,7 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 }
 
 /// Generates a Raft member id: a non-zero random 63-bit number, as in SwarmKit.
+#[cfg(feature = "manager")]
 pub(crate) fn random_raft_id() -> u64 {
     (u64::from_be_bytes(random()) >> 1).max(1)
 }

@@ -1,8 +1,13 @@
 //! Node configuration, and the requests that create or join a swarm.
 
-use std::{fs, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+#[cfg(feature = "tasks")]
+use std::sync::Arc;
+use std::{fs, net::IpAddr, path::PathBuf, time::Duration};
 
-use ipnet::{IpNet, Ipv4Net};
+#[cfg(feature = "manager")]
+use ipnet::IpNet;
+use ipnet::Ipv4Net;
+#[cfg(feature = "manager")]
 use swarm_state::spec::SwarmSpec;
 
 /// Settings of a node. [`NodeConfig::new`] sets the defaults.
@@ -21,12 +26,14 @@ pub struct NodeConfig {
     /// The UDP and TCP port for gossip. Defaults to 7946, as in Docker.
     pub gossip_port: u16,
     /// The length of a Raft tick; the election timeout is 10 to 20 ticks. Defaults to 100 ms.
+    #[cfg(feature = "manager")]
     pub raft_tick: Duration,
     /// How often the kernel's network state is checked against the desired state, even if nothing has
     /// changed. Defaults to 5 s.
     pub resync_interval: Duration,
     /// How often to look for images that the node pulled but that no current or previous service spec refers
     /// to. An image is removed once it has been found unused twice in a row. Defaults to 1 h.
+    #[cfg(feature = "tasks")]
     pub image_cleanup_interval: Duration,
     /// Upstream DNS servers for names outside the swarm. If `None`, the node uses the container engine's
     /// servers and falls back to `/etc/resolv.conf`.
@@ -48,8 +55,10 @@ impl NodeConfig {
             runtime: None,
             manager_port: 2377,
             gossip_port: 7946,
+            #[cfg(feature = "manager")]
             raft_tick: Duration::from_millis(100),
             resync_interval: Duration::from_secs(5),
+            #[cfg(feature = "tasks")]
             image_cleanup_interval: Duration::from_secs(3600),
             upstream_dns: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -69,6 +78,7 @@ impl NodeConfig {
 
 /// The options of `docker swarm init`.
 #[derive(Clone, Debug, Default)]
+#[cfg(feature = "manager")]
 pub struct InitRequest {
     /// The address or interface, and the port, that the manager listens on. If empty, it is `0.0.0.0:2377`,
     /// which also covers IPv6 when the node advertises an IPv6 address. Gossip ignores the wildcard and

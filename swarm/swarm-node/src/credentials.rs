@@ -23,6 +23,10 @@ pub(crate) struct Credentials {
     pub(crate) addresses: NodeAddresses,
     pub(crate) epoch: Arc<KnownEpoch>,
     client: Arc<ClientConfig>,
+    #[cfg_attr(
+        not(feature = "manager"),
+        expect(dead_code, reason = "only managers listen")
+    )]
     pub(crate) server: Arc<ServerConfig>,
 }
 

@@ -39,6 +39,7 @@ impl ProvenEpoch {
     }
 
     /// Whether the proof was made with the key of `ca` or, during a root rotation, of its successor.
+    #[cfg(feature = "manager")]
     pub(crate) fn is_proven_by(&self, ca: &StoredCa) -> bool {
         let Some(proof) = &self.proof else {
             return false;

@@ -14,6 +14,10 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Launch {
     pub(crate) config: NodeConfig,
+    #[cfg_attr(
+        not(feature = "manager"),
+        expect(dead_code, reason = "only managers have the state")
+    )]
     pub(crate) changes: broadcast::Sender<Change>,
     pub(crate) health_changes: HealthChanges,
     /// Each attempt has its own alarm, so that tasks exiting during its teardown don't fail the whole node.
@@ -22,6 +26,10 @@ pub(crate) struct Launch {
 
 /// Why a stored membership cannot be resumed.
 pub(crate) enum ResumeError {
+    #[cfg_attr(
+        not(feature = "manager"),
+        expect(dead_code, reason = "only managers are locked")
+    )]
     Locked,
     Rejected(RequestError),
 }

@@ -27,17 +27,6 @@
 //! The crate logs with `tracing`: `info` for sessions, roles and task states, and `warn` for failures
 //! that need attention.
 #![forbid(unsafe_code)]
-// Much of the crate is reachable only through `unstable`.
-#![cfg_attr(
-    not(feature = "unstable"),
-    allow(
-        dead_code,
-        unnameable_types,
-        unreachable_pub,
-        unused_imports,
-        unfulfilled_lint_expectations
-    )
-)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(test)]
@@ -46,6 +35,10 @@ extern crate test_harness;
 
 mod api;
 mod clock;
+#[cfg_attr(
+    not(feature = "unstable"),
+    allow(unreachable_pub, reason = "`unstable` exports it")
+)]
 mod config;
 mod credentials;
 mod description;
@@ -58,8 +51,20 @@ mod launch;
 #[cfg_attr(not(feature = "manager"), path = "manager/absent.rs")]
 mod manager;
 mod model;
+#[cfg_attr(
+    not(feature = "unstable"),
+    allow(unreachable_pub, reason = "`unstable` exports it")
+)]
 mod node;
+#[cfg_attr(
+    not(feature = "unstable"),
+    allow(unreachable_pub, unnameable_types, reason = "`unstable` exports it")
+)]
 mod rpc;
+#[cfg_attr(
+    not(feature = "unstable"),
+    allow(unreachable_pub, reason = "`unstable` exports it")
+)]
 mod security;
 mod state_file;
 #[cfg(feature = "unstable")]

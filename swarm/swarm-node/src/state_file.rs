@@ -69,6 +69,7 @@ impl StateFile {
     }
 
     /// Like `load`, but a missing file is an error.
+    #[cfg(feature = "manager")]
     pub(crate) async fn load_existing(data_dir: &Path) -> Result<Self, RequestError> {
         let state = Self::load(data_dir).await?;
         state.ok_or_else(|| internal("node.json is missing in the data directory"))
@@ -79,6 +80,7 @@ impl StateFile {
     }
 
     /// Saves the certificate and the unencrypted private key, and then this file.
+    #[cfg(feature = "manager")]
     pub(crate) async fn save_with_identity(
         &self,
         data_dir: &Path,
@@ -102,6 +104,7 @@ impl StateFile {
     }
 
     /// Whether the file names a manager other than this node.
+    #[cfg(feature = "manager")]
     pub(crate) fn has_other_managers(&self) -> bool {
         self.manager_addresses()
             .into_iter()

@@ -5,9 +5,12 @@
 //! before it proposes a command. They are not part of `State::apply`, which has to give the same
 //! result for old entries of the Raft log.
 
+#[cfg(feature = "manager")]
 use serde_json::Value;
 use swarm_diagnosis::untrusted_text::{is_control, printable};
-use swarm_state::{RequestError, RequestErrorKind, object::TaskStatus, spec::NodeDescription};
+#[cfg(feature = "manager")]
+use swarm_state::spec::NodeDescription;
+use swarm_state::{RequestError, RequestErrorKind, object::TaskStatus};
 
 /// Rejects a host name with control characters. It is not cleaned like other text, because
 /// constraints and commands identify the node by it.
@@ -24,6 +27,7 @@ pub(crate) fn check_hostname(hostname: &str) -> Result<(), RequestError> {
 }
 
 /// Checks the host name in a node's description, and cleans all other text in it.
+#[cfg(feature = "manager")]
 pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(), RequestError> {
     check_hostname(&description.hostname)?;
 
@@ -42,6 +46,7 @@ pub(crate) fn clean_description(description: &mut NodeDescription) -> Result<(),
     Ok(())
 }
 
+#[cfg(feature = "manager")]
 fn invalid_description(error: serde_json::Error) -> RequestError {
     let text = format!("invalid description of the node: {error}");
     RequestError::new(RequestErrorKind::InvalidArgument, text)
@@ -59,6 +64,7 @@ pub(crate) fn clean_task_status(status: &mut TaskStatus) {
     }
 }
 
+#[cfg(feature = "manager")]
 fn clean_json(value: Value) -> Value {
     match value {
         Value::String(text) => clean(&text).into(),

@@ -7,49 +7,34 @@
 //! Both hops use [`rpc::logs`](crate::rpc::logs), and nothing is read ahead of its credits, so a slow
 //! reader slows down the workers' reading instead of filling a manager's memory.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::{StreamExt, stream, stream::BoxStream};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use serde::Serialize;
 use swarm_state::{NodeId, TaskId, object::TaskState};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::raft_member::ManagerCore;
 use crate::rpc::{
-    Connection, FrameError, FrameReader, FrameWriter, LogItem, LogOptions, TaskLogs,
-    logs::{self, LogBatch, LogClient, LogInbox, LogOutbox, LogRequest, RemoteLogs},
-    messages::Hello,
+    Connection, FrameWriter, LogItem, LogOptions,
+    logs::{self, LogBatch, RemoteLogs},
 };
 
 /// How long to wait for a node's next batch, or for any message from the other manager.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// An idle connection carries a `null` message this often, so that it doesn't hit `ANSWER_TIMEOUT`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 impl ManagerCore {
-    /// Streams the output of `tasks` from all nodes. Followers go through the leader, which holds the sessions.
-    pub(crate) fn logs(self: &Arc<Self>, tasks: Vec<TaskId>, options: LogOptions) -> TaskLogs {
-        if self.is_leader() {
-            return TaskLogs::new(self.collect_logs(tasks, options));
-        }
-
-        // The leader reports the nodes that do not answer, so this needs no timeout.
-        let remote = self.leader_logs().start(tasks.clone(), options);
-        let source = Source {
-            name: "the leader".to_owned(),
-            tasks,
-            timeout: Duration::MAX,
-        };
-        TaskLogs::new(source.read(Some(remote)))
-    }
-
     /// Sends one request to each node that has some of these tasks.
-    fn collect_logs(&self, tasks: Vec<TaskId>, options: LogOptions) -> BoxStream<'static, LogItem> {
+    pub(super) fn collect_logs(
+        &self,
+        tasks: Vec<TaskId>,
+        options: LogOptions,
+    ) -> BoxStream<'static, LogItem> {
         let mut tasks_by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
         self.read(|state| {
             // Tasks that were never assigned, or were rejected, have no output to ask for.
@@ -81,36 +66,19 @@ impl ManagerCore {
         });
         stream::select_all(nodes).boxed()
     }
-
-    /// Returns the connection to the leader, which is shared by all requests and closes after the last one.
-    fn leader_logs(self: &Arc<Self>) -> LogClient {
-        let mut shared = self
-            .leader_logs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = shared.as_ref().and_then(|client| client.upgrade()) {
-            return client;
-        }
-
-        let (client, outbox, inbox) = LogClient::new();
-        *shared = Some(client.downgrade());
-        let connection = connect_to_leader(Arc::clone(self), outbox, inbox);
-        self.tasks.spawn("logs from the leader", connection);
-        client
-    }
 }
 
 /// The peer that answers a request.
-struct Source {
-    name: String,
-    tasks: Vec<TaskId>,
-    timeout: Duration,
+pub(super) struct Source {
+    pub(super) name: String,
+    pub(super) tasks: Vec<TaskId>,
+    pub(super) timeout: Duration,
 }
 
 impl Source {
     /// The peer's items, followed by a gap if they are incomplete. `remote` is `None` if there is no
     /// connection to it.
-    fn read(self, remote: Option<RemoteLogs>) -> BoxStream<'static, LogItem> {
+    pub(super) fn read(self, remote: Option<RemoteLogs>) -> BoxStream<'static, LogItem> {
         // The state becomes `None` after the last batch or an error, which ends the stream.
         let batches = stream::unfold(Some((self, remote)), |reading| async move {
             let (source, mut remote) = reading?;
@@ -132,45 +100,6 @@ impl Source {
         batch
             .map_err(|_| "does not answer")?
             .ok_or("is not available")
-    }
-}
-
-/// Carries a follower's requests until none is left, the connection fails or the leader changes.
-async fn connect_to_leader(manager: Arc<ManagerCore>, outbox: LogOutbox, inbox: LogInbox) {
-    let Some(leader) = manager.leader() else {
-        return;
-    };
-
-    let exchange = async {
-        let Some(connection) = manager.dial(&leader, &Hello::Logs).await else {
-            return;
-        };
-        let (reader, writer) = connection.split();
-        tokio::select! {
-            Err(error) = receive_batches(reader, inbox) => {
-                tracing::debug!(%error, "lost the leader's connection for logs");
-            }
-            () = send_all(writer, stream::unfold(outbox, next_request).boxed()) => {}
-        }
-    };
-    tokio::select! {
-        () = exchange => {}
-        () = manager.leader_replaced(leader.node) => {}
-    }
-}
-
-async fn next_request(mut outbox: LogOutbox) -> Option<(LogRequest, LogOutbox)> {
-    Some((outbox.next().await?, outbox))
-}
-
-async fn receive_batches(
-    mut reader: FrameReader,
-    inbox: LogInbox,
-) -> Result<Infallible, FrameError> {
-    loop {
-        if let Some(batch) = reader.recv(ANSWER_TIMEOUT).await? {
-            inbox.deliver(batch);
-        }
     }
 }
 
@@ -199,7 +128,10 @@ pub(super) async fn serve_follower(manager: &ManagerCore, mut connection: Connec
 }
 
 /// Sends messages, and keepalives between them, until they end or the connection fails.
-async fn send_all<T: Serialize>(mut writer: FrameWriter, mut messages: BoxStream<'static, T>) {
+pub(super) async fn send_all<T: Serialize>(
+    mut writer: FrameWriter,
+    mut messages: BoxStream<'static, T>,
+) {
     loop {
         // `None` is the keepalive, and is sent as `null`.
         let message = match timeout(KEEPALIVE_INTERVAL, messages.next()).await {

@@ -25,6 +25,8 @@ mod diagnosis;
 mod fence;
 pub(crate) mod forced_options;
 mod leader;
+#[cfg(feature = "unstable")]
+mod log_reader;
 mod logs;
 mod nat;
 mod node_requests;

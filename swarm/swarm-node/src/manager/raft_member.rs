@@ -31,13 +31,14 @@ use super::{
     state_machine::{MemberContext, ReplicatedState, admit, decode_reply},
     store_throttle::StoreThrottle,
 };
+#[cfg(feature = "unstable")]
+use crate::rpc::{ListenerStats, logs::WeakLogClient};
 use crate::{
     clock,
     credentials::Credentials,
     rpc::{
-        Listener, ListenerHandle, ListenerStats,
+        Listener, ListenerHandle,
         control::{ControlReply, ControlRequest},
-        logs::WeakLogClient,
         messages::Hello,
     },
     security::{DataKey, UnlockKey, tls},
@@ -76,6 +77,7 @@ pub(crate) struct ManagerCore {
     pub(super) node_requests: NodeRequests,
     pub(super) store_throttle: StoreThrottle,
     /// A follower's connection to the leader for task logs, if one is open.
+    #[cfg(feature = "unstable")]
     pub(super) leader_logs: Mutex<Option<WeakLogClient>>,
     /// The leader state machine. Lock order: the cluster state first, then this (see [`decide`](Self::decide)).
     decisions: Mutex<Leader>,
@@ -149,6 +151,7 @@ impl ManagerCore {
             address_book: Mutex::default(),
             node_requests: NodeRequests::default(),
             store_throttle: StoreThrottle::new(),
+            #[cfg(feature = "unstable")]
             leader_logs: Mutex::default(),
             decisions: Mutex::new(Leader::new(config.node, clock::instant())),
             gossip: OnceLock::new(),
@@ -370,6 +373,7 @@ impl ManagerCore {
         }
     }
 
+    #[cfg(feature = "unstable")]
     pub(crate) fn listener_stats(&self) -> ListenerStats {
         self.listener.stats()
     }

@@ -18,6 +18,10 @@ use crate::worker::Worker;
 
 /// The state of a manager, as this manager sees it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[cfg_attr(
+    not(feature = "unstable"),
+    expect(unreachable_pub, reason = "`unstable` exports it")
+)]
 pub struct ManagerHealth {
     /// Whether it is the Raft leader.
     pub leader: bool,

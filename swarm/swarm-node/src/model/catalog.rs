@@ -1,6 +1,7 @@
 //! The networks and services that accept attachments.
 
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "manager")]
 use swarm_state::State;
 
 use super::{Network, Service};
@@ -14,6 +15,7 @@ pub(crate) struct AttachableObjects {
     pub(crate) services: Vec<Service>,
 }
 
+#[cfg(feature = "manager")]
 impl AttachableObjects {
     pub(crate) fn new(state: &State) -> Self {
         let mut networks: Vec<Network> = (state.networks().values())

@@ -2,8 +2,10 @@
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "manager")]
+use swarm_state::object;
 use swarm_state::{
-    AssignedNetwork, object,
+    AssignedNetwork,
     spec::{IpamConfig, IpamSpec, NetworkSpec},
 };
 
@@ -143,6 +145,7 @@ impl NetworkOptions {
 }
 
 impl Network {
+    #[cfg(feature = "manager")]
     pub(crate) fn new(network: &object::Network) -> Self {
         Self {
             id: Id(network.id.into()),

@@ -4,10 +4,11 @@ use std::net::IpAddr;
 
 use overlay_dataplane::{AccessPolicy, ServicePolicy};
 use serde::{Deserialize, Serialize};
-use swarm_state::{
-    State, object,
-    spec::{FixedAddresses, LbPolicy, NetworkTarget, PortConfig, ServiceSpec, set_access},
+use swarm_state::spec::{
+    FixedAddresses, LbPolicy, NetworkTarget, PortConfig, ServiceSpec, set_access,
 };
+#[cfg(feature = "manager")]
+use swarm_state::{State, object};
 
 use super::{Id, Protocol};
 
@@ -242,6 +243,7 @@ impl ServicePort {
 }
 
 impl Service {
+    #[cfg(feature = "manager")]
     pub(crate) fn new(state: &State, service: &object::Service) -> Self {
         let networks = service
             .spec

@@ -12,8 +12,10 @@ use swarm_io::{
 use swarm_state::{RequestError, object::Epoch};
 use tokio::net::{TcpListener, UdpSocket};
 
+#[cfg(feature = "manager")]
+use crate::config::InitRequest;
 use crate::{
-    config::{InitRequest, JoinRequest},
+    config::JoinRequest,
     errors::{internal, invalid_argument, listen_error},
     state_file::StateFile,
 };
@@ -26,6 +28,7 @@ pub(super) struct AddressOptions<'a> {
     pub(super) data_path: &'a str,
 }
 
+#[cfg(feature = "manager")]
 impl<'a> From<&'a InitRequest> for AddressOptions<'a> {
     fn from(request: &'a InitRequest) -> Self {
         Self {
@@ -146,6 +149,7 @@ pub(super) async fn check_gossip_port(
 }
 
 /// Whether `--listen-addr` is empty or the Docker CLI's default.
+#[cfg(feature = "manager")]
 pub(super) fn is_default_listen_addr(text: &str) -> bool {
     matches!(text, "" | "0.0.0.0:2377")
 }
@@ -177,6 +181,7 @@ pub(super) async fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>
 
 /// Adapts addresses that were stored on a different host, using the interfaces with the same names or,
 /// failing that, this host's only address.
+#[cfg(feature = "unstable")]
 pub(super) async fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError> {
     let interfaces = read_interfaces().await?;
     let replaced = replace(

@@ -91,6 +91,7 @@ impl RawNode {
     /// # Errors
     /// Fails with Docker's message if the token is wrong, no manager responds, or the node is already in a
     /// swarm or joining one.
+    #[cfg(feature = "unstable")]
     pub async fn join_with(&self, request: JoinRequest) -> Result<(), RequestError> {
         self.enter_swarm(async |node| node.join_now(request).await)
             .await

@@ -116,6 +116,10 @@ struct Inner {
     /// The data key, cached so that an autolocked manager can restart in-process without being unlocked again.
     data_key: Mutex<Option<DataKey>>,
     /// The operator's choice for the gateway bridge, as it is saved in the data directory.
+    #[cfg_attr(
+        not(feature = "unstable"),
+        expect(dead_code, reason = "only the daemon asks")
+    )]
     gateway: Mutex<Option<Ipv4Net>>,
     /// The result of the last check of the data directory's file system.
     disk_finding: Mutex<Option<Finding>>,

@@ -1,29 +1,36 @@
 //! A connection after its TLS handshake.
 
-use std::io;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+#[cfg(feature = "manager")]
 use bytes::Bytes;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ServerConfig};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use rustls::{
+    ClientConfig, ServerConfig,
+    pki_types::{CertificateDer, ServerName},
+};
+use serde::{Serialize, de::DeserializeOwned};
 use swarm_io::addresses::DialTarget;
-use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout_at;
+use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, time::timeout_at};
 use tokio_rustls::{TlsConnector, TlsStream};
 
-use super::frames::{FrameError, FrameReader, FrameWriter, Frames};
-use super::greeting::Greeting;
-use crate::clock;
-use crate::security::tls::{ALPN, SERVER_NAME, client_config_without_verification, identity_of};
-use crate::security::{CertRole, PeerIdentity};
+use super::{
+    frames::{FrameError, FrameReader, FrameWriter, Frames},
+    greeting::Greeting,
+};
+use crate::{
+    clock,
+    security::{
+        CertRole, PeerIdentity,
+        tls::{ALPN, SERVER_NAME, client_config_without_verification, identity_of},
+    },
+};
 
 /// A connection to a peer after the TLS handshake.
 #[derive(Debug)]
+#[cfg_attr(
+    not(feature = "manager"),
+    expect(dead_code, reason = "only managers accept connections")
+)]
 pub struct Connection {
     frames: Frames,
     peer: Option<PeerIdentity>,
@@ -104,6 +111,7 @@ impl Connection {
     }
 
     /// Returns the peer's certificate chain, leaf first.
+    #[cfg(feature = "manager")]
     pub(crate) fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
         self.certificates.clone()
     }
@@ -147,6 +155,7 @@ impl Connection {
     ///
     /// # Errors
     /// As [`FrameWriter::send`].
+    #[cfg(feature = "manager")]
     pub async fn send_bytes(&mut self, frame: Bytes) -> Result<(), FrameError> {
         self.frames.writer.send_bytes(frame).await
     }
@@ -155,6 +164,7 @@ impl Connection {
     ///
     /// # Errors
     /// As [`FrameReader::recv_bytes`].
+    #[cfg(feature = "manager")]
     pub async fn recv_bytes(
         &mut self,
         timeout: impl Into<Option<Duration>>,
@@ -188,15 +198,18 @@ impl Connection {
     }
 
     /// Returns the TLS configuration that verified the peer, or `None` on an outbound connection.
+    #[cfg(feature = "manager")]
     pub(crate) fn accepted_with(&self) -> Option<&Arc<ServerConfig>> {
         self.accepted_with.as_ref()
     }
 
+    #[cfg(feature = "manager")]
     pub(super) fn set_accepted_with(&mut self, config: Arc<ServerConfig>) {
         self.accepted_with = Some(config);
     }
 
     /// Releases the permit when the connection is dropped.
+    #[cfg(feature = "manager")]
     pub(super) fn hold(&mut self, permit: OwnedSemaphorePermit) {
         self.permit = Some(permit);
     }
@@ -215,7 +228,10 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Why a connection could not be established. The messages follow Go's `net` package, so that they look
 /// familiar to Docker users.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages name the fields")]
+#[cfg_attr(
+    feature = "unstable",
+    expect(missing_docs, reason = "the messages name the fields")
+)]
 #[non_exhaustive]
 pub enum DialError {
     /// TCP did not connect.

@@ -16,10 +16,12 @@ use std::{io, net::SocketAddr, time::Duration};
 use swarm_io::addresses::DialTarget;
 use swarm_state::{ClusterId, NodeId};
 
+#[cfg(feature = "unstable")]
+use super::messages::RenewRequest;
 use super::{
     connection::{Connection, DialError},
     frames::FrameError,
-    messages::{Hello, IssueReply, IssueRequest, Location, RenewRequest, RootCaReply},
+    messages::{Hello, IssueReply, IssueRequest, Location, RootCaReply},
 };
 use crate::security::{
     CaDigest, CaError, IdentityError, JoinToken, NodeIdentity, NodeKey, PeerIdentity, TlsError,
@@ -93,6 +95,7 @@ pub async fn request_certificate(
 ///
 /// # Errors
 /// The manager is unreachable or rejects the request, or the certificate is for a different node.
+#[cfg(feature = "unstable")]
 pub async fn renew_certificate(
     addr: impl Into<DialTarget>,
     identity: &NodeIdentity,

@@ -158,6 +158,7 @@ impl<S: AsyncRead> FrameReader<S> {
     ///
     /// # Errors
     /// The connection is closed, the peer is silent for `timeout`, or its message is too long.
+    #[cfg(feature = "manager")]
     pub async fn recv_bytes(
         &mut self,
         timeout: impl Into<Option<Duration>>,
@@ -235,6 +236,7 @@ impl<S: AsyncWrite> FrameWriter<S> {
     ///
     /// # Errors
     /// As [`send`](Self::send).
+    #[cfg(feature = "manager")]
     pub async fn send_large<T: Serialize + Send + 'static>(
         &mut self,
         message: T,

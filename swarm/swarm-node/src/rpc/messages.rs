@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_state::{ClusterId, NodeId, Version, object::HostNetworks, spec::Availability};
 
+#[cfg(feature = "manager")]
 use crate::security::{CertRole, PeerIdentity, RoleError};
 
 /// The purpose of a connection: its first frame, sent by the side that dialled.
@@ -49,6 +50,7 @@ pub enum Hello {
 
 impl Hello {
     /// Returns the minimum role for this kind of connection, or `None` if no certificate is required.
+    #[cfg(feature = "manager")]
     pub fn required_role(&self) -> Option<CertRole> {
         match self {
             Self::RootCa | Self::Locate | Self::IssueCertificate(_) => None,
@@ -67,6 +69,7 @@ impl Hello {
     ///
     /// # Errors
     /// The peer has no certificate, or its role is not sufficient.
+    #[cfg(feature = "manager")]
     pub fn authorise(&self, peer: Option<&PeerIdentity>) -> Result<(), RoleError> {
         match (self.required_role(), peer) {
             (None, _) => Ok(()),

@@ -26,10 +26,12 @@
 //! Messages are JSON, so that a new version can add fields while an older one still runs.
 
 mod connection;
+#[cfg(feature = "manager")]
 pub(crate) mod control;
 pub mod enrollment;
 mod frames;
 pub(crate) mod greeting;
+#[cfg(feature = "manager")]
 mod listener;
 pub(crate) mod logs;
 pub mod messages;
@@ -40,8 +42,17 @@ pub(crate) mod session;
 
 pub use connection::{Connection, DialError};
 pub use enrollment::EnrollmentError;
-pub use frames::{FrameError, FrameReader, FrameWriter, Frames};
-pub use listener::{Accepted, Listener, ListenerHandle, ListenerStats};
-pub use logs::{LogItem, LogOptions, TaskLine, TaskLogs};
+#[cfg(feature = "unstable")]
+pub use frames::Frames;
+pub use frames::{FrameError, FrameReader, FrameWriter};
+#[cfg(feature = "unstable")]
+pub use listener::ListenerStats;
+#[cfg(feature = "manager")]
+pub use listener::{Accepted, Listener, ListenerHandle};
+#[cfg(feature = "tasks")]
+pub use logs::TaskLine;
+#[cfg(feature = "unstable")]
+pub use logs::TaskLogs;
+pub use logs::{LogItem, LogOptions};
 
 pub use swarm_io::addresses::DialTarget;

@@ -26,6 +26,7 @@ pub(crate) enum Answer {
 
 impl Answer {
     /// Limits the size of an answer to what is plausible in a swarm of `nodes` nodes.
+    #[cfg(feature = "manager")]
     pub(crate) fn sanitize(&mut self, nodes: usize) {
         match self {
             Self::Report(report) => report.sanitize(nodes),

@@ -22,11 +22,14 @@ use crate::{
     untrusted_text::clean_task_status,
 };
 
+#[cfg(any(feature = "manager", feature = "tasks"))]
 pub(crate) const MAX_IMAGES_PER_REQUEST: usize = 100;
+#[cfg(any(feature = "manager", feature = "tasks"))]
 pub(crate) const MAX_TASKS_PER_REQUEST: usize = 100;
 
 /// The size limit for a worker's messages: 4 MiB, plus 4 KiB per node. Only a worker's report on its links to the other
 /// nodes grows with the cluster, since task states are sent in batches.
+#[cfg(feature = "manager")]
 pub(crate) const fn worker_message_limit(nodes: usize) -> usize {
     nodes.saturating_mul(4 << 10).saturating_add(4 << 20)
 }

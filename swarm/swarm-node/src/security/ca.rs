@@ -1,7 +1,9 @@
 //! The cluster's certificate authority, and the keys that it certifies.
 
-use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    fmt,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -10,8 +12,11 @@ use rcgen::{
 };
 use swarm_state::{ClusterId, NodeId};
 
-use super::identity::{self, CertRole};
-use super::token::CaDigest;
+use super::{
+    identity::{self, CertRole},
+    node_key::{CaError, generate_key},
+    token::CaDigest,
+};
 
 /// A cluster's certificate authority: an ECDSA P-256 key and a self-signed certificate, named `swarm-ca` as
 /// in SwarmKit. `Debug` omits the key.
@@ -243,77 +248,6 @@ impl Validity {
     }
 }
 
-/// A node's private key. It never leaves the node, which sends the CA only a signing request.
-pub struct NodeKey(KeyPair);
-
-impl NodeKey {
-    /// Generates a P-256 key.
-    ///
-    /// # Errors
-    /// The system's random number generator failed.
-    pub fn generate() -> Result<Self, CaError> {
-        generate_key().map(Self)
-    }
-
-    /// Returns a PEM certificate signing request. The subject is left empty because the CA sets it.
-    ///
-    /// # Errors
-    /// The request cannot be signed.
-    pub fn csr(&self) -> Result<String, CaError> {
-        let mut params = CertificateParams::default();
-        params.distinguished_name = DistinguishedName::new();
-        params
-            .serialize_request(&self.0)
-            .and_then(|csr| csr.pem())
-            .map_err(CaError::Sign)
-    }
-
-    /// The private key, PKCS #8. Keep it out of logs.
-    pub fn pem(&self) -> String {
-        self.0.serialize_pem()
-    }
-}
-
-impl fmt::Debug for NodeKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeKey").finish_non_exhaustive()
-    }
-}
-
-/// Why the authority could not be created or did not issue a certificate.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages name the fields")]
-#[non_exhaustive]
-pub enum CaError {
-    /// The root's certificate cannot be parsed.
-    #[error("the root certificate cannot be parsed")]
-    Certificate,
-    /// The root's private key cannot be parsed.
-    #[error("the root key cannot be parsed")]
-    Key,
-    /// The root's key belongs to another certificate.
-    #[error("the root key does not belong to the root certificate")]
-    KeyMismatch,
-    /// The supplied root certificate is not a CA certificate.
-    #[error("the root certificate is not a CA certificate")]
-    NotAnAuthority,
-    /// The request is too long.
-    #[error("certificate request of {len} bytes, the maximum is {max}")]
-    CsrTooLong { len: usize, max: usize },
-    /// The request is malformed, or not signed by its own key.
-    #[error("bad certificate request: {0}")]
-    Csr(#[source] rcgen::Error),
-    /// The request's key is not an ECDSA P-256 key.
-    #[error("bad certificate request: the key is not ECDSA P-256")]
-    CsrKey,
-    /// The validity period is outside the years 1970 to 9999.
-    #[error("the validity period is outside the years 1970 to 9999")]
-    Validity,
-    /// The cryptographic library failed.
-    #[error("cannot sign: {0}")]
-    Sign(#[source] rcgen::Error),
-}
-
 /// The contents of a certificate authority's certificate.
 fn root_params(now: SystemTime) -> Result<CertificateParams, CaError> {
     let mut params = CertificateParams::default();
@@ -324,10 +258,6 @@ fn root_params(now: SystemTime) -> Result<CertificateParams, CaError> {
     params.serial_number = Some(random_serial());
     Validity::new(now, ROOT_LIFETIME).apply(&mut params)?;
     Ok(params)
-}
-
-fn generate_key() -> Result<KeyPair, CaError> {
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(CaError::Sign)
 }
 
 /// A positive serial number of 127 bits.

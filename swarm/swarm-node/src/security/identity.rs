@@ -109,6 +109,7 @@ impl PeerIdentity {
     ///
     /// # Errors
     /// The peer is a worker and a manager is required.
+    #[cfg(feature = "manager")]
     pub fn require(&self, required: CertRole) -> Result<(), RoleError> {
         // This relies on the order of the variants: a manager has every right that a worker has.
         if self.role >= required {
@@ -178,6 +179,7 @@ impl PeerIdentity {
     "a {required} certificate is required, the peer has {}",
     .actual.map_or("none", CertRole::as_str)
 )]
+#[cfg(feature = "manager")]
 pub struct RoleError {
     /// The required role.
     pub required: CertRole,

@@ -11,18 +11,31 @@
 //! Every later connection is authenticated in both directions with node certificates of the same
 //! cluster. The role in the certificate decides what a peer may do ([`PeerIdentity::require`]).
 
+#[cfg(feature = "manager")]
 pub mod ca;
 mod data_key;
 pub mod identity;
+mod node_key;
 mod sealer;
 pub mod store;
 pub mod tls;
 pub mod token;
 mod unlock_key;
 
-pub use ca::{CaError, NodeCertificate, NodeKey, RootCa, Validity};
-pub(crate) use data_key::{DataKey, DataKeyError};
-pub use identity::{CertRole, IdentityError, NodeIdentity, PeerIdentity, RoleError, tls_info};
+#[cfg(feature = "manager")]
+pub use ca::{NodeCertificate, RootCa, Validity};
+pub(crate) use data_key::DataKey;
+#[cfg(feature = "manager")]
+pub(crate) use data_key::DataKeyError;
+#[cfg(feature = "manager")]
+pub use identity::RoleError;
+pub use identity::{CertRole, IdentityError, NodeIdentity, PeerIdentity, tls_info};
+pub use node_key::{CaError, NodeKey};
 pub use tls::TlsError;
-pub use token::{CaDigest, JoinToken, TokenError};
-pub use unlock_key::{UnlockKey, UnlockKeyError};
+#[cfg(feature = "unstable")]
+pub use token::TokenError;
+pub use token::{CaDigest, JoinToken};
+#[cfg(feature = "manager")]
+pub use unlock_key::UnlockKey;
+#[cfg(feature = "unstable")]
+pub use unlock_key::UnlockKeyError;

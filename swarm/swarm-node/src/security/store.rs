@@ -41,6 +41,7 @@ pub(crate) fn save_locked(
 
 /// Re-encrypts the private key with a new data key, which `commit` then activates. Both copies exist while `commit`
 /// runs, so after a crash [`load_locked`] finds one for whichever data key survived.
+#[cfg(feature = "unstable")]
 pub(crate) fn change_data_key<E: From<StoreError>>(
     dir: &Path,
     identity: &NodeIdentity,
@@ -82,6 +83,7 @@ fn write_files(dir: &Path, identity: &NodeIdentity, key: &str) -> io::Result<()>
 ///
 /// # Errors
 /// A file is missing or cannot be read, or the files do not belong together.
+#[cfg(feature = "unstable")]
 pub fn load(dir: &Path) -> Result<Option<NodeIdentity>, StoreError> {
     load_locked(dir, None)
 }
@@ -144,7 +146,10 @@ pub fn remove(dir: &Path) -> Result<(), StoreError> {
 
 /// Why an identity could not be saved or loaded.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages name the fields")]
+#[cfg_attr(
+    feature = "unstable",
+    expect(missing_docs, reason = "the messages name the fields")
+)]
 #[non_exhaustive]
 pub enum StoreError {
     /// A file cannot be written or deleted.

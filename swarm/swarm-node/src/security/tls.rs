@@ -135,6 +135,7 @@ pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
 }
 
 /// Whether a previously accepted certificate chain verifies against the given root, ignoring expiry.
+#[cfg(feature = "manager")]
 pub(crate) fn is_issued_below(ca_pem: &str, certificates: &[CertificateDer<'_>]) -> bool {
     let Ok(verifier) = client_verifier(ca_pem) else {
         return false;

@@ -54,11 +54,13 @@ pub struct JoinToken {
 
 impl JoinToken {
     /// Creates a token from its two parts.
+    #[cfg(feature = "manager")]
     pub fn new(digest: CaDigest, secret: [u8; 16]) -> Self {
         Self { digest, secret }
     }
 
     /// Generates a new secret for the cluster with this root certificate.
+    #[cfg(feature = "manager")]
     pub fn generate(ca_pem: &str) -> Self {
         Self::new(CaDigest::of(ca_pem), rand::random())
     }
@@ -69,6 +71,7 @@ impl JoinToken {
     }
 
     /// Compares two tokens in constant time.
+    #[cfg(feature = "manager")]
     pub fn matches(&self, other: &Self) -> bool {
         // Use `&` rather than `&&`, since short-circuiting would leak which part differs.
         let is_equal = self.digest.0.ct_eq(&other.digest.0) & self.secret.ct_eq(&other.secret);

@@ -11,7 +11,11 @@ use swarm_diagnosis::{
     Diagnostics,
     findings::{Finding, gateway},
 };
-use swarm_state::{AssignedTask, Assignment, worker::AbsentMembers};
+#[cfg(feature = "tasks")]
+use swarm_state::AssignedTask;
+use swarm_state::Assignment;
+#[cfg(feature = "manager")]
+use swarm_state::worker::AbsentMembers;
 use tokio::sync::watch;
 
 use super::{
@@ -32,6 +36,7 @@ impl Worker {
     }
 
     /// The assigned tasks, with the statuses that this node has reported.
+    #[cfg(feature = "tasks")]
     pub(crate) fn assigned_tasks(&self) -> Vec<AssignedTask> {
         let assignment = self.assignment();
         assignment
@@ -48,6 +53,7 @@ impl Worker {
         self.cluster.wait_for_gossip().await
     }
 
+    #[cfg(feature = "manager")]
     pub(crate) fn watch_absent_members(&self) -> watch::Receiver<AbsentMembers> {
         self.cluster.absent.subscribe()
     }
@@ -79,6 +85,7 @@ impl Worker {
     }
 
     /// Notifies the receiver whenever a leader registers this node in a new session.
+    #[cfg(feature = "manager")]
     pub(crate) fn watch_sessions(&self) -> watch::Receiver<()> {
         self.cluster.session_started.subscribe()
     }

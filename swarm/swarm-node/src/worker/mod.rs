@@ -21,12 +21,15 @@ mod reports;
 mod saved;
 mod session;
 mod standby;
+#[cfg(feature = "tasks")]
+mod standby_drain;
 mod store_copy;
 #[cfg(feature = "tasks")]
 pub(crate) mod tasks;
 #[cfg(not(feature = "tasks"))]
 #[path = "without_tasks.rs"]
 pub(crate) mod tasks;
+#[cfg(feature = "unstable")]
 mod workload_network;
 
 use std::{fmt, net::SocketAddr, path::Path, sync::Arc};
@@ -83,6 +86,7 @@ pub(crate) async fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Ass
 
 /// Whether the saved assignment lists any manager besides this node, or `None` if it is missing or lists no
 /// managers.
+#[cfg(feature = "manager")]
 pub(crate) async fn knows_other_managers(data_dir: &Path, node: NodeId) -> Option<bool> {
     let managers = load_assignment(data_dir, node).await?.managers;
     (!managers.is_empty()).then(|| managers.iter().any(|(id, _)| *id != node))

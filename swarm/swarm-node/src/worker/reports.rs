@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+#[cfg(feature = "tasks")]
+use swarm_state::{AssignedTask, Assignment};
 use swarm_state::{
-    AssignedTask, Assignment, TaskId,
+    TaskId,
     object::{HostNetworks, TaskState, TaskStatus},
 };
 use tokio::{
@@ -39,6 +41,7 @@ const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ReportSenders {
+    #[cfg(feature = "tasks")]
     pub(super) fn set_task_status(&self, task: TaskId, status: TaskStatus) {
         self.tasks.send_modify(|tasks| {
             tasks.insert(task, status);
@@ -46,6 +49,7 @@ impl ReportSenders {
     }
 
     /// Returns the assigned tasks with their locally reported statuses, which can be newer than the assignment's.
+    #[cfg(feature = "tasks")]
     pub(super) fn with_statuses(&self, assignment: &Assignment) -> Vec<AssignedTask> {
         let reported = self.tasks.borrow();
         let mut tasks = assignment.tasks.clone();

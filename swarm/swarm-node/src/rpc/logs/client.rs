@@ -19,6 +19,7 @@ pub(crate) struct LogClient(mpsc::UnboundedSender<Queued>);
 
 /// A [`LogClient`] that does not keep its connection open.
 #[derive(Debug)]
+#[cfg(feature = "unstable")]
 pub(crate) struct WeakLogClient(mpsc::WeakUnboundedSender<Queued>);
 
 /// Requests waiting to be sent. The queue is unbounded, but holds at most one window of credits per request.
@@ -77,6 +78,7 @@ impl LogClient {
         }
     }
 
+    #[cfg(feature = "unstable")]
     pub(crate) fn downgrade(&self) -> WeakLogClient {
         WeakLogClient(self.0.downgrade())
     }
@@ -87,6 +89,7 @@ impl LogClient {
     }
 }
 
+#[cfg(feature = "unstable")]
 impl WeakLogClient {
     /// Returns the client if its connection is still open.
     pub(crate) fn upgrade(&self) -> Option<LogClient> {

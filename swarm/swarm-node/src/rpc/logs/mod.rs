@@ -11,64 +11,23 @@
 //! Each request has its own credits. A reader that pauses therefore loses nothing, occupies at most
 //! a window of memory, and delays neither other requests nor the heartbeats of the connection.
 
+#[cfg(feature = "manager")]
 mod client;
 mod server;
+#[cfg(feature = "unstable")]
+mod task_logs;
 
-use std::{
-    fmt,
-    pin::Pin,
-    task::{Context, Poll},
-};
-
-use futures_util::{StreamExt, stream::BoxStream};
 use serde::{Deserialize, Serialize};
 pub use swarm_state::logs::LogOptions;
-use swarm_state::logs::Stream;
-use swarm_state::{NodeId, TaskId};
+use swarm_state::{NodeId, TaskId, logs::Stream};
 
-pub(crate) use client::{LogClient, LogInbox, LogOutbox, RemoteLogs, WeakLogClient};
+#[cfg(feature = "unstable")]
+pub(crate) use client::WeakLogClient;
+#[cfg(feature = "manager")]
+pub(crate) use client::{LogClient, LogInbox, LogOutbox, RemoteLogs};
 pub(crate) use server::serve;
-
-/// The stream returned by [`RawNode::logs`](crate::node::RawNode::logs). Dropping it cancels the request.
-pub struct TaskLogs {
-    items: BoxStream<'static, LogItem>,
-}
-
-impl TaskLogs {
-    pub(crate) fn new(items: BoxStream<'static, LogItem>) -> Self {
-        Self {
-            items: items.fuse().boxed(),
-        }
-    }
-
-    /// The next line, or the next gap; `None` at the end.
-    pub async fn next(&mut self) -> Option<LogItem> {
-        self.items.next().await
-    }
-
-    /// The next line; `None` at the end. It skips gaps, which [`next`](Self::next) returns.
-    pub async fn recv(&mut self) -> Option<TaskLine> {
-        loop {
-            if let LogItem::Line(line) = self.items.next().await? {
-                return Some(line);
-            }
-        }
-    }
-}
-
-impl futures_util::Stream for TaskLogs {
-    type Item = LogItem;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<LogItem>> {
-        self.items.poll_next_unpin(cx)
-    }
-}
-
-impl fmt::Debug for TaskLogs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TaskLogs").finish_non_exhaustive()
-    }
-}
+#[cfg(feature = "unstable")]
+pub use task_logs::TaskLogs;
 
 /// An item in a log stream.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -165,7 +124,7 @@ const BATCH_LEN: usize = 32 << 10;
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use futures_util::stream;
+    use futures_util::{StreamExt, stream};
     use tokio::sync::mpsc;
 
     use super::*;

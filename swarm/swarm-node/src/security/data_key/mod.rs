@@ -10,10 +10,12 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "manager")]
 use swarm_io::files;
 use swarm_state::object::KeyBytes;
 
 use super::{sealer::Sealer, unlock_key::UnlockKey};
+#[cfg(feature = "manager")]
 use crate::clock;
 
 /// The data key of a manager. It is stored in the directory of the log.
@@ -56,12 +58,12 @@ pub(crate) enum DataKeyError {
     Log(#[from] overlay_raft::StoreError),
 }
 
+#[cfg(feature = "manager")]
 impl DataKeyError {
     /// Whether the log can no longer be decrypted.
     pub(crate) fn is_damaged(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
-            #[cfg(feature = "manager")]
             Self::Log(error) => error.is_damaged(),
             Self::Locked | Self::WrongUnlockKey | Self::Io { .. } => false,
         }
@@ -71,10 +73,12 @@ impl DataKeyError {
 impl DataKey {
     /// Whether the key in `dir` is locked but was once stored in plaintext, so that it may survive in old
     /// backups or deleted files.
+    #[cfg(feature = "unstable")]
     pub(crate) fn is_exposed(dir: &Path) -> bool {
         matches!(Self::read(dir), Ok(Some(stored)) if stored.exposed)
     }
 
+    #[cfg(feature = "manager")]
     pub(crate) fn generate() -> Self {
         Self(clock::random())
     }
@@ -115,6 +119,7 @@ impl DataKey {
     }
 
     /// Writes the key, encrypted if there is an unlock key. Returns when it is on disk.
+    #[cfg(feature = "manager")]
     pub(crate) fn save(
         &self,
         dir: &Path,
@@ -164,6 +169,7 @@ impl DataKey {
     }
 }
 
+#[cfg(feature = "manager")]
 fn io_error(path: &Path, source: io::Error) -> DataKeyError {
     DataKeyError::Io {
         path: path.to_owned(),

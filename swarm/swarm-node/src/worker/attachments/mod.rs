@@ -38,12 +38,14 @@ use std::sync::Arc;
 use swarm_io::TaskGroup;
 use swarm_state::Assignment;
 
+#[cfg(feature = "tasks")]
+pub(crate) use self::readiness::drain_all;
 pub(crate) use self::{
     attach::{LEADER_TIMEOUT, attach},
     describe::statuses,
     detach::{detach, detach_all},
     order::CallOrder,
-    readiness::{check, drain_all, set_ready, wait_until_drained},
+    readiness::{check, set_ready, wait_until_drained},
     records::Records,
     table::Attachments,
 };

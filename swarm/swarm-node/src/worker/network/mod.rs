@@ -29,9 +29,11 @@ use std::{
 };
 
 use overlay_dataplane::{
-    Config, DataPlane, DataPlaneFailure, FailedObject, HostProfile, NetNs, NetworkKind, Phase,
-    PortKey, PublishedPort, StartError, State, UpdateError,
+    Config, DataPlane, HostProfile, NetNs, NetworkKind, Phase, PortKey, PublishedPort, StartError,
+    State, UpdateError,
 };
+#[cfg(feature = "unstable")]
+use overlay_dataplane::{DataPlaneFailure, FailedObject};
 use overlay_gossip::tokio::Agent;
 use swarm_io::{OwnThread, blocking};
 use swarm_state::{Assignment, NetworkId, NodeId, TaskId, worker::AbsentMembers};
@@ -149,6 +151,7 @@ impl NodeNetwork {
 
     /// Returns what the data plane failed to apply. Conflicts within the desired state are omitted: the
     /// managers allocate unique values, so conflicts arise only briefly when updates are reordered.
+    #[cfg(feature = "unstable")]
     pub(crate) fn failures(&self) -> Vec<DataPlaneFailure> {
         let mut failures = self.data_plane.reports().borrow().failures.clone();
         failures.retain(|failure| failure.object != FailedObject::Description);

@@ -82,6 +82,7 @@ impl TrafficMeter {
     }
 
     /// Reads every namespace and returns the totals by service name. Does blocking I/O.
+    #[cfg(feature = "unstable")]
     pub(crate) fn totals(&self, assignment: &Assignment) -> BTreeMap<String, Traffic> {
         self.read_namespaces(assignment);
 
@@ -101,6 +102,7 @@ impl TrafficMeter {
         totals
     }
 
+    #[cfg(feature = "unstable")]
     fn read_namespaces(&self, assignment: &Assignment) {
         let inodes: Vec<u64> = self.accounts().namespaces.keys().copied().collect();
 

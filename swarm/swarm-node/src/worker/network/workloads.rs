@@ -9,14 +9,14 @@ use ipnet::IpNet;
 use overlay_dataplane::{
     AccessPolicy, HostAccess, LinkName, NetNs, PortKey, PublishOn, PublishedPort, State, Workload,
 };
-use swarm_state::{
-    AssignedTask, Assignment, TaskId,
-    object::AttachmentGrant,
-    spec::{self, PortConfig},
-};
+#[cfg(feature = "tasks")]
+use swarm_state::spec::PortConfig;
+use swarm_state::{AssignedTask, Assignment, TaskId, object::AttachmentGrant, spec};
 
 use super::describe::{interface, protocol, publish_on};
-use crate::model::{HostPort, Protocol};
+use crate::model::HostPort;
+#[cfg(feature = "tasks")]
+use crate::model::Protocol;
 
 /// What only this node knows about a workload.
 #[derive(Clone, Debug)]
@@ -54,6 +54,7 @@ pub(in crate::worker) struct AttachmentSettings {
 }
 
 impl LocalWorkload {
+    #[cfg(feature = "tasks")]
     pub(in crate::worker) fn task(
         netns: Arc<NetNs>,
         ports: &[PortConfig],
