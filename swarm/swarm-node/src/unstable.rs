@@ -1,4 +1,4 @@
-//! The lower-level API behind `swarm-bin`: cluster state, Docker-style requests and errors, logs and traces.
+//! Docker's semantics, through [`Node::raw`](crate::Node::raw): the cluster state, services with tasks, logs and errors.
 //!
 //! **This module is exempt from semver** and may change in any release.
 
