@@ -194,6 +194,10 @@ impl State {
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         check_version(version, node.meta)?;
 
+        if node.spec.role == NodeRole::Worker && spec.role == NodeRole::Manager {
+            self.check_promotion(node)?;
+        }
+
         let is_demoted = node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker;
         if is_demoted && !self.has_other_manager(id) {
             let text = "attempting to demote the last manager of the swarm";

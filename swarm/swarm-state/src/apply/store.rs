@@ -46,6 +46,22 @@ impl State {
         ))
     }
 
+    /// Rejects a promotion that would never finish, because the leader keeps the node out of the Raft group.
+    pub(super) fn check_promotion(&self, node: &Node) -> Result<(), RequestError> {
+        if !self.uses_store() || !has_registered(node) || node.description.supports_store {
+            return Ok(());
+        }
+
+        let text = format!(
+            "{} is too old to be a manager, because the cluster uses the store; upgrade it",
+            node.display_name()
+        );
+        Err(RequestError::rpc(
+            RequestErrorKind::FailedPrecondition,
+            text,
+        ))
+    }
+
     pub(super) fn write_store(&mut self, batch: &Batch) -> Result<ReplyValue, RequestError> {
         // Even a rejected batch is in the log, where it would stop an older manager.
         self.format = self.format.max(STORE_FORMAT);
