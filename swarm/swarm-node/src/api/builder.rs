@@ -116,9 +116,12 @@ impl Builder {
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
 
-        let raw = RawNode::start(self.config).await;
+        let raw = RawNode::start(self.config)
+            .await
+            .map_err(Error::from_start)?;
+        raw.load_store().await;
         Ok(Node {
-            raw: raw.map_err(Error::from_start)?,
+            raw,
             addresses: self.addresses,
         })
     }

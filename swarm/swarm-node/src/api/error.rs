@@ -27,12 +27,12 @@ pub enum ErrorKind {
     NotFound,
     /// A name, address or port is taken, or the object already exists with different options.
     AlreadyExists,
-    /// The network or service does not accept attachments.
+    /// The network or service does not accept attachments, or a worker may not access a key of the store.
     PermissionDenied,
     /// Something else has to happen first, such as detaching the workloads of a network that you want
     /// to remove.
     FailedPrecondition,
-    /// There is no free address, port or file descriptor.
+    /// There is no free address, port or file descriptor, or an area of the store is full.
     ResourceExhausted,
     /// The call needs a manager, and this node is a worker.
     NotManager,

@@ -49,6 +49,10 @@ impl Manager {
         match *self {}
     }
 
+    pub(crate) async fn replay_log(&self) {
+        match *self {}
+    }
+
     pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
         match *self {}
     }

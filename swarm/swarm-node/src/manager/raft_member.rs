@@ -76,6 +76,8 @@ pub(crate) struct ManagerCore {
     pub(super) address_book: Mutex<AddressBook>,
     pub(super) node_requests: NodeRequests,
     pub(super) store_throttle: StoreThrottle,
+    /// The commit index at the start, up to which the log is replayed even without a leader.
+    pub(super) saved_commit: u64,
     /// A follower's connection to the leader for task logs, if one is open.
     #[cfg(feature = "unstable")]
     pub(super) leader_logs: Mutex<Option<WeakLogClient>>,
@@ -141,8 +143,10 @@ impl ManagerCore {
         let (raft, outgoing) =
             overlay_raft::tokio::start_with_store(raft_config, config.log, config.start, state)?;
 
+        let saved_commit = raft.status().borrow().commit;
         let manager = Self {
             raft,
+            saved_commit,
             node: config.node,
             data_key: config.data_key,
             saved_unlock_key: watch::Sender::new(None),

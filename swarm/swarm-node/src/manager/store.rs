@@ -1,20 +1,26 @@
 //! A manager's reads and writes of the embedding program's store.
 
+use std::{sync::Arc, time::Duration};
+
 use overlay_raft::{ProposeError, Role, Status};
 use swarm_state::{
     NodeId, Operation, Reply, ReplyValue, RequestError, State,
     store::{Batch, Store},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 use super::raft_member::{ManagerCore, propose_error};
-use crate::{clock, errors::internal, model::Term};
+use crate::{
+    clock,
+    errors::{internal, unavailable},
+    model::Term,
+};
 
 impl ManagerCore {
-    /// Passes the store to `read`, and whether it is stale. Returns `None` while a new manager is replaying
-    /// the log.
+    /// Passes the store to `read`, and whether it is stale. Returns `None` while the manager is replaying
+    /// the log, because keys would seem to have been deleted.
     pub(crate) fn read_store<R>(&self, read: impl FnOnce(&Store, bool) -> R) -> Option<R> {
-        if !self.has_vote() {
+        if !self.has_vote() || self.raft.status().borrow().applied < self.saved_commit {
             return None;
         }
 
@@ -23,35 +29,45 @@ impl ManagerCore {
         Some(self.read(|state| read(state.store(), is_stale)))
     }
 
+    /// Waits until a restarted manager has applied what it had saved.
+    pub(crate) async fn replay_log(&self) {
+        let mut status = self.raft.status();
+        let replayed = status.wait_for(|status| status.applied >= self.saved_commit);
+        let _ = timeout(START_TIMEOUT, replayed).await;
+    }
+
     /// Catches up with all acknowledged writes, and returns the revision.
     pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
         self.read_barrier().await?;
-        self.read(State::check_store_support)?;
+        if !self.read(State::uses_store) {
+            self.check_first_use().await?;
+        }
         Ok(self.read(|state| state.store().revision()))
     }
 
     /// Commits a batch, and returns the new revision.
     pub(crate) async fn write_store(
-        &self,
+        self: &Arc<Self>,
         batch: Batch,
         leader: Option<Term>,
     ) -> Result<u64, RequestError> {
         batch.check()?;
+        self.check_leading(leader)?;
+        self.prepare_write().await?;
+        let permit = self.store_throttle.admit(&batch).await?;
 
-        // The first write would stop a manager that is too old, so don't judge that from stale state.
-        if !self.read(State::uses_store) {
-            self.sync_store().await?;
-        }
-
-        let _permit = self.store_throttle.admit(&batch).await?;
-        let reply = match leader {
-            Some(term) => self.write_as_leader(batch, term).await?,
-            None => self.propose(Operation::WriteStore { batch }).await?,
-        };
-        let ReplyValue::Revision(revision) = reply.value else {
-            return Err(internal("the write did not return a revision"));
-        };
-        Ok(revision)
+        // A proposal cannot be withdrawn, so it keeps its permit even if the caller gives up. Otherwise
+        // callers with short timeouts could fill Raft's queue.
+        let manager = Arc::clone(self);
+        let write = self.tasks.spawn("store write", async move {
+            let _permit = permit;
+            manager.commit_batch(batch, leader).await
+        });
+        write.await.unwrap_or_else(|| {
+            Err(unavailable(
+                "this manager has stopped; check whether the write was made",
+            ))
+        })
     }
 
     /// Like [`write_store`](Self::write_store), for a batch from a worker, which we do not trust.
@@ -62,7 +78,10 @@ impl ManagerCore {
     ) -> Result<u64, RequestError> {
         batch.check_for_worker(worker)?;
         self.store_throttle.pace(worker, &batch).await;
-        self.write_store(batch, None).await
+        self.prepare_write().await?;
+
+        let _permit = self.store_throttle.admit(&batch).await?;
+        self.commit_batch(batch, None).await
     }
 
     /// Returns the current term if this manager is the leader.
@@ -86,10 +105,64 @@ impl ManagerCore {
         self.raft.status()
     }
 
-    async fn write_as_leader(&self, mut batch: Batch, term: Term) -> Result<Reply, RequestError> {
-        if self.leading_term() != Some(term) {
+    /// The first write would stop a manager that is too old, so don't judge that from stale state.
+    async fn prepare_write(&self) -> Result<(), RequestError> {
+        if !self.read(State::uses_store) {
+            self.sync_store().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that all managers support the store, once they have said which version they run.
+    async fn check_first_use(&self) -> Result<(), RequestError> {
+        let mut status = self.raft.status();
+        let registered = timeout(START_TIMEOUT, async {
+            while !self.knows_all_versions() && status.changed().await.is_ok() {}
+        });
+        if registered.await.is_err() {
+            return Err(unavailable(
+                "a manager is still starting or joining; try again",
+            ));
+        }
+        self.read(State::check_store_support)
+    }
+
+    /// A new member is in the Raft group before it registers. And right after an upgrade, the state still
+    /// describes our own previous version.
+    fn knows_all_versions(&self) -> bool {
+        let members = self.members();
+        self.read(|state| {
+            members
+                .iter()
+                .filter_map(|member| state.node(member.node))
+                .all(|node| {
+                    let is_known_as_old =
+                        node.id != self.node && node.description.installed.is_some();
+                    node.description.supports_store || is_known_as_old
+                })
+        })
+    }
+
+    fn check_leading(&self, required: Option<Term>) -> Result<(), RequestError> {
+        if required.is_some() && self.leading_term() != required {
             return Err(Term::ended());
         }
+        Ok(())
+    }
+
+    async fn commit_batch(&self, batch: Batch, leader: Option<Term>) -> Result<u64, RequestError> {
+        let reply = match leader {
+            Some(term) => self.write_as_leader(batch, term).await?,
+            None => self.propose(Operation::WriteStore { batch }).await?,
+        };
+        let ReplyValue::Revision(revision) = reply.value else {
+            return Err(internal("the write did not return a revision"));
+        };
+        Ok(revision)
+    }
+
+    async fn write_as_leader(&self, mut batch: Batch, term: Term) -> Result<Reply, RequestError> {
+        self.check_leading(Some(term))?;
 
         // We may have been replaced without knowing it. The batch is never forwarded, so it cannot commit
         // in that case. Its term covers a pause right here, during which we are replaced and elected again.
@@ -102,3 +175,6 @@ impl ManagerCore {
         }
     }
 }
+
+/// How long to wait for a manager that is starting.
+const START_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,7 +8,10 @@ use swarm_state::{
     spec::NodeRole,
     store::{Area, Batch, Store},
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::RawNode;
 use crate::{errors::unavailable, model::Term};
@@ -28,6 +31,13 @@ pub(crate) struct StoreReader {
 }
 
 impl RawNode {
+    /// Waits until a restarted node can read the content that it had saved.
+    pub(crate) async fn load_store(&self) {
+        if let Some(manager) = self.active().and_then(|node| node.manager.clone()) {
+            manager.replay_log().await;
+        }
+    }
+
     /// Reads the local content, for a caller that is interested in the keys with this prefix.
     pub(crate) fn read_store<R>(
         &self,
@@ -83,11 +93,10 @@ impl RawNode {
     pub(crate) async fn sync_store(&self) -> Result<u64, RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         let node = self.require_active()?;
-        let result = match &node.manager {
-            Some(manager) => manager.sync_store().await,
-            None => node.worker.store().sync().await,
-        };
-        result.map_err(|error| self.require_active().err().unwrap_or(error))
+        match &node.manager {
+            Some(manager) => self.while_active(manager.sync_store()).await,
+            None => self.while_active(node.worker.store().sync()).await,
+        }
     }
 
     /// Commits a batch, if this node is still the `leader` that it requires. Returns the new revision.
@@ -99,7 +108,7 @@ impl RawNode {
         self.wait_for_role(NodeRole::Manager).await;
         let node = self.require_active()?;
         if let Some(manager) = &node.manager {
-            return manager.write_store(batch, leader).await;
+            return self.while_active(manager.write_store(batch, leader)).await;
         }
 
         if leader.is_some() {
@@ -108,7 +117,7 @@ impl RawNode {
 
         // The leader checks this too, but would close the session if the batch were huge.
         batch.check_for_worker(node.node_id)?;
-        node.worker.store().write(batch).await
+        self.while_active(node.worker.store().write(batch)).await
     }
 
     /// Returns the current term if this node is the leader.
@@ -131,6 +140,28 @@ impl RawNode {
         let changed = changed.map_or(Either::Right(pending()), Either::Left);
         async move {
             let _ = timeout(POLL_INTERVAL, changed).await;
+        }
+    }
+
+    /// Ends a request when the node stops or leaves. It would otherwise wait for a leader, and then advise
+    /// the caller to try again.
+    async fn while_active(
+        &self,
+        request: impl Future<Output = Result<u64, RequestError>>,
+    ) -> Result<u64, RequestError> {
+        let ended = async {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                if let Err(error) = self.require_active() {
+                    return error;
+                }
+            }
+        };
+
+        tokio::select! {
+            biased;
+            result = request => result.map_err(|error| self.require_active().err().unwrap_or(error)),
+            error = ended => Err(error),
         }
     }
 }

@@ -54,6 +54,8 @@ impl Store {
 
     /// Like [`list`](Self::list), but answers at once with the last content that this node has seen. That
     /// works without a leader, even after a restart, but may lack a write that has just been acknowledged.
+    /// A worker saves each update before you see it, whereas a manager that has crashed may need a leader to
+    /// get its last writes back.
     ///
     /// # Errors
     /// Also `Unavailable` if the node has not received the store since it joined or changed its role.

@@ -1,16 +1,21 @@
 //! The store and the leadership, on real nodes.
 
-use std::{fs, path::Path};
+use std::{fs, net::SocketAddr, path::Path};
 
 use overlay_lab::Lab;
+use serde_json::{Value, json};
 use swarm_node::{
-    ErrorKind, Node, Role,
+    ClusterOptions, ErrorKind, Node, Role,
     store::{Batch, Change, Update, Watch, private_prefix},
+    unstable::{
+        rpc::{Connection, messages::Hello},
+        security::{self, tls},
+    },
 };
 use test_harness::{scaled, wait_until};
 use tokio::time::timeout;
 
-use super::{Machine, TIMEOUT};
+use super::{Machine, TIMEOUT, cancel};
 
 #[test(namespaces)]
 fn a_worker_follows_the_store_and_writes_only_its_own_area() {
@@ -52,27 +57,7 @@ fn a_worker_follows_the_store_and_writes_only_its_own_area() {
             );
         }
 
-        let own = worker.store();
-        let created = own.compare_and_swap(&status, None, "up").await.unwrap();
-        assert_eq!(store.get(&status).await.unwrap().unwrap().revision, created);
-        assert_eq!(own.list("private/").await.unwrap().len(), 1);
-        for (error, kind) in [
-            (
-                own.compare_and_swap(&status, None, "").await.err(),
-                ErrorKind::Conflict,
-            ),
-            (
-                own.put(&status, vec![0; 8 << 20]).await.err(),
-                ErrorKind::InvalidArgument,
-            ),
-            (
-                own.delete("jobs/web").await.err(),
-                ErrorKind::PermissionDenied,
-            ),
-            (own.get(&secret).await.err(), ErrorKind::PermissionDenied),
-        ] {
-            assert_eq!(error.unwrap().kind(), kind);
-        }
+        check_own_area(&manager, &worker).await;
     });
     assert!(
         !contains(&first.data_dir(), "jobs/web"),
@@ -84,7 +69,9 @@ fn a_worker_follows_the_store_and_writes_only_its_own_area() {
     // The content outlasts both the leader and the worker's process.
     first.run(manager.shutdown());
     second.run(until(&mut watch, |update| update.is_stale));
-    second.run(worker.shutdown());
+    let own = worker.store();
+    let (pending, ()) = second.run(async { tokio::join!(own.put(&status, ""), worker.shutdown()) });
+    assert_eq!(pending.unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(
         second.run(watch.next()).unwrap_err().kind(),
         ErrorKind::Closed
@@ -163,6 +150,136 @@ fn a_former_leader_cannot_write_and_watches_outlast_role_changes() {
         !contains(&second.data_dir(), "placed/web"),
         "a manager keeps no plain copy"
     );
+}
+
+#[test(slow, namespaces)]
+fn a_manager_without_a_quorum_stops_leading_and_keeps_its_content() {
+    let mut lab = Lab::new().unwrap();
+    let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
+    let node = first.start();
+    let store = node.store();
+    first.run(async {
+        node.init(ClusterOptions::default()).await.unwrap();
+        store.put("first", "").await.unwrap();
+
+        // Writes that their callers abandon must not get past the throttle, which admits three of these.
+        let value = vec![0; 128 << 10];
+        for number in 0..100 {
+            cancel(store.put(&format!("abandoned/{number}"), &value)).await;
+        }
+        store.put("last", "").await.unwrap();
+        assert!(store.list("abandoned/").await.unwrap().len() < 100);
+    });
+
+    let leadership = first.run(node.leadership()).unwrap();
+    let _other = second.join(&node, Role::Manager);
+    lab.disconnect("host2").unwrap();
+    first.run(async {
+        timeout(scaled(TIMEOUT), leadership.lost()).await.unwrap();
+        let late = Batch::new().if_leading(&leadership).delete("last");
+        assert_eq!(
+            store.commit(late).await.unwrap_err().kind(),
+            ErrorKind::NotLeader
+        );
+        node.shutdown().await;
+    });
+
+    let node = first.start();
+    let cached = node.store().cached("last").unwrap();
+    assert!(cached.is_stale && cached.entries.len() == 1, "{cached:?}");
+
+    let mut watch = node.store().watch("");
+    assert!(first.run(watch.next()).unwrap().is_stale);
+    lab.reconnect("host2").unwrap();
+    assert_eq!(first.run(until(&mut watch, |update| !update.is_stale)), []);
+}
+
+#[test(slow, namespaces)]
+fn the_leader_confines_a_worker_that_speaks_the_protocol_itself() {
+    let mut lab = Lab::new().unwrap();
+    let [first, second] = [1, 2].map(|number| Machine::new(&mut lab, number));
+    let manager = first.manager();
+    let worker = second.join(&manager, Role::Worker);
+    let own = private(&worker, "status");
+    let secret = private(&manager, "password");
+    first.run(manager.store().put(&secret, "hunter2")).unwrap();
+    second.run(worker.shutdown());
+
+    second.run(async {
+        let identity = security::store::load(&second.data_dir().join("certificates"));
+        let config = tls::client_config(&identity.unwrap().unwrap()).unwrap();
+        let addr = SocketAddr::new(first.host.addr(), 2377);
+        let mut session = Connection::dial(addr, config, tls::SERVER_NAME, TIMEOUT)
+            .await
+            .unwrap();
+        session.send(&Hello::Session).await.unwrap();
+        let claim = json!({"description": {"Hostname": "host2"}, "addr": "192.0.2.2"});
+        exchange(&mut session, json!({"register": claim}), "registered").await;
+
+        let denied = Some("PermissionDenied");
+        for (batch, kind) in [
+            (json!({"writes": {&own: "", "jobs/web": ""}}), denied),
+            (json!({"writes": {&secret: null}}), denied),
+            (
+                json!({"writes": {}, "conditions": [{"key": secret}]}),
+                denied,
+            ),
+            (json!({"writes": {&own: ""}, "term": u64::MAX}), denied),
+            (
+                json!({"writes": {&own: "A".repeat(256 << 10)}}),
+                Some("InvalidArgument"),
+            ),
+            (json!({"writes": {&own: ""}}), None),
+        ] {
+            let request = json!({"request": {"write_store": batch}});
+            let response = exchange(&mut session, request, "response").await;
+            assert_eq!(response["Err"]["kind"].as_str(), kind, "{response}");
+        }
+
+        let request = json!({"follow_store": {"known": u64::MAX}});
+        let page = exchange(&mut session, request, "store").await.to_string();
+        assert!(page.contains(&own) && !page.contains(&secret), "{page}");
+    });
+    assert_eq!(first.run(manager.store().list("")).unwrap().len(), 2);
+}
+
+/// Sends a message, and returns the leader's next one of this kind.
+async fn exchange(session: &mut Connection, message: Value, kind: &str) -> Value {
+    session.send(&message).await.unwrap();
+    loop {
+        let received: Value = session.recv(scaled(TIMEOUT)).await.unwrap();
+        if let Some(content) = received.get(kind) {
+            return content.clone();
+        }
+    }
+}
+
+async fn check_own_area(manager: &Node, worker: &Node) {
+    let store = manager.store();
+    let status = private(worker, "status");
+    let secret = private(manager, "password");
+
+    let own = worker.store();
+    let created = own.compare_and_swap(&status, None, "up").await.unwrap();
+    assert_eq!(store.get(&status).await.unwrap().unwrap().revision, created);
+    assert_eq!(own.list("private/").await.unwrap().len(), 1);
+    for (error, kind) in [
+        (
+            own.compare_and_swap(&status, None, "").await.err(),
+            ErrorKind::Conflict,
+        ),
+        (
+            own.put(&status, vec![0; 8 << 20]).await.err(),
+            ErrorKind::InvalidArgument,
+        ),
+        (
+            own.delete("jobs/web").await.err(),
+            ErrorKind::PermissionDenied,
+        ),
+        (own.get(&secret).await.err(), ErrorKind::PermissionDenied),
+    ] {
+        assert_eq!(error.unwrap().kind(), kind);
+    }
 }
 
 fn private(node: &Node, name: &str) -> String {
