@@ -6,6 +6,7 @@ mod guide;
 mod life;
 mod objects;
 mod store;
+mod upgrade;
 mod wording;
 
 use std::{path::PathBuf, time::Duration};
