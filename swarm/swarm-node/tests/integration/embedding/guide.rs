@@ -11,9 +11,10 @@ use std::{
 
 use overlay_lab::{Guest, Lab};
 use overlay_linux::{mount, netns::NetNs};
+use swarm_node::store::{Batch, Store, private_prefix};
 use swarm_node::{
-    AttachOptions, Attachment, ClusterOptions, Error, Event, LeaveOptions, NetworkOptions, Node,
-    Service, ServiceOptions, Ticket, diagnosis::TraceRequest,
+    AttachOptions, Attachment, ClusterOptions, Error, ErrorKind, Event, Id, LeaveOptions,
+    NetworkOptions, Node, Service, ServiceOptions, Ticket, diagnosis::TraceRequest,
 };
 use test_harness::{require_tun, scaled, wait_until};
 use tokio::runtime::Runtime;
@@ -52,6 +53,8 @@ fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
             let _ = log.send(line);
         }
     }));
+
+    tokio.block_on(place_a_job(&node));
 
     let container = NetNs::create().unwrap();
     let netns = dir.path().join("netns");
@@ -95,6 +98,26 @@ fn a_virtual_machine_reaches_a_container_as_the_guide_says() {
         .block_on(node.leave(LeaveOptions::default().force()))
         .unwrap();
     NetNs::unpin(&netns).unwrap();
+}
+
+/// A job passes through the scheduler to a host, which reports back.
+async fn place_a_job(node: &Node) {
+    let store = node.store();
+    let me = node.status().id.unwrap();
+    assert_eq!(submit(&store, "web", "nginx").await, Ok(true));
+    assert_eq!(submit(&store, "web", "caddy").await, Ok(false));
+
+    let reported = async {
+        let mut reports = store.watch(&private_prefix(me));
+        while !reports.entries().any(|entry| entry.value == b"running: 1") {
+            reports.next().await.unwrap();
+        }
+    };
+    tokio::select! {
+        result = schedule(node, || me) => panic!("{result:?}"),
+        result = follow(&store, me) => panic!("{result:?}"),
+        result = tokio::time::timeout(scaled(TIMEOUT), reported) => result.unwrap(),
+    }
 }
 
 /// Runs the script in the guest. From then on, this test has the guest's `/etc/resolv.conf`.
@@ -168,6 +191,47 @@ async fn clean_up(node: &Node, is_running: impl Fn(&str) -> bool) -> Result<(), 
         }
     }
     Ok(())
+}
+
+async fn submit(store: &Store, name: &str, image: &str) -> Result<bool, Error> {
+    let key = format!("jobs/{name}");
+    match store.compare_and_swap(&key, None, image).await {
+        Ok(_revision) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::Conflict => Ok(false), // it is already waiting
+        Err(error) => Err(error),
+    }
+}
+
+async fn follow(store: &Store, me: Id) -> Result<(), Error> {
+    let status = private_prefix(me) + "status";
+    let mut placements = store.watch(&format!("placed/{me}/"));
+    loop {
+        let update = placements.next().await?;
+        let count = placements.entries().count(); // start and stop your workloads here
+        if !update.is_stale {
+            store.put(&status, format!("running: {count}")).await?;
+        }
+    }
+}
+
+async fn schedule(node: &Node, choose_host: impl Fn() -> Id) -> Result<(), Error> {
+    let leadership = node.leadership().await?;
+    let mut jobs = node.store().watch("jobs/");
+    loop {
+        tokio::select! {
+            () = leadership.lost() => return Ok(()),
+            update = jobs.next() => update?,
+        };
+        for job in jobs.entries() {
+            let placed = format!("placed/{}/{}", choose_host(), job.key);
+            let batch = Batch::new()
+                .if_leading(&leadership)
+                .if_revision(&job.key, Some(job.revision))
+                .delete(&job.key)
+                .put(&placed, &job.value);
+            node.store().commit(batch).await?;
+        }
+    }
 }
 
 async fn troubleshoot(node: &Node, from: &str, to: &str) -> Result<Vec<String>, Error> {

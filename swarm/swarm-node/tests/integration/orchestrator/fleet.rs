@@ -1,13 +1,6 @@
 //! Three hosts that run the example, and its jobs.
 
-use std::{
-    fs,
-    net::IpAddr,
-    os::unix::fs::{PermissionsExt, symlink},
-    path::PathBuf,
-    process::Command,
-    sync::Arc,
-};
+use std::{fs, net::IpAddr, path::PathBuf, process::Command, sync::Arc};
 
 use overlay_lab::{Host, Lab};
 use overlay_linux::netns::NetNs;
@@ -53,7 +46,7 @@ impl Fleet {
             let addr = [192, 0, 2, number].into();
             SubprocessNode::boot(&mut lab, dir.path(), &name, addr, Isolation::Network).unwrap()
         }));
-        let fleet = Self {
+        Self {
             hosts: nodes.iter().map(|node| node.host.clone()).collect(),
             client,
             nodes,
@@ -61,58 +54,46 @@ impl Fleet {
             dir,
             lost_host: None,
             lab,
-        };
-        fleet.set_jobs(&[]);
-        for host in 0..fleet.hosts.len() {
-            fleet.install(host);
-        }
-        fleet
-    }
-
-    /// The test's threads are the servers and clients of the jobs, so their program only waits.
-    fn install(&self, host: usize) {
-        let dir = self.dir_of(host);
-        symlink("../jobs", dir.join("jobs")).unwrap();
-
-        for (name, script) in [
-            ("runtime", include_str!("../../../examples/runtime")),
-            ("program", "#!/bin/sh\nexec sleep 600\n"),
-        ] {
-            fs::write(dir.join(name), script).unwrap();
-            fs::set_permissions(dir.join(name), PermissionsExt::from_mode(0o755)).unwrap();
         }
     }
 
     /// Starts the orchestrator on all hosts, and waits until they know each other.
     pub fn start(&mut self) {
         for host in 0..self.hosts.len() {
-            let _ = fs::remove_file(self.dir_of(host).join("status"));
-            self.spawn(host);
+            let mut command = self.command(host, "run");
+            if host > 0 {
+                command.arg(self.ask(0, "ticket worker"));
+            }
+            self.nodes[host].spawn_daemon(command).unwrap();
         }
 
         for host in 0..self.hosts.len() {
             wait_until("the hosts know each other", TIMEOUT, || {
-                self.read(host, "status").as_deref() == Some("3 hosts: Ok(())\n")
+                self.ask(host, "hosts").matches(", up").count() == self.hosts.len()
             });
         }
     }
 
-    fn spawn(&mut self, host: usize) {
+    /// Repeats a command until it succeeds, and returns its output.
+    pub fn ask(&self, host: usize, line: &str) -> String {
+        wait_for(line, TIMEOUT, || {
+            let output = self.command(host, line).output().unwrap();
+            output
+                .status
+                .success()
+                .then(|| String::from_utf8(output.stdout).unwrap())
+        })
+    }
+
+    fn command(&self, host: usize, line: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.current_dir(self.dir_of(host));
-        if host > 0 {
-            let ticket = wait_for("the first host has a ticket", TIMEOUT, || {
-                self.read(0, "ticket")
-            });
-            command.arg(ticket);
-        }
-        self.nodes[host].spawn_daemon(command).unwrap();
+        command.current_dir(self.dir_of(host)).args(line.split(' '));
+        command
     }
 
     /// Ends all orchestrators with `SIGKILL`.
     pub fn kill(&mut self) {
         self.nodes.iter_mut().for_each(SubprocessNode::kill_daemon);
-        fs::remove_file(self.dir_of(0).join("ticket")).unwrap();
     }
 
     /// Disconnects a host, and forgets its jobs.
@@ -121,11 +102,12 @@ impl Fleet {
         self.lost_host = Some(host);
     }
 
-    /// Replaces the jobs of all hosts at once.
-    pub fn set_jobs(&self, jobs: &[&str]) {
-        let next = self.dir.path().join("jobs.next");
-        fs::write(&next, jobs.join("\n")).unwrap();
-        fs::rename(next, self.dir.path().join("jobs")).unwrap();
+    /// Submits jobs of the form `NAME NETWORK`. The test's threads are their servers and clients, so their
+    /// program only waits.
+    pub fn submit(&self, jobs: &[&str]) {
+        for job in jobs {
+            self.ask(0, &format!("submit {job} sleep 600"));
+        }
     }
 
     /// Waits until a host has started the job.
@@ -159,7 +141,6 @@ impl Drop for Fleet {
         self.nodes.iter_mut().for_each(SubprocessNode::kill_daemon);
 
         for host in 0..self.hosts.len() {
-            println!("status of host {host}: {:?}", self.read(host, "status"));
             println!("{}", self.nodes[host].log());
 
             let mut stop = Command::new("sh");
@@ -179,7 +160,7 @@ impl Job {
     }
 
     pub fn netns(&self) -> Arc<NetNs> {
-        let path = self.dir.join(format!("{}.netns", self.status.owner));
+        let path = self.dir.join(format!("{}.netns", self.status.options.name));
         Arc::new(NetNs::open(path).unwrap())
     }
 }

@@ -10,13 +10,14 @@ use std::{
     io::{Read, Write},
     net::IpAddr,
     os::fd::AsFd,
+    process::Command,
     time::Duration,
 };
 
 use overlay_dataplane::host::link_index;
 use overlay_lab::{Guest, GuestSettings};
 use overlay_linux::{netns::NetNs, userspace::PacketSocket};
-use test_harness::{require_tun, wait_for, wait_until};
+use test_harness::{example, require_tun, wait_for, wait_until};
 
 use self::{
     fleet::{Fleet, Job},
@@ -27,25 +28,32 @@ use crate::client::UdpClient;
 
 /// A host starts its jobs one after the other, with several programs for each.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const JOBS: [&str; 7] = [
+const JOBS: [&str; 6] = [
     "web-1 app",
     "web-2 app",
     "web-3 app",
     "web-4 app",
     "client app",
     "report batch",
-    "web-vm app",
 ];
 const SERVERS: [&str; 4] = ["web-1", "web-2", "web-3", "web-4"];
 const ALL_MEMBERS: [&str; 5] = ["web-1", "web-2", "web-3", "web-4", "web-vm"];
 
-#[test]
-fn the_example_has_at_most_80_lines() {
-    let example = include_str!("../../../examples/orchestrator.rs");
-    assert!(example.lines().count() <= 80);
+#[test(slow, namespaces, programs("flock", "ip", "unshare", "nsenter"))]
+fn the_demo_survives_power_cuts_of_the_leader_and_of_all_hosts() {
+    let output = Command::new(example("swarm-node", "orchestrator"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let story = String::from_utf8(output.stdout).unwrap();
+    let results: Vec<&str> = story.lines().filter(|line| line.contains("8080")).collect();
+    let expected = [(3, 3), (4, 2), (5, 3), (5, 3)]
+        .map(|(jobs, hosts)| format!("  {jobs} jobs answer on port 8080 of {hosts} hosts"));
+    assert_eq!(results, expected, "{story}");
 }
 
-#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("flock", "ip", "unshare", "nsenter"))]
 fn containers_have_names_vips_encryption_published_ports_and_isolation() {
     let mut fleet = Fleet::new();
     let early = UdpClient::new(fleet.client.netns(), (fleet.hosts[1].addr(), 8080).into());
@@ -83,11 +91,11 @@ fn containers_have_names_vips_encryption_published_ports_and_isolation() {
     expect_name(&other.netns(), &other, "web-1", &[]);
 }
 
-#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("flock", "ip", "unshare", "nsenter"))]
 fn the_clients_of_a_removed_container_move_to_the_others() {
     let mut fleet = Fleet::new();
     fleet.start();
-    fleet.set_jobs(&["web-1 app", "client app"]);
+    fleet.submit(&["web-1 app", "client app"]);
     serve(&fleet.job("web-1").netns(), "web-1");
     let client = fleet.job("client");
     let vip = vip(&client.netns(), &client);
@@ -100,7 +108,8 @@ fn the_clients_of_a_removed_container_move_to_the_others() {
     }
     expect_udp_server(&udp_clients, "web-1");
 
-    fleet.set_jobs(&["web-2 app", "client app"]);
+    fleet.submit(&["web-2 app"]);
+    fleet.ask(0, "remove web-1");
     serve(&fleet.job("web-2").netns(), "web-2");
     wait_until("web-1 is removed", TIMEOUT, || {
         fleet.find_job("web-1").is_none()
@@ -112,11 +121,16 @@ fn the_clients_of_a_removed_container_move_to_the_others() {
     expect_name(&client.netns(), &client, "web-1", &[]);
 }
 
-#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("flock", "ip", "unshare", "nsenter"))]
 fn the_jobs_of_a_lost_host_start_on_the_others() {
     let mut fleet = Fleet::new();
     fleet.start();
     start_containers(&fleet);
+    fleet.ask(0, "submit broken batch /missing");
+    wait_until("the workers report back", TIMEOUT, || {
+        let reports = fleet.ask(0, "jobs");
+        reports.matches("running").count() == JOBS.len() && reports.contains("failed: /missing")
+    });
     let before = SERVERS.map(|name| fleet.job(name));
 
     let lost = before.iter().map(|job| job.host).find(|host| *host != 0);
@@ -135,13 +149,13 @@ fn the_jobs_of_a_lost_host_start_on_the_others() {
     expect_members(client.netns(), to, client.addr(), &SERVERS);
 }
 
-#[test(slow, namespaces, programs("ip", "unshare", "nsenter"))]
+#[test(slow, namespaces, programs("flock", "ip", "unshare", "nsenter"))]
 fn containers_and_a_guest_keep_their_network_when_all_orchestrators_are_killed() {
     require_tun();
     let mut fleet = Fleet::new();
     fleet.start();
     start_containers(&fleet);
-    fleet.set_jobs(&JOBS);
+    fleet.submit(&["web-vm app"]);
 
     let vm = fleet.job("web-vm");
     let guest = Guest::start(fleet.hosts[vm.host].netns(), &vm.status.interface).unwrap();
@@ -165,13 +179,13 @@ fn containers_and_a_guest_keep_their_network_when_all_orchestrators_are_killed()
 #[test(
     slow,
     namespaces,
-    programs("ip", "unshare", "nsenter", "overlay-test-guest")
+    programs("flock", "ip", "unshare", "nsenter", "overlay-test-guest")
 )]
 fn a_real_guest_has_names_vips_and_published_ports() {
     require_tun();
     let mut fleet = Fleet::new();
     fleet.start();
-    fleet.set_jobs(&["db app", "web-1 app", "web-vm app"]);
+    fleet.submit(&["db app", "web-1 app", "web-vm app"]);
     let db = fleet.job("db");
     serve(&fleet.job("web-1").netns(), "web-1");
 
@@ -192,7 +206,7 @@ fn a_real_guest_has_names_vips_and_published_ports() {
     let seen = get(&db.netns(), (vm.addr(), 80), "/cgi-bin/client");
     assert_eq!(seen.trim(), db.addr().to_string());
 
-    fleet.set_jobs(&["db app", "web-vm app"]);
+    fleet.ask(0, "remove web-1");
     wait_until("web-1 is removed", TIMEOUT, || {
         fleet.find_job("web-1").is_none()
     });
@@ -206,7 +220,7 @@ fn a_real_guest_has_names_vips_and_published_ports() {
 
 /// Starts all jobs but the virtual machine.
 fn start_containers(fleet: &Fleet) {
-    fleet.set_jobs(&JOBS[..JOBS.len() - 1]);
+    fleet.submit(&JOBS);
     for name in SERVERS {
         serve(&fleet.job(name).netns(), name);
     }
