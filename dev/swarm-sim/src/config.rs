@@ -74,6 +74,8 @@ pub enum Mutation {
     ConfirmsBeforeCommit,
     /// Managers answer reads without asking the leader.
     StaleReads,
+    /// Managers check the conditions of a write to the store when they propose it, not when they apply it.
+    ConditionsCheckedEarly,
     /// Snapshots of the state lack the last config.
     SnapshotsIncomplete,
     /// Managers apply commands at the time of their own clocks.

@@ -55,7 +55,7 @@ pub use node_index::NodeIndex;
 pub use request_id::RequestId;
 pub use sim_network::Link;
 pub use trace::Trace;
-pub use world::{Failure, World};
+pub use world::{Failure, StoreAnswer, World};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use overlay_raft::{Input, MemberChange, MemberId};
 use serde_json::json;
 use swarm_state::spec::{Availability, Nanos, NodeRole, NodeSpec, UpdateConfig, UpdateOrder};
+use swarm_state::store::Batch;
 use swarm_state::{NodeId, Operation, Reply, RequestError, State};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
@@ -84,8 +85,22 @@ impl Manager {
     /// Proposes a command without an effect, through the leader.
     pub(crate) fn send_probe(&mut self, time: Time) {
         self.awaits_probe = true;
-        let id = self.proposal(Purpose::Probe);
-        let entry = Operation::Tick {}.at(time.at).to_entry();
+        self.forward(time, Operation::Tick {}, Purpose::Probe);
+    }
+
+    pub(crate) fn write_store(&mut self, time: Time, id: RequestId, mut batch: Batch) {
+        if self.mutation == Some(Mutation::ConditionsCheckedEarly) {
+            let store = self.state.store();
+            batch.conditions.retain(|condition| {
+                store.get(&condition.key).map(|entry| entry.revision) != condition.revision
+            });
+        }
+        self.forward(time, Operation::WriteStore { batch }, Purpose::User(id));
+    }
+
+    fn forward(&mut self, time: Time, operation: Operation, purpose: Purpose) {
+        let id = self.proposal(purpose);
+        let entry = operation.at(time.at).to_entry();
         let command = entry.unwrap_or_default().into();
         let _ = self
             .raft

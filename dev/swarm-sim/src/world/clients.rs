@@ -19,7 +19,6 @@ pub(super) struct Clients {
     seen: u64,
     /// What each pending read has to return at least.
     reads: BTreeMap<ReadId, u64>,
-    last_read: u64,
 }
 
 impl World {
@@ -37,8 +36,8 @@ impl World {
     /// Reads through a manager. The result must contain everything that any client has seen before.
     pub fn read(&mut self, node: NodeIndex) {
         let now = self.now;
-        self.clients.last_read += 1;
-        let id = ReadId(self.clients.last_read);
+        self.last_request += 1;
+        let id = ReadId(self.last_request);
         let seen = self.clients.seen;
         let running = self.running_mut(node);
         if let Some(manager) = running.and_then(|running| running.manager.as_mut()) {

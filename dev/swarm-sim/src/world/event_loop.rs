@@ -231,6 +231,10 @@ impl World {
             ManagerOutput::Raft(transmit) => self.send_raft(node, transmit),
             ManagerOutput::Send(to, frame) => self.send_to_worker(node, to, frame),
             ManagerOutput::GivesUp(id) => self.check_down(node, id),
+            ManagerOutput::Reply(id, result) if self.is_store_call(id.0) => {
+                self.finish_store_write(id, result)
+            }
+            ManagerOutput::Read(id) if self.is_store_call(id.0) => self.finish_store_read(node, id),
             ManagerOutput::Reply(id, result) => self.handle_result(node, id, result),
             ManagerOutput::Read(id) => self.read_finished(node, id),
             ManagerOutput::Applied {

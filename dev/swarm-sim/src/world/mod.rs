@@ -12,6 +12,7 @@ mod liveness;
 mod relay;
 mod requests;
 mod roles;
+mod store;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -35,6 +36,8 @@ use clients::Clients;
 use clones::ClonedNode;
 use deliver::Delivery;
 use liveness::Contacts;
+pub use store::StoreAnswer;
+use store::StoreCalls;
 
 /// A cluster on a virtual clock. The seed determines all events.
 ///
@@ -82,6 +85,7 @@ pub struct World {
     /// The nodes that a user has promoted at any time.
     promoted: BTreeSet<NodeIndex>,
     clients: Clients,
+    store_calls: StoreCalls,
     states: StateCheck,
     tables: TableCheck,
     violation: Option<Violation>,
@@ -142,6 +146,7 @@ impl World {
             last_request: 0,
             promoted: BTreeSet::new(),
             clients: Clients::default(),
+            store_calls: StoreCalls::default(),
             states: StateCheck::default(),
             tables: TableCheck::default(),
             violation: None,

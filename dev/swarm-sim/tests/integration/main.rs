@@ -11,6 +11,7 @@ mod fixed_addresses;
 mod handovers;
 mod identity;
 mod large;
+mod linearizability;
 mod liveness;
 mod manager_faults;
 mod mutations;

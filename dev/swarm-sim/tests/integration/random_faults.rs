@@ -74,7 +74,7 @@ fn run_with_faults(world: &mut World, time: Duration) -> Result<(), Failure> {
     Ok(())
 }
 
-fn seeds() -> Range<u64> {
+pub(crate) fn seeds() -> Range<u64> {
     let text = std::env::var("SWARM_SIM_SEEDS").unwrap_or_else(|_| "0..10".to_owned());
     let (first, end) = text.split_once("..").unwrap_or(("0", &text));
     first.parse().unwrap()..end.parse().unwrap()
