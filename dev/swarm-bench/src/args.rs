@@ -24,6 +24,7 @@ use crate::nodes::NodesArgs;
 use crate::policy_change::PolicyChangeArgs;
 use crate::process::{ETHTOOL, IPERF3};
 use crate::restart::RestartArgs;
+use crate::store::{NodeArgs, StoreArgs};
 use crate::supervisor::DataplaneRun;
 use crate::testbed::Underlay;
 
@@ -33,7 +34,7 @@ pub(crate) struct Cli {
     /// Prints one JSON object
     #[arg(long, global = true)]
     json: bool,
-    /// Measures this swarm-bin executable instead of the built-in daemon; not for `dataplane`
+    /// Measures this swarm-bin executable instead of the built-in daemon; not for `dataplane` and `store`
     #[arg(long, global = true, value_name = "FILE")]
     swarm_bin: Option<PathBuf>,
     /// Directory of the sandbox. Only the supervisor has it.
@@ -48,6 +49,7 @@ enum Command {
     Dataplane(DataplaneArgs),
     Mesh(MeshArgs),
     Managers(ManagersArgs),
+    Store(StoreArgs),
     Nodes(NodesArgs),
     Churn(ChurnArgs),
     PolicyChange(PolicyChangeArgs),
@@ -58,6 +60,8 @@ enum Command {
     Compare(CompareArgs),
     #[command(hide = true)]
     BenchLoad(LoadArgs),
+    #[command(hide = true)]
+    StoreNode(NodeArgs),
 }
 
 /// Measures throughput and latency between containers on two nodes; needs root
@@ -142,6 +146,8 @@ impl Cli {
         let swarm_bin = self.swarm_bin.as_deref();
         match (self.command, self.dir.as_deref()) {
             (Command::BenchLoad(args), _) => args.run()?,
+            (Command::StoreNode(args), _) => args.run()?,
+            (Command::Store(_), None) if swarm_bin.is_some() => return Err(BenchError::NoDaemon),
             (Command::Compare(args), _) => args.run(json)?,
             (Command::Dataplane(args), None) => return args.launch(swarm_bin),
             (_, None) => return launch(swarm_bin),
@@ -154,6 +160,7 @@ impl Cli {
             }
             (Command::Mesh(args), Some(dir)) => args.run(dir, json)?,
             (Command::Managers(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Store(args), Some(dir)) => args.run(dir, json)?,
             (Command::Nodes(args), Some(dir)) => args.run(dir, json)?,
             (Command::Churn(args), Some(dir)) => args.run(dir, json)?,
             (Command::PolicyChange(args), Some(dir)) => args.run(dir, json)?,
@@ -285,7 +292,7 @@ fn layout_list(layouts: &[&Layout]) -> String {
     table.render()
 }
 
-fn parse_seconds(text: &str) -> Result<f64, String> {
+pub(crate) fn parse_seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
     if (0.05..=600.0).contains(&seconds) {
         Ok(seconds)

@@ -15,7 +15,7 @@ pub(crate) enum BenchError {
     NotRoot,
     #[error("there is no layout {name:?}; `swarm-bench dataplane --list` lists all layouts")]
     UnknownLayout { name: String },
-    #[error("`dataplane` measures libraries and starts no daemon; leave out --swarm-bin")]
+    #[error("this benchmark measures libraries and starts no daemon; leave out --swarm-bin")]
     NoDaemon,
     /// A program or a device is missing. The report omits the layout and names what is missing.
     #[error("absent: {name} ({remedy})")]

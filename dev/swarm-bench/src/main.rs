@@ -19,7 +19,7 @@
 //! `nodes` how costs grow with the swarm, `churn` whether anything grows with time,
 //! `faults` what faults of managers cost, `restart` what a replaced daemon costs,
 //! `attach` the CNI plugin, and `containers` services with
-//! images. This program contains their daemon (daemon).
+//! images. This program contains their daemon (daemon). `store` embeds nodes instead.
 #![forbid(unsafe_code)]
 
 mod args;
@@ -43,6 +43,7 @@ mod process;
 mod report;
 mod restart;
 mod rows;
+mod store;
 mod supervisor;
 mod swarms;
 mod testbed;

@@ -67,6 +67,23 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
 }
 
 #[test(slow, root)]
+fn the_store_is_measured_with_embedded_nodes() {
+    let report = report(
+        "store --rounds 1 --seconds 0.2 --clients 6 --nodes 4 --keys 100 --idle 2 --failovers 1",
+    );
+
+    for name in [
+        "writes",
+        "watch/all_nodes",
+        "idle_traffic/vs_empty",
+        "failover/silent/vs_idle",
+    ] {
+        let row = row(&report, &format!("store/{name}"));
+        assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
+    }
+}
+
+#[test(slow, root)]
 fn a_growing_swarm_is_measured() {
     let report = report("nodes --nodes 14 --idle 1 --flows 0");
 

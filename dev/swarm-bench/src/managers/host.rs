@@ -38,6 +38,12 @@ impl DerefMut for ManagerHost {
     }
 }
 
+impl From<SubprocessNode> for ManagerHost {
+    fn from(node: SubprocessNode) -> Self {
+        Self { node }
+    }
+}
+
 impl ManagerHost {
     /// Adds a host with the address 192.168.99.`number` and starts its daemon.
     ///

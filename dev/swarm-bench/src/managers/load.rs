@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 
 /// Numbered requests, one at a time over each connection.
 #[derive(Clone, Debug)]
-pub(super) struct Load {
-    pub(super) socket: PathBuf,
-    pub(super) connections: u16,
+pub(crate) struct Load {
+    pub(crate) socket: PathBuf,
+    pub(crate) connections: u16,
     /// Returns the request of a number.
-    pub(super) request: fn(u32) -> String,
+    pub(crate) request: fn(u32) -> String,
 }
 
 impl Load {
@@ -27,7 +27,7 @@ impl Load {
     /// # Errors
     ///
     /// A connection broke, or an answer is an error.
-    pub(super) async fn send(&self, from: u32, to: u32, duration: Duration) -> io::Result<u32> {
+    pub(crate) async fn send(&self, from: u32, to: u32, duration: Duration) -> io::Result<u32> {
         let next = Arc::new(AtomicU32::new(from));
         let end = clock::now() + duration;
         let mut clients = JoinSet::new();
@@ -67,7 +67,7 @@ async fn send_in_turn(
 
 /// A connection to a server.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: UnixStream,
     /// The unread part of the answer.
     buffer: Vec<u8>,
@@ -79,7 +79,7 @@ impl Connection {
     /// # Errors
     ///
     /// It does not listen.
-    pub(super) async fn open(socket: &Path) -> io::Result<Self> {
+    pub(crate) async fn open(socket: &Path) -> io::Result<Self> {
         Ok(Self {
             stream: UnixStream::connect(socket).await?,
             buffer: Vec::with_capacity(4096),
@@ -91,7 +91,7 @@ impl Connection {
     /// # Errors
     ///
     /// The connection broke, or the answer is an error.
-    pub(super) async fn exchange(&mut self, request: &str) -> io::Result<()> {
+    pub(crate) async fn exchange(&mut self, request: &str) -> io::Result<()> {
         self.stream.write_all(request.as_bytes()).await?;
         self.buffer.clear();
         loop {
@@ -114,7 +114,7 @@ impl Connection {
 }
 
 /// A POST request with a body in JSON.
-pub(super) fn post(path: &str, body: &str) -> String {
+pub(crate) fn post(path: &str, body: &str) -> String {
     let len = body.len();
     format!(
         "POST {path} HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: {len}\r\n\r\n{body}"

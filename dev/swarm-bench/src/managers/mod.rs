@@ -9,9 +9,9 @@
 
 mod elections;
 pub(crate) mod host;
-mod load;
+pub(crate) mod load;
 mod tasks;
-mod writes;
+pub(crate) mod writes;
 
 use std::path::{Path, PathBuf};
 

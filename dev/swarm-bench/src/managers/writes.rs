@@ -138,13 +138,17 @@ impl Side {
 
 /// A running etcd with one member.
 #[derive(Debug)]
-struct Etcd {
-    socket: PathBuf,
+pub(crate) struct Etcd {
+    pub(crate) socket: PathBuf,
     _node: SubprocessNode,
 }
 
 impl Etcd {
-    async fn start(lab: &mut Lab, dir: &Path, program: Option<&Path>) -> Result<Self, BenchError> {
+    pub(crate) async fn start(
+        lab: &mut Lab,
+        dir: &Path,
+        program: Option<&Path>,
+    ) -> Result<Self, BenchError> {
         let program = program.map_or_else(|| ETCD.find(), |program| Ok(program.to_owned()))?;
         let addr = [192, 168, 99, 2].into();
         let mut node = SubprocessNode::boot(lab, dir, "etcd", addr, Isolation::Network)
@@ -190,7 +194,7 @@ fn create_config(number: u32) -> String {
 }
 
 /// Stores a value of 96 bytes. The key is valid base 64.
-fn put(number: u32) -> String {
+pub(crate) fn put(number: u32) -> String {
     post(
         "/v3/kv/put",
         &format!(r#"{{"key":"key{number:09}","value":"{VALUE}"}}"#),

@@ -1,0 +1,172 @@
+//! The program under test, which uses only the stable API. It takes puts in the format of etcd's JSON gateway,
+//! so that both sides pay for HTTP and JSON.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures_util::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use swarm_node::store::{Batch, Store, Watch};
+use swarm_node::{ClusterOptions, Node, Role};
+use tokio::{net::UnixListener, sync::Mutex, task::JoinSet, time::sleep};
+
+use crate::error::BenchError;
+
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeArgs {
+    data_dir: PathBuf,
+    socket: PathBuf,
+}
+
+/// A request from the benchmark.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Order {
+    Init,
+    Ticket(Role),
+    Join(String),
+    /// Answers after a linearizable read, so the node has caught up.
+    IsLeader,
+    /// Writes or deletes the first `count` keys, and returns the revision.
+    SetKeys {
+        count: u32,
+        exist: bool,
+    },
+    /// Answers when the node's watch has returned this revision.
+    Await(u64),
+    /// Sets the number of tasks that write without a pause.
+    Flood(u16),
+}
+
+struct Program {
+    node: Node,
+    watch: Mutex<Watch>,
+    writers: Mutex<JoinSet<()>>,
+}
+
+#[derive(Deserialize)]
+struct Put {
+    key: String,
+    value: String,
+}
+
+impl NodeArgs {
+    /// Serves requests until the process is killed.
+    ///
+    /// # Errors
+    ///
+    /// The node did not start.
+    pub(crate) fn run(self) -> Result<(), BenchError> {
+        self.serve()
+            .map_err(|error| BenchError::program("store-node", error))
+    }
+
+    #[tokio::main]
+    async fn serve(self) -> Outcome<()> {
+        let node = Node::builder(self.data_dir).start().await?;
+        let program = Program {
+            watch: Mutex::new(node.store().watch("")),
+            writers: Mutex::default(),
+            node,
+        };
+        let router = Router::new()
+            .route("/v3/kv/put", post(put))
+            .fallback(order)
+            .with_state(Arc::new(program));
+
+        let _ = std::fs::remove_file(&self.socket);
+        Ok(axum::serve(UnixListener::bind(self.socket)?, router).await?)
+    }
+}
+
+async fn put(
+    State(program): State<Arc<Program>>,
+    Json(put): Json<Put>,
+) -> (StatusCode, Json<Value>) {
+    respond(program.put(put).await)
+}
+
+async fn order(
+    State(program): State<Arc<Program>>,
+    Json(order): Json<Order>,
+) -> (StatusCode, Json<Value>) {
+    respond(program.execute(order).await)
+}
+
+fn respond(outcome: Outcome<Value>) -> (StatusCode, Json<Value>) {
+    match outcome {
+        Ok(value) => (StatusCode::OK, Json(value)),
+        Err(error) => (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            Json(json!({"message": error.to_string()})),
+        ),
+    }
+}
+
+impl Program {
+    async fn put(&self, put: Put) -> Outcome<Value> {
+        let value = STANDARD.decode(put.value)?;
+        let revision = self.node.store().put(&put.key, value).await?;
+        Ok(json!({"header": {"revision": revision}}))
+    }
+
+    async fn execute(&self, order: Order) -> Outcome<Value> {
+        let store = self.node.store();
+        match order {
+            Order::Init => self.node.init(ClusterOptions::default()).await?,
+            Order::Ticket(role) => return Ok(self.node.ticket(role).await?.to_string().into()),
+            Order::Join(ticket) => self.node.join(&ticket.parse()?).await?,
+            Order::IsLeader => {
+                store.get("key0").await?;
+                return Ok(matches!(self.node.leadership().now_or_never(), Some(Ok(_))).into());
+            }
+            Order::SetKeys { count, exist } => {
+                return Ok(set_keys(&store, count, exist).await?.into());
+            }
+            Order::Await(revision) => {
+                let mut watch = self.watch.lock().await;
+                while u64::from(watch.next().await?.revision) < revision {}
+            }
+            Order::Flood(clients) => {
+                *self.writers.lock().await = (0..clients)
+                    .map(|client| flood(store.clone(), client))
+                    .collect();
+            }
+        }
+        Ok(Value::Null)
+    }
+}
+
+async fn set_keys(store: &Store, count: u32, exist: bool) -> Outcome<u64> {
+    let keys: Vec<String> = (0..count).map(|number| format!("key{number}")).collect();
+    let mut revision = 0;
+    for chunk in keys.chunks(1000) {
+        let mut batch = Batch::new();
+        for key in chunk {
+            batch = if exist {
+                batch.put(key, VALUE)
+            } else {
+                batch.delete(key)
+            };
+        }
+        revision = store.commit(batch).await?.into();
+    }
+    Ok(revision)
+}
+
+async fn flood(store: Store, client: u16) {
+    let key = format!("flood{client}");
+    loop {
+        if store.put(&key, VALUE).await.is_err() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+const VALUE: [u8; 96] = [7; 96];
