@@ -5,7 +5,7 @@
 //! README has a complete example, and describes the features `manager`, `tasks` and `unstable`.
 //!
 //! ```text
-//!            Node ── init, join, ensure_network, ensure_service, attach, events
+//!            Node ── init, join, ensure_network, ensure_service, attach, events, store
 //!             │
 //!   ┌─────────┴──────────┐  2377, mutual TLS   ┌──────────────────────────────┐
 //!   │ manager            │◀──── session ──────▶│ worker                       │
@@ -17,7 +17,7 @@
 //!
 //! | Cargo feature | adds |
 //! |---|---|
-//! | `manager` (default) | Raft and its store; without it, a node can only join as a worker |
+//! | `manager` (default) | Raft and its log; without it, a node can only join as a worker |
 //! | `tasks` | `Builder::runtime`, which lets the managers schedule tasks on this node |
 //! | `unstable` | the low-level `unstable` module, which is exempt from semver; implies the other two |
 //!
