@@ -96,6 +96,7 @@ impl Remedies for Docker {
     }
 
     fn encrypt_ingress(&self, name: &str) -> String {
+        // The ingress network cannot be removed while a service publishes a port through it.
         format!(
             "Publish the ports with mode=host, or encrypt the ingress network: remove the \
              published ports of all services, run \"docker network rm {name}\" and \"docker \
@@ -238,4 +239,26 @@ fn publish_option(port: &PortConfig, target: TaskPort) -> String {
         option.push_str(",mode=host");
     }
     option
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_target_port_is_replaced_or_removed_under_its_published_number() {
+        let port = PortConfig {
+            published_port: 1,
+            ..PortConfig::default()
+        };
+        let [tcp, udp] = [Protocol::Tcp, Protocol::Udp].map(|protocol| TaskPort {
+            number: 80,
+            protocol,
+        });
+
+        let change = Docker.change_target_port("web", &port, tcp, udp);
+        assert!(change.contains("-add published=1,target=80,protocol=udp web"));
+        let removal = Docker.open_target_port("web", &port, tcp);
+        assert!(removal.contains("-d --publish-rm published=1,target=80,protocol=tcp web"));
+    }
 }

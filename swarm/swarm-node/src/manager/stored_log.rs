@@ -25,9 +25,7 @@ pub enum ReadLogError {
         data_dir: PathBuf,
     },
     /// The log is encrypted with the unlock key of the swarm.
-    #[error(
-        "{}", wording().locked_log()
-    )]
+    #[error("{}", wording().locked_log())]
     Locked,
     /// The unlock key is malformed.
     #[error(transparent)]

@@ -118,7 +118,7 @@ pub(super) fn confirm(
             Setting::Advertise,
             &format!(
                 "this node advertises {}, but its connections from {} arrive at the manager from \
-             {seen}. Other nodes would not recognise its packets - specify {seen}",
+                 {seen}. Other nodes would not recognise its packets - specify {seen}",
                 former.advertised, former.local
             ),
         ));

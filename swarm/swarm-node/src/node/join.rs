@@ -383,8 +383,8 @@ fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(
             return Err(advertise::needs_setting(
                 option,
                 &format!(
-                    "this node's address {} has a different IP version from the manager's {of_manager} - \
-                 specify one of that version",
+                    "this node's address {} has a different IP version from the manager's \
+                     {of_manager} - specify one of that version",
                     own.advertised
                 ),
             ));

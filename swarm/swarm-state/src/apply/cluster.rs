@@ -24,10 +24,11 @@ impl State {
         ingress: NetworkId,
     ) -> Result<ReplyValue, RequestError> {
         if self.cluster.is_some() {
-            return Err(RequestError::new(
-                RequestErrorKind::AlreadyInSwarm,
-                "this node already belongs to a cluster").for_docker("This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm \
-                 and join another one."
+            let text = "this node already belongs to a cluster";
+            let error = RequestError::new(RequestErrorKind::AlreadyInSwarm, text);
+            return Err(error.for_docker(
+                "This node is already part of a swarm. Use \"docker swarm leave\" to leave this \
+                 swarm and join another one.",
             ));
         }
 

@@ -32,7 +32,8 @@ impl State {
         for (slot, addr) in fixed.by_slot() {
             if fixed.virtual_ips.contains(&addr) || !self.can_become_address_of(service, slot, addr)
             {
-                return Err(invalid_argument(format!("the task address {addr} is not available; use another range")).for_docker_rpc(format!(
+                let text = format!("the task address {addr} is not available; use another range");
+                return Err(invalid_argument(text).for_docker_rpc(format!(
                     "label task-addresses: {addr} is not available; use another range, or see \"swarm-bin ipam explain {addr}\""
                 )));
             }
@@ -94,7 +95,8 @@ impl State {
         let mut taken = BTreeSet::new();
         for &addr in addresses {
             let Some(network) = self.network_with(service, addr) else {
-                return Err(invalid_argument(format!("{addr} is in no network of the service; use an address of its network's subnet")).for_docker_rpc(format!(
+                let text = format!("{addr} is in no network of the service");
+                return Err(invalid_argument(text).for_docker_rpc(format!(
                     "label {label}: {addr} is in no network of the service; create a network with --subnet, and attach the service to it"
                 )));
             };

@@ -174,8 +174,10 @@ pub(super) fn data_plane_and_cipher(
         .map(|name| name.parse::<Cipher>().unwrap_or_default());
 
     if data_plane == DataPlaneMode::Kernel && cipher.is_some() {
-        return Err(invalid_option("encrypted networks need the user-space data plane").for_docker("encrypted networks need the user-space data plane: leave out --opt plane=kernel, or \
-                 --opt encrypted"));
+        let problem = "encrypted networks need the user-space data plane";
+        return Err(invalid_option(problem).for_docker(format!(
+            "{problem}: leave out --opt plane=kernel, or --opt encrypted"
+        )));
     }
     Ok((data_plane, cipher))
 }

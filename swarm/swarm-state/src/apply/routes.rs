@@ -48,11 +48,16 @@ impl State {
                 )));
             }
             if let Some((gateway, node)) = self.gateway_at(*addr) {
-                return Err(failed_precondition(format!("the node's address {addr} is in the subnet {gateway} of the gateway bridge on node \
-                     {node}: give this node another address")).for_docker_rpc(format!("the node's address {addr} is in the subnet {gateway} of docker_gwbridge on node \
-                     {node}: give this node another address. If that node is a worker, it can instead \
-                     leave, select another subnet with \"docker network create --subnet SUBNET \
-                     docker_gwbridge\", and join again")));
+                let error = failed_precondition(format!(
+                    "the node's address {addr} is in the subnet {gateway} of the gateway bridge on \
+                     node {node}: give this node another address"
+                ));
+                return Err(error.for_docker_rpc(format!(
+                    "the node's address {addr} is in the subnet {gateway} of docker_gwbridge on \
+                     node {node}: give this node another address. If that node is a worker, it can \
+                     instead leave, select another subnet with \"docker network create --subnet \
+                     SUBNET docker_gwbridge\", and join again"
+                )));
             }
         }
 

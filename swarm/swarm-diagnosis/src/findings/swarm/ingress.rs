@@ -31,7 +31,6 @@ pub fn unencrypted_ingress<'a>(
         list_names(affected)
     );
 
-    // The ingress network cannot be removed while a service publishes a port through it.
     let remedy = wording().encrypt_ingress(name);
     Some(Finding::new(Cause::UnencryptedIngress, problem, remedy).into_note())
 }
