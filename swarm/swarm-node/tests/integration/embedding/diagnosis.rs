@@ -3,9 +3,12 @@
 use std::net::TcpListener;
 
 use overlay_lab::Lab;
-use overlay_linux::netns::NetNs;
+use overlay_linux::{
+    link::{Change, LinkName, Netlink, Op},
+    netns::NetNs,
+};
 use swarm_node::{
-    AccessPolicy, Cause, ErrorKind, Role,
+    AccessPolicy, AttachOptions, Cause, ErrorKind, NetworkOptions, Role,
     diagnosis::{LinkState, StepKind, TraceRequest},
 };
 use test_harness::wait_until;
@@ -78,5 +81,40 @@ fn a_misspelt_policy_is_found_and_traced_between_attachments() {
             .iter()
             .flat_map(|report| &report.links)
             .any(|link| Some(link.peer) == worker.status().id && link.state == LinkState::Up)
+    });
+}
+
+#[test(namespaces)]
+fn a_finding_of_the_data_plane_calls_a_network_by_its_name() {
+    let mut lab = Lab::new().unwrap();
+    let machine = Machine::new(&mut lab, 1);
+
+    // The tunnels over such a link are too small for IPv6.
+    let change = Change::SetMtu {
+        name: LinkName::new("eth1").unwrap(),
+        mtu: 1280,
+    };
+    let netlink = Netlink::open_in(machine.host.netns()).unwrap();
+    assert!(
+        netlink
+            .apply(&[Op {
+                netns: None,
+                change
+            }])
+            .is_ok()
+    );
+
+    let node = machine.manager();
+    machine
+        .run(node.ensure_network(NetworkOptions::new("dual").ipv6()))
+        .unwrap();
+    let sandbox = machine.sandbox("client");
+    let options = AttachOptions::namespace("client", &sandbox.path, "dual");
+    let _attachment = machine.run(node.attach(options)).unwrap();
+
+    wait_until("the network is named", TIMEOUT, || {
+        node.findings()
+            .iter()
+            .any(|finding| finding.problem.starts_with("network dual: IPv6 needs"))
     });
 }
