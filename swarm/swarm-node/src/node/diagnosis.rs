@@ -18,7 +18,7 @@ impl RawNode {
     /// Returns the swarm-wide problems visible in the cluster state, including which other nodes have
     /// findings. No other node is contacted. The list is empty on a worker or when there is no leader.
     #[must_use]
-    pub(crate) fn swarm_findings(&self) -> Vec<Finding> {
+    pub fn swarm_findings(&self) -> Vec<Finding> {
         let Some(node) = self.active() else {
             return Vec::new();
         };

@@ -86,7 +86,7 @@ use crate::{
     worker::{Standby, attachments::CallOrder},
 };
 
-/// A low-level node handle that exposes the internals and uses Docker's requests and error messages. Clones
+/// A low-level node handle that exposes the internals and takes Docker's requests. Clones
 /// refer to the same node, which stops when the last one is dropped.
 #[derive(Clone, Debug)]
 pub struct RawNode {

@@ -135,13 +135,14 @@ const COMMANDS: [&str; 6] = [
     "rpc error",
 ];
 
-/// The options of `firewall-cmd`, `iptables`, `prlimit` and `systemctl` that remedies use.
-const HOST_OPTIONS: [&str; 8] = [
+/// The options of `firewall-cmd`, `iptables`, `nsenter`, `prlimit` and `systemctl` that remedies use.
+const HOST_OPTIONS: [&str; 9] = [
     "add-port",
     "add-rich-rule",
     "permanent",
     "reload",
     "dport",
+    "net",
     "nofile",
     "pid",
     "now",
