@@ -81,6 +81,7 @@ struct State {
     reply: ReplyBuffer,
     /// The earliest time at which a learned entry of any network may expire.
     deadline: Option<Instant>,
+    keeps_partial_checksums: bool,
 }
 
 /// The network of a port, and what the port may do there.
@@ -96,6 +97,16 @@ impl Vtep {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Leaves partial checksums in frames from other VTEPs, instead of completing them.
+    ///
+    /// Use this only if you pass every delivered frame to a [`Coalescer`](crate::offload::Coalescer)
+    /// or to [`Offload::detect`]. A network stack discards such a frame without an offload header.
+    #[must_use]
+    pub fn with_partial_checksums(mut self) -> Self {
+        self.state.keeps_partial_checksums = true;
+        self
     }
 
     /// Adds a network or replaces its configuration. Learned entries are kept unless they conflict
@@ -191,7 +202,13 @@ impl Vtep {
     /// field of the outer IP header.
     ///
     /// The ECN field of the inner packet, and the maximum segment size in a TCP `SYN`, may be
-    /// changed in place.
+    /// changed in place. A checksum that the sender has left to its NIC is
+    /// [completed](crate::offload::complete_checksum), so the frame can be written to a TAP device as it is.
+    ///
+    /// Receive into a buffer of 65,535 bytes, because Linux does not segment TCP on virtual links such
+    /// as veth. A socket behind a TAP device accepts these large frames. If they have to fit an MTU, as
+    /// on a bridge, use [`with_partial_checksums`](Self::with_partial_checksums), and split them with
+    /// [`Offload::detect`] and [`segment`](crate::offload::segment()).
     ///
     /// Encrypted datagrams go through `seal::Seal::open` and [`handle_opened`](Self::handle_opened)
     /// instead.
@@ -283,6 +300,12 @@ impl Vtep {
     pub const fn stats(&self) -> &VtepStats {
         &self.stats
     }
+
+    /// The MTU of a network, if it has one.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn mtu(&self, vni: Vni) -> Option<u16> {
+        self.state.networks.get(&vni)?.mtu
+    }
 }
 
 impl State {
@@ -301,6 +324,7 @@ impl State {
             ports,
             reply,
             deadline,
+            keeps_partial_checksums,
         } = self;
         let PortBinding {
             vni,
@@ -321,6 +345,7 @@ impl State {
             reply,
             stats,
             deadline,
+            keeps_partial_checksums: *keeps_partial_checksums,
         };
         Ok((forwarder, sender))
     }
@@ -339,6 +364,7 @@ impl State {
             networks,
             reply,
             deadline,
+            keeps_partial_checksums,
             ..
         } = self;
         let tables = networks.get_mut(&vni).ok_or(DropReason::UnknownNetwork)?;
@@ -349,6 +375,7 @@ impl State {
             reply,
             stats,
             deadline,
+            keeps_partial_checksums: *keeps_partial_checksums,
         })
     }
 }

@@ -24,10 +24,12 @@
 use crate::wire::EthernetHeader;
 
 mod coalesce;
+mod detect;
 mod header;
 mod segment;
 
 pub use coalesce::{BufferRange, Coalescer, PushOutcome, SuperFrame, VerifiedChecksum};
+pub use detect::complete_checksum;
 pub use header::{Offload, OffloadError, PartialChecksum, SegmentKind, Segmentation};
 pub use segment::{SegmentChecksums, SegmentError, Segments, segment};
 

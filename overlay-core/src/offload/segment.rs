@@ -99,7 +99,7 @@ pub fn segment(
             segment_super_frame(frame, segmentation, partial, checksums)
         }
         (None, None) => Ok(Segments::one(frame, 0, Headers::Unchanged)),
-        (None, Some(partial)) => complete_checksum(frame, partial, checksums),
+        (None, Some(partial)) => single_segment(frame, partial, checksums),
     }
 }
 
@@ -227,7 +227,7 @@ struct Tcp {
 }
 
 /// Handles a frame that has a partial checksum but needs no segmentation.
-fn complete_checksum(
+fn single_segment(
     frame: &[u8],
     partial: PartialChecksum,
     checksums: SegmentChecksums,

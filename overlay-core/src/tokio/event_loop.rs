@@ -19,7 +19,8 @@ use ::tokio::{
 use crate::seal::{KeyError, KeyId, Seal, SealKey, Session};
 use crate::{
     Encapsulation, Network, NetworkError, OuterHeaders, PortId, Verdict, Vni, Vtep, VtepStats,
-    offload::Offload, wire::Ecn,
+    offload::{Offload, SegmentChecksums, complete_checksum, segment},
+    wire::{Ecn, VxlanPacket},
 };
 
 /// A command, and the channel for its result.
@@ -70,7 +71,8 @@ impl EventLoop {
             send_failures: 0,
         };
         Ok(Self {
-            vtep: Vtep::new(),
+            // `deliver_received` recognises super-frames by their partial checksums.
+            vtep: Vtep::new().with_partial_checksums(),
             io,
         })
     }
@@ -92,12 +94,12 @@ impl EventLoop {
                 received = self.io.socket.recv_from(&mut buffer) => {
                     // An error here refers to a datagram sent earlier; the socket is still usable.
                     let Ok((len, from)) = received else { continue };
-                    self.handle_datagram(from.ip(), &mut buffer[..len]).await;
+                    self.handle_datagram(from.ip(), &mut buffer[..len]);
                 }
                 frame = frames.recv() => {
                     let Some((port, mut frame)) = frame else { return };
                     let verdict = self.vtep.handle_frame(Instant::now(), port, Offload::NONE, &mut frame);
-                    self.io.carry_out(verdict, Some(port)).await;
+                    self.io.carry_out(verdict, port).await;
                 }
                 command = commands.recv() => match command {
                     Some(Command::Shutdown(done)) => {
@@ -116,23 +118,26 @@ impl EventLoop {
 
     /// Tokio's sockets give no access to the outer ECN field, so this driver always uses `NotEct`.
     /// Congested routers will drop its datagrams rather than mark them.
-    async fn handle_datagram(&mut self, from: IpAddr, payload: &mut [u8]) {
+    fn handle_datagram(&mut self, from: IpAddr, payload: &mut [u8]) {
         #[cfg(feature = "seal")]
         if Seal::is_encrypted(payload) {
             // `Seal` has already counted any failure.
             if let Ok(opened) = self.io.seal.open(from, payload) {
+                let mtu = self.vtep.mtu(opened.vni());
                 let verdict = self
                     .vtep
                     .handle_opened(Instant::now(), from, Ecn::NotEct, opened);
-                self.io.carry_out(verdict, None).await;
+                self.io.deliver_received(verdict, mtu);
             }
             return;
         }
 
+        let packet = VxlanPacket::parse(payload).ok();
+        let mtu = packet.and_then(|packet| self.vtep.mtu(packet.header.vni));
         let verdict = self
             .vtep
             .handle_datagram(Instant::now(), from, Ecn::NotEct, payload);
-        self.io.carry_out(verdict, None).await;
+        self.io.deliver_received(verdict, mtu);
     }
 
     /// Executes a command. Failing to send the result only means that the caller has stopped
@@ -169,7 +174,7 @@ impl EventLoop {
 
 impl Io {
     /// Acts on a verdict. Any reply is delivered to the `sender` port.
-    async fn carry_out(&mut self, verdict: Verdict<'_>, sender: Option<PortId>) {
+    async fn carry_out(&mut self, verdict: Verdict<'_>, sender: PortId) {
         match verdict {
             Verdict::Deliver { ports, frame } => self.deliver(ports, frame),
             Verdict::Send { outer, frame } => self.transmit(&outer, frame).await,
@@ -181,8 +186,35 @@ impl Io {
                 self.deliver(ports, frame);
                 self.transmit(&outer, frame).await;
             }
-            Verdict::Reply(reply) => self.deliver(sender.into_iter(), reply.frame()),
+            Verdict::Reply(reply) => self.deliver(std::iter::once(sender), reply.frame()),
             Verdict::Drop(_) => {}
+        }
+    }
+
+    /// Delivers a frame from another VTEP, after doing the work that its sender has left to a NIC.
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "`segment` returns ranges of the frame"
+    )]
+    fn deliver_received(&mut self, verdict: Verdict<'_>, mtu: Option<u16>) {
+        // Such a frame is either delivered or dropped.
+        let Verdict::Deliver { ports, frame } = verdict else {
+            return;
+        };
+
+        let offload = Offload::detect(frame, mtu.unwrap_or(DEFAULT_MTU));
+        let segments = segment(frame, offload, SegmentChecksums::Complete).ok();
+        let Some(mut segments) = segments.filter(|segments| segments.count() > 1) else {
+            // The frame fits, or its IPv6 extension headers are too long for `segment`.
+            let mut frame = frame.to_vec();
+            complete_checksum(&mut frame);
+            self.deliver(ports, &frame);
+            return;
+        };
+
+        let mut headers = vec![0; segments.header_len()];
+        while let Some(payload) = segments.next_into(&mut headers) {
+            self.deliver(ports.clone(), &[&headers[..], &frame[payload]].concat());
         }
     }
 
@@ -251,6 +283,8 @@ fn since_1970() -> std::time::Duration {
         .unwrap_or_default()
 }
 
+/// The MTU of a Linux VXLAN device on Ethernet and IPv4.
+const DEFAULT_MTU: u16 = 1450;
 /// Large enough for any UDP payload.
 const MAX_DATAGRAM_LEN: usize = 65_535;
 

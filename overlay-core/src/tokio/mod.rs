@@ -3,17 +3,14 @@
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use overlay_core::{Location, MacAddr, Network, PortId, VXLAN_PORT, Vni, tokio::Driver};
+//! use overlay_core::{Network, PortId, VXLAN_PORT, Vni, tokio::Driver};
 //!
 //! let driver = Driver::bind("192.0.2.1:4789".parse()?, VXLAN_PORT).await?;
 //! let mut port = driver.attach(PortId::new(1)).await?;
-//! driver.set_network(Vni::new(4097)?, Network {
-//!     forwarding_table: [
-//!         (MacAddr::from_ipv4([10, 0, 1, 3].into()), Location::Port(port.id())),
-//!         (MacAddr::from_ipv4([10, 0, 1, 4].into()), Location::Vtep([192, 0, 2, 2].into())),
-//!     ].into(),
-//!     ..Network::default()
-//! }).await?;
+//! let mut network = Network::default();
+//! network.add_local(port.id(), "02:00:00:00:00:01".parse()?, ["10.0.1.3".parse()?]);
+//! network.add_remote("192.0.2.2".parse()?, "02:00:00:00:00:02".parse()?, ["10.0.1.4".parse()?]);
+//! driver.set_network(Vni::new(4097)?, network).await?;
 //! while let Some(frame) = port.receive().await {
 //!     println!("{} bytes", frame.len());
 //! }
@@ -204,6 +201,10 @@ impl Port {
     }
 
     /// Receives the next frame, or `None` once the driver has stopped.
+    ///
+    /// The frame can be written to a TAP device as it is. If a Linux peer has left work to its NIC,
+    /// the driver completes the checksum and splits TCP to fit [`Network::mtu`], or 1450 bytes if the
+    /// network has none.
     pub async fn receive(&mut self) -> Option<Vec<u8>> {
         self.received.recv().await
     }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     MacAddr, Vni,
-    offload::Offload,
+    offload::{Offload, complete_checksum},
     wire::{Ecn, EtherType, EthernetFrame, EthernetHeader},
 };
 
@@ -28,6 +28,7 @@ pub(super) struct Forwarder<'a, 's> {
     pub(super) stats: &'s mut VtepStats,
     /// The VTEP's next timeout, brought forward if a newly learned entry expires sooner.
     pub(super) deadline: &'s mut Option<Instant>,
+    pub(super) keeps_partial_checksums: bool,
 }
 
 /// The port that sent a frame.
@@ -183,27 +184,40 @@ impl<'a> Forwarder<'a, '_> {
         }
 
         ecn::decapsulate(ecn, frame)?;
+        if !destination.is_multicast()
+            && let Some(mtu) = self.tables.mtu
+            && path_mtu::clamp_received_mss(mtu, frame)
+        {
+            self.stats.mss_clamped += 1;
+        }
 
-        let Self {
-            now, tables, stats, ..
-        } = self;
+        // This is the last change to the frame, because clamping does not update a partial checksum.
+        if !self.keeps_partial_checksums {
+            complete_checksum(frame);
+        }
+
+        let Self { now, tables, .. } = self;
         let tables: &'a Tables = tables;
+
+        // A peer without a neighbour table, such as a plain Linux VXLAN device, has to ask for our
+        // MAC addresses. That needs no flooding, because we know which port will answer.
+        if destination.is_multicast() && !tables.flood {
+            let port = neighbour::requested_port(tables, &parse(frame)?)?;
+            return Ok(Verdict::Deliver {
+                ports: Ports::one(port),
+                frame,
+            });
+        }
 
         // The sender has already flooded the frame to every VTEP, so only deliver it locally.
         if destination.is_multicast() {
-            if !tables.flood || tables.ports().is_empty() {
+            if tables.ports().is_empty() {
                 return Err(DropReason::Multicast);
             }
             return Ok(Verdict::Deliver {
                 ports: Ports::all(tables.ports(), None),
                 frame,
             });
-        }
-
-        if let Some(mtu) = tables.mtu
-            && path_mtu::clamp_received_mss(mtu, frame)
-        {
-            stats.mss_clamped += 1;
         }
 
         let location = tables

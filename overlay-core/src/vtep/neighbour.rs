@@ -2,7 +2,12 @@
 
 use std::net::IpAddr;
 
-use super::{reply::ReplyBuffer, stats::DropReason, table::Tables};
+use super::{
+    network::{Location, PortId},
+    reply::ReplyBuffer,
+    stats::DropReason,
+    table::Tables,
+};
 use crate::{
     MacAddr,
     offload::Offload,
@@ -27,6 +32,36 @@ pub(super) fn reply(
             reply_to_solicitation(tables, buffer, offload, ethernet)
         }
         _ => Ok(false),
+    }
+}
+
+/// Finds the port whose address a multicast frame from another VTEP asks for.
+pub(super) fn requested_port<'t>(
+    tables: &'t Tables,
+    ethernet: &EthernetFrame<'_>,
+) -> Result<&'t PortId, DropReason> {
+    let target = requested_addr(ethernet).ok_or(DropReason::Multicast)?;
+    let mac = tables
+        .neighbour(target)
+        .ok_or(DropReason::UnknownNeighbour)?;
+    match tables.configured(mac) {
+        Some(Location::Port(port)) => Ok(port),
+        Some(Location::Vtep(_)) | None => Err(DropReason::Multicast),
+    }
+}
+
+/// The target of an ARP request or neighbour solicitation.
+fn requested_addr(ethernet: &EthernetFrame<'_>) -> Option<IpAddr> {
+    match ethernet.header.ethertype {
+        EtherType::ARP => {
+            let arp = ArpPacket::parse(ethernet.payload).ok()?;
+            (arp.operation == ArpOperation::Request).then_some(arp.target_ip.into())
+        }
+        EtherType::IPV6 => {
+            let packet = Ipv6Packet::parse(ethernet.payload).ok()?;
+            Some(NeighbourSolicitation::parse(&packet).ok()?.target.into())
+        }
+        _ => None,
     }
 }
 

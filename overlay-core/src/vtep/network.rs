@@ -56,7 +56,8 @@ pub struct Network {
     /// addresses.
     pub forwarding_table: BTreeMap<MacAddr, Location>,
     /// The MAC address of each IP address. ARP requests and neighbour solicitations are answered
-    /// from it.
+    /// from it. Those from other VTEPs are delivered to the port that has the address, even without
+    /// [`flood`](Self::flood), so list the local addresses too.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
     /// Copies broadcast and multicast frames to all ports and VTEPs. Otherwise they are dropped.
     pub flood: bool,

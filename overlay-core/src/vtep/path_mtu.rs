@@ -7,7 +7,7 @@ use std::{
 
 use super::{reply::ReplyBuffer, stats::DropReason};
 use crate::{
-    offload::{Offload, PartialChecksum},
+    offload::Offload,
     rewrite,
     wire::{
         EtherType, EthernetFrame, EthernetHeader, FragmentationNeeded, Ipv4Packet, Ipv6Header,
@@ -120,7 +120,7 @@ pub(super) fn clamp_mss(mtu: u16, offload: Offload, frame: &mut [u8]) -> bool {
 pub(super) fn clamp_received_mss(mtu: u16, frame: &mut [u8]) -> bool {
     match syn_headers_len(frame) {
         Some(headers) => {
-            let offload = partial_checksum(frame).unwrap_or_default();
+            let offload = Offload::detect(frame, mtu);
             rewrite::clamp_mss(frame, mtu.saturating_sub(headers), offload)
         }
         None => false,
@@ -149,36 +149,6 @@ fn syn_headers_len(frame: &[u8]) -> Option<u16> {
     TcpFlags::new(*flags)
         .contains(TcpFlags::SYN)
         .then_some(headers_len)
-}
-
-/// Detects a TCP checksum that covers only the pseudo header and describes it as an [`Offload`].
-#[cold]
-#[expect(
-    clippy::indexing_slicing,
-    reason = "`Layout::parse` has checked the offsets"
-)]
-fn partial_checksum(frame: &[u8]) -> Option<Offload> {
-    let layout = Layout::parse(frame).ok()?;
-    if layout.protocol != protocol::TCP {
-        return None;
-    }
-
-    let segment = &frame[layout.transport..layout.end];
-    let pseudo_header = layout
-        .pseudo_header(frame)
-        .add_u16(u16::try_from(segment.len()).ok()?);
-    let field = u16::from_be_bytes(*segment.get(16..)?.first_chunk()?);
-
-    // A complete checksum can be equal to the sum of the pseudo header by chance.
-    if pseudo_header.add_bytes(segment).is_valid() || field != pseudo_header.sum() {
-        return None;
-    }
-
-    let start = u16::try_from(layout.transport).ok()?;
-    Some(Offload {
-        checksum: Some(PartialChecksum { start, offset: 16 }),
-        ..Offload::NONE
-    })
 }
 
 /// Whether we may send an ICMP error about this packet.

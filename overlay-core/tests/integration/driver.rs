@@ -9,7 +9,8 @@ use overlay_core::wire::{ArpOperation, EtherType};
 use overlay_core::{DropReason, Location, MacAddr, Network, NetworkError};
 use tokio::time::{sleep, timeout};
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn arp_requests_get_a_reply_and_frames_arrive() {
     let [(a_driver, a_addr), (c_driver, c_addr)] = drivers().await;
     a_driver
@@ -52,7 +53,8 @@ async fn arp_requests_get_a_reply_and_frames_arrive() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_broadcast_reaches_local_and_remote_ports() {
     let [(a_driver, a_addr), (c_driver, c_addr)] = drivers().await;
     let flooding = |network: Network| Network {
@@ -92,7 +94,8 @@ async fn a_broadcast_reaches_local_and_remote_ports() {
 }
 
 #[cfg(feature = "seal")]
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_encrypted_network_needs_its_key() {
     use overlay_core::seal::{Algorithm, KeyId, SealKey};
     let keys = |byte| {
@@ -169,7 +172,8 @@ async fn an_encrypted_network_needs_its_key() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn errors_and_drops_are_reported() {
     let [(a_driver, a_addr), (_, c_addr)] = drivers().await;
     a_driver
@@ -214,7 +218,8 @@ async fn errors_and_drops_are_reported() {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_closed_driver_returns_errors() {
     let [(a_driver, _), _] = drivers().await;
     let mut a = a_driver.attach(port(1)).await.unwrap();

@@ -10,15 +10,24 @@
     reason = "tests"
 )]
 
+#[macro_use]
+extern crate test_harness;
+
 mod allocations;
 mod driver;
 mod frames;
 mod fuzz;
 mod hostile;
 mod isolation;
+#[cfg(target_os = "linux")]
+mod kernel_peer;
 mod offload;
 mod rewrite;
 mod seal;
 mod support;
 mod vtep;
 mod wire;
+
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}

@@ -87,7 +87,8 @@ impl EventLoop {
             commands,
             epoll,
             is_paused: true,
-            vtep: Vtep::new(),
+            // Ports pass partial checksums on to the kernel, which saves a pass over the payload.
+            vtep: Vtep::new().with_partial_checksums(),
             seal: Seal::new(config.local.ip(), config.session),
             ports: BTreeMap::new(),
             removed_ports: BTreeMap::new(),

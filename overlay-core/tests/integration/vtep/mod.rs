@@ -6,5 +6,6 @@ mod encryption;
 mod forwarding;
 mod icmp;
 mod learning;
+mod linux_peer;
 mod path_mtu;
 mod source_guard;

@@ -202,7 +202,7 @@ fn the_maximum_segment_size_is_lowered_in_both_directions() {
 
 #[test]
 fn a_partial_checksum_does_not_change() {
-    let mut vtep = vtep();
+    let mut vtep = vtep().with_partial_checksums();
     let mut bytes = tcp(mac(A), mac(C), &syn(A.into(), C.into(), 1460));
     let pseudo = Checksum::new().add_pseudo_header(A.into(), C.into(), protocol::TCP, 24);
     bytes[50..52].copy_from_slice(&(!pseudo.finish()).to_be_bytes());
