@@ -215,6 +215,12 @@ pub enum Event {
     Serf(crate::serf::Event),
     /// This node has left the cluster and sends nothing more.
     Left,
+    /// The tokio driver has discarded events because they were not read in time. If you track
+    /// members through events, reload them from `Agent::members`. Messages and user events are lost.
+    Lagged {
+        /// Number of discarded events.
+        missed: u64,
+    },
 }
 
 /// Why a member was declared dead.

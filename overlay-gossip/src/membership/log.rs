@@ -45,8 +45,10 @@ pub(super) fn event(node: &NodeName, event: &Event) {
         }
         Event::Message { payload } => debug!(%node, len = payload.len(), "received a message"),
         Event::Left => info!(%node, "left the cluster"),
-        Event::MemberSuspect { .. } | Event::SuspicionRefuted { .. } | Event::MemberDead { .. } => {
-        }
+        Event::MemberSuspect { .. }
+        | Event::SuspicionRefuted { .. }
+        | Event::MemberDead { .. }
+        | Event::Lagged { .. } => {}
         #[cfg(feature = "serf")]
         Event::Serf(event) => debug!(%node, ?event, "serf"),
     }

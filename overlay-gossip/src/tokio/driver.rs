@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use ::tokio::net::{TcpListener, TcpStream, UdpSocket};
-use ::tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use ::tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use ::tokio::sync::{oneshot, watch};
 use ::tokio::task::JoinSet;
 use bytes::Bytes;
 
 use super::Command;
+use super::events::EventSender;
 use super::snapshot::SharedSnapshot;
 use super::stream::{StreamEvent, Streams};
 use crate::{
@@ -45,7 +46,7 @@ pub(super) struct Driver {
 /// The driver's side of its channels to [`Agent`](super::Agent).
 pub(super) struct Handles {
     pub(super) commands: UnboundedReceiver<Command>,
-    pub(super) events: UnboundedSender<Event>,
+    pub(super) events: EventSender,
     pub(super) change_count: watch::Sender<u64>,
     pub(super) snapshot: Arc<SharedSnapshot>,
 }
@@ -96,8 +97,11 @@ impl Driver {
     pub(super) async fn run(mut self) {
         let mut buf = vec![0; MAX_DATAGRAM_LEN];
         loop {
-            self.handle_outputs().await;
+            // The snapshot comes first, so that it already shows what an event reports, or what a
+            // lagging reader has missed.
+            let events = self.handle_outputs().await;
             self.update_snapshot();
+            self.send_events(events);
 
             let deadline = self.deadline();
             ::tokio::select! {
@@ -144,23 +148,16 @@ impl Driver {
         }
     }
 
-    async fn handle_outputs(&mut self) {
+    /// Carries out transmits and actions, and returns the events.
+    async fn handle_outputs(&mut self) -> Vec<Event> {
+        let mut events = Vec::new();
         while let Some(output) = self.membership.poll_output() {
             match output {
                 Output::Transmit(transmit) => {
                     // The protocol tolerates packet loss, so send errors can be ignored.
                     let _ = self.udp.send_to(&transmit.payload, transmit.to).await;
                 }
-                Output::Event(event) => {
-                    if event == Event::Left {
-                        for waiter in self.leave_waiters.drain(..) {
-                            let _ = waiter.send(());
-                        }
-                    }
-
-                    // The caller may have dropped the receiver.
-                    let _ = self.handles.events.send(event);
-                }
+                Output::Event(event) => events.push(event),
                 Output::Action(Action::Reply { id, payload }) => {
                     if let Some(reply) = self.replies.remove(&id) {
                         let _ = reply.send(payload);
@@ -176,6 +173,20 @@ impl Driver {
                     let exchange = self.streams.clone().dial(id, to, payload, reply, timeout);
                     self.tasks.spawn(exchange);
                 }
+            }
+        }
+        events
+    }
+
+    fn send_events(&mut self, events: Vec<Event>) {
+        let has_left = events.contains(&Event::Left);
+        for event in events {
+            self.handles.events.send(event);
+        }
+
+        if has_left {
+            for waiter in self.leave_waiters.drain(..) {
+                let _ = waiter.send(());
             }
         }
     }

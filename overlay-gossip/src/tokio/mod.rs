@@ -15,6 +15,7 @@
 //! ```
 
 mod driver;
+mod events;
 #[cfg(feature = "serf")]
 mod serf;
 mod snapshot;
@@ -27,17 +28,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use ::tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use ::tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use ::tokio::sync::{oneshot, watch};
 use bytes::Bytes;
 
 use self::driver::{Driver, Handles};
+pub use self::events::Events;
 use self::snapshot::SharedSnapshot;
 pub use self::task::AgentError;
 use self::task::DriverTask;
 use crate::{
-    Config, Event, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError,
-    RecordKey, SendError, Stats, TableSnapshot,
+    Config, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError, RecordKey,
+    SendError, Stats, TableSnapshot,
 };
 
 /// A handle to a member running in a background task, which listens on one port for UDP and TCP.
@@ -68,8 +70,8 @@ impl Agent {
     /// Binds the sockets and starts a member. Call [`join`](Self::join) to connect it to a cluster.
     ///
     /// `advertise` is the address at which other members reach this one. An unspecified IP address
-    /// or a port of 0 is filled in from the bound socket. The event channel is unbounded, so drop
-    /// the receiver if you do not intend to read it.
+    /// or a port of 0 is filled in from the bound socket. [`Events`] reports on members and
+    /// messages; to follow records, use [`changed`](Self::changed).
     ///
     /// On a host with several addresses, bind to a specific one. It is then used as the source of
     /// all outgoing traffic, which matters because members recognise each other by source address.
@@ -86,7 +88,7 @@ impl Agent {
         config: Config,
         bind: SocketAddr,
         advertise: SocketAddr,
-    ) -> io::Result<(Self, UnboundedReceiver<Event>)> {
+    ) -> io::Result<(Self, Events)> {
         Self::start(config, bind, advertise, Membership::new).await
     }
 
@@ -95,7 +97,7 @@ impl Agent {
         bind: SocketAddr,
         advertise: SocketAddr,
         new_membership: impl FnOnce(Config, Instant, u64) -> Membership,
-    ) -> io::Result<(Self, UnboundedReceiver<Event>)> {
+    ) -> io::Result<(Self, Events)> {
         let (udp, tcp) = sockets::bind(bind).await?;
         let addr = tcp.local_addr()?;
         config.advertise = advertised_addr(addr, advertise);
@@ -106,7 +108,7 @@ impl Agent {
 
         let name = config.name.clone();
         let snapshot = Arc::new(SharedSnapshot::default());
-        let (events, received_events) = unbounded_channel();
+        let (events, received_events) = events::channel();
         let (commands, received_commands) = unbounded_channel();
         let (change_count, changed) = watch::channel(0);
         let handles = Handles {

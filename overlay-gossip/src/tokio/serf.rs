@@ -3,12 +3,11 @@
 use std::io;
 use std::net::SocketAddr;
 
-use ::tokio::sync::mpsc::UnboundedReceiver;
 use bytes::Bytes;
 
-use super::Agent;
+use super::{Agent, Events};
 use crate::serf::{EventError, Options, Tags, check_event};
-use crate::{Config, Event, Membership};
+use crate::{Config, Membership};
 
 impl Agent {
     /// Like [`bind`](Self::bind), but the member also speaks serf and appears with its tags in
@@ -22,7 +21,7 @@ impl Agent {
         options: Options,
         bind: SocketAddr,
         advertise: SocketAddr,
-    ) -> io::Result<(Self, UnboundedReceiver<Event>)> {
+    ) -> io::Result<(Self, Events)> {
         Self::start(config, bind, advertise, |config, now, seed| {
             Membership::with_serf(config, options, now, seed)
         })

@@ -4,15 +4,14 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use overlay_gossip::serf::Options;
-use overlay_gossip::tokio::Agent;
+use overlay_gossip::tokio::{Agent, Events};
 use overlay_gossip::{
     Config, Event, Evidence, Key, MemberState, NetworkId, NodeName, Phase, Profile, serf,
 };
 use test_harness::scaled;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::mpsc::UnboundedReceiver;
 
-async fn start_agent(name: &str, keys: &[Key]) -> (Agent, UnboundedReceiver<Event>) {
+async fn start_agent(name: &str, keys: &[Key]) -> (Agent, Events) {
     let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
     Agent::bind(config(name, keys), any_port, any_port)
         .await

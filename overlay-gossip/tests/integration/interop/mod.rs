@@ -10,10 +10,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use overlay_gossip::serf::{Options, Tags};
-use overlay_gossip::tokio::Agent;
+use overlay_gossip::tokio::{Agent, Events};
 use overlay_gossip::{Config, Event, Key, MemberState, NetworkId, NodeName, Phase, Profile, serf};
 use test_harness::scaled;
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use self::serf_agent::SerfAgent;
 
@@ -128,12 +127,7 @@ async fn exchange_tags(serf: &SerfAgent, a: &Agent, b: &Agent) {
 }
 
 /// Starts an agent of this crate.
-async fn start_agent(
-    name: &str,
-    net: u8,
-    host: u8,
-    keys: &[Key],
-) -> (Agent, UnboundedReceiver<Event>) {
+async fn start_agent(name: &str, net: u8, host: u8, keys: &[Key]) -> (Agent, Events) {
     let (config, options) = config(name, keys);
     Agent::bind_serf(config, options, addr(net, host), addr(net, host))
         .await
@@ -182,10 +176,7 @@ fn tags(agent: &Agent, name: &str) -> Tags {
         .unwrap_or_default()
 }
 
-fn receive_user_events(
-    events: &mut UnboundedReceiver<Event>,
-    received: &mut Vec<(String, bytes::Bytes)>,
-) {
+fn receive_user_events(events: &mut Events, received: &mut Vec<(String, bytes::Bytes)>) {
     while let Ok(event) = events.try_recv() {
         if let Event::Serf(serf::Event::User(event)) = event {
             received.push((event.name, event.payload));

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use overlay_gossip::tokio::Agent;
+use overlay_gossip::tokio::{Agent, Events};
 use overlay_gossip::{Event, serf};
 use rand::{Rng, SeedableRng};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::serf_agent::SerfAgent;
 use super::{addr, config, ip, wait_until};
@@ -100,7 +99,7 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
 }
 
 /// Takes the events that have arrived. Panics if a member was declared dead.
-fn count_user_events(events: &mut UnboundedReceiver<Event>) -> usize {
+fn count_user_events(events: &mut Events) -> usize {
     let mut count = 0;
     while let Ok(event) = events.try_recv() {
         match event {

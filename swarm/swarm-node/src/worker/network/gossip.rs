@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use overlay_gossip::{Config, Event, NetworkId, NodeName, Profile, tokio::Agent};
+use overlay_gossip::{
+    Config, Event, NetworkId, NodeName, Profile,
+    tokio::{Agent, Events},
+};
 use swarm_diagnosis::{checks::port_probes, findings::duplicates::Duplicates};
 use swarm_io::Pacer;
 use swarm_state::{
@@ -17,10 +20,7 @@ use swarm_state::{
     worker::{EndpointPhase, batch_interval},
 };
 use tokio::{
-    sync::{
-        mpsc::{self, UnboundedReceiver},
-        watch,
-    },
+    sync::{mpsc, watch},
     time::{sleep, timeout},
 };
 
@@ -89,10 +89,7 @@ pub(in crate::worker) async fn run(
     }
 }
 
-async fn start(
-    network: &NodeNetwork,
-    assignment: &Assignment,
-) -> io::Result<(Agent, UnboundedReceiver<Event>)> {
+async fn start(network: &NodeNetwork, assignment: &Assignment) -> io::Result<(Agent, Events)> {
     let config = &network.config;
     let name = NodeName::new(assignment.node.as_str())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error.to_string()))?;
@@ -207,7 +204,7 @@ fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<N
 async fn handle_events(
     network: &NodeNetwork,
     assignment: &Assignment,
-    mut events: UnboundedReceiver<Event>,
+    mut events: Events,
     reports: mpsc::Sender<NodeId>,
     probes: mpsc::Sender<port_probes::Message>,
     duplicates: &Duplicates,
@@ -246,6 +243,10 @@ async fn handle_events(
             }
         } else if let Event::NameProbed { from } = event {
             duplicates.record(assignment.node, from.ip());
+        } else if let Event::Lagged { missed } = event {
+            // No state is lost: we read members and records from the agent's snapshot, and the
+            // messages above are datagrams, whose senders expect loss.
+            tracing::warn!(missed, "dropped gossip events that arrived too fast");
         }
     }
 }
