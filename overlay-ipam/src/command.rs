@@ -117,3 +117,15 @@ pub struct AddressRequest {
     #[cfg_attr(feature = "serde", serde(default))]
     pub avoid: Vec<RangeInclusive<IpAddr>>,
 }
+
+impl AddressRequest {
+    /// Requests any free address.
+    pub fn new(network: impl Into<NetworkKey>, owner: impl Into<Owner>) -> Self {
+        Self {
+            network: network.into(),
+            owner: owner.into(),
+            addrs: Vec::new(),
+            avoid: Vec::new(),
+        }
+    }
+}

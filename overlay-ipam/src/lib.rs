@@ -21,15 +21,12 @@
 //! # Example
 //!
 //! ```
-//! use overlay_ipam::{AddressRequest, Command, Ipam, NetworkKey, Owner, OwnerKey, Reply};
+//! use overlay_ipam::{Command, Ipam};
 //!
 //! let mut ipam = Ipam::default();
-//! let network = NetworkKey::new("web");
-//! ipam.apply(0, &Command::CreateNetwork { network: network.clone(), subnets: vec![] })?;
-//! let request = AddressRequest { network, owner: Owner::Task(OwnerKey::new("web.1")), addrs: Vec::new(), avoid: Vec::new() };
-//! let reply = ipam.apply(1, &Command::Acquire { requests: vec![request] })?;
-//! let Reply::Leases(leases) = reply else { unreachable!() };
-//! assert_eq!(leases[0].addr.to_string(), "10.0.0.2"); // .1 is the gateway
+//! ipam.apply(0, &Command::CreateNetwork { network: "web".into(), subnets: vec![] })?;
+//! let lease = ipam.allocate(1, "web", "web.1")?;
+//! assert_eq!(lease.addr.to_string(), "10.0.0.2"); // .1 is the gateway
 //! # Ok::<(), overlay_ipam::IpamError>(())
 //! ```
 #![forbid(unsafe_code)]

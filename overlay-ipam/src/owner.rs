@@ -14,7 +14,7 @@ pub enum Owner {
     Vip(OwnerKey),
     /// A node's load balancer endpoint.
     Node(OwnerKey),
-    /// A task or container.
+    /// A task, container, virtual machine or any other ordinary holder. Strings convert to this.
     Task(OwnerKey),
     /// Something whose address outlives individual tasks, such as a replica with a fixed address.
     Static(OwnerKey),
@@ -63,6 +63,18 @@ impl Owner {
             (5, Some(key)) => Some(Self::Aux(key)),
             _ => None,
         }
+    }
+}
+
+impl From<&str> for Owner {
+    fn from(name: &str) -> Self {
+        Self::Task(name.into())
+    }
+}
+
+impl From<String> for Owner {
+    fn from(name: String) -> Self {
+        Self::Task(name.into())
     }
 }
 

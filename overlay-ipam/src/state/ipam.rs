@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use ipnet::IpNet;
 
 use crate::{
-    AddressKind, Command, Config, IpVersion, IpamError, NetworkKey, OwnerKey, Quarantine,
-    QuarantineClock, Reply, SpecialPurpose, SubnetPool,
+    AddressKind, AddressRequest, Command, Config, IpVersion, IpamError, Lease, NetworkKey, Owner,
+    OwnerKey, Quarantine, QuarantineClock, Reply, SpecialPurpose, SubnetPool,
     quarantine::QuarantineQueue,
     state::{
         acks::Acks,
@@ -141,6 +141,40 @@ impl Ipam {
         }
 
         Ok(Reply::Done)
+    }
+
+    /// Leases an address to `owner`, or returns the lease that it already has. A plain name stands for
+    /// [`Owner::Task`].
+    ///
+    /// This [applies](Self::apply) a [`Command::Acquire`] with one request. In a dual-stack network it
+    /// returns the address with the IP version of the first subnet, and [`leases`](Self::leases) has both.
+    ///
+    /// # Errors
+    ///
+    /// The network does not exist or has no free address, or the owner [is fixed](Owner::is_fixed) and
+    /// not part of the network.
+    pub fn allocate(
+        &mut self,
+        at_ms: u64,
+        network: impl Into<NetworkKey>,
+        owner: impl Into<Owner>,
+    ) -> Result<Lease, IpamError> {
+        let requests = vec![AddressRequest::new(network, owner)];
+        let Reply::Leases(mut leases) = self.apply(at_ms, &Command::Acquire { requests })? else {
+            unreachable!("`Acquire` replies with at least one lease per request");
+        };
+        Ok(leases.swap_remove(0))
+    }
+
+    /// Ends a lease and quarantines its addresses, by [applying](Self::apply) a [`Command::Release`].
+    /// A lease that has already ended is ignored.
+    pub fn deallocate(&mut self, at_ms: u64, lease: &Lease) {
+        let release = Command::Release {
+            network: lease.network.clone(),
+            owner: lease.owner.clone(),
+            generation: lease.generation,
+        };
+        self.apply(at_ms, &release).expect("`Release` never fails");
     }
 
     /// Checks whether [`apply`](Self::apply) would accept the command at that time.

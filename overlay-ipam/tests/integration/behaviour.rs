@@ -8,6 +8,27 @@ use overlay_ipam::{
 };
 
 #[test]
+fn one_call_allocates_an_address_and_one_releases_it() {
+    let mut ipam = Ipam::default();
+    let missing = ipam.allocate(0, "a", "vm");
+    assert!(matches!(missing, Err(IpamError::NetworkNotFound { .. })));
+
+    // The subnet has one address besides the gateway.
+    create(&mut ipam, "a", "10.0.0.0/30");
+    let first = ipam.allocate(0, "a", "vm").unwrap();
+    assert_eq!(first.addr.to_string(), "10.0.0.2");
+    assert_eq!(ipam.allocate(0, "a", "vm").unwrap(), first);
+
+    ipam.deallocate(1_000, &first);
+    assert!(ipam.allocate(30_999, "a", "other").is_err(), "quarantined");
+    let second = ipam.allocate(31_000, "a", "vm").unwrap();
+
+    // The old lease cannot end the new one.
+    ipam.deallocate(31_000, &first);
+    assert_eq!(ipam.lease(&"a".into(), &"vm".into()), Some(second));
+}
+
+#[test]
 fn a_full_network_grows_in_place_and_no_address_changes() {
     let mut ipam = Ipam::default();
     create(&mut ipam, "a", "10.0.0.0/29");
