@@ -16,7 +16,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use swarm_state::{NodeId, RequestError, Timestamp, object::Cluster};
 
-use super::{Manager, ReplicatedState, issue_certificate, raft_group::open_log};
+use super::{Manager, ReplicatedState, raft_group::open_log, server::issue_certificate};
 use crate::{
     clock,
     errors::{internal, invalid_argument},

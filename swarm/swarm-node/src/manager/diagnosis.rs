@@ -1,9 +1,13 @@
 //! Gathers node reports and swarm-wide findings, and delivers trace probes to nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+#[cfg(feature = "unstable")]
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
+#[cfg(feature = "unstable")]
+use swarm_diagnosis::ConnectionMap;
 use swarm_diagnosis::{
-    ClusterReport, ConnectionMap, NodeAnswer,
+    ClusterReport, NodeAnswer,
     findings::{Finding, sanitize, swarm},
     trace::{
         Trace, TraceRequest,
@@ -54,6 +58,7 @@ impl ManagerCore {
         })
     }
 
+    #[cfg(feature = "unstable")]
     pub(crate) async fn map(&self) -> Result<ConnectionMap, RequestError> {
         let nodes = self.read(|state| state.nodes().keys().copied().collect());
 

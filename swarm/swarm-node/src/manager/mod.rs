@@ -63,8 +63,8 @@ pub(crate) use autolock::open_data_key;
 pub(crate) use raft_group::{join, resume};
 pub(crate) use raft_member::{LeaderReply, ManagerConfig, ManagerCore};
 pub(crate) use role::{prepare_new_role, wait_for_new_role};
-pub(crate) use server::{issue_certificate, renew_own_certificate};
-pub(crate) use state_machine::{MemberContext, ReplicatedState, snapshot_to_json};
+pub(crate) use server::renew_own_certificate;
+pub(crate) use state_machine::{MemberContext, ReplicatedState};
 pub(crate) use temporary_states::wait_for_role_change;
 
 /// Owns a running manager's background tasks. Dropping it aborts them, which closes the port and the Raft log

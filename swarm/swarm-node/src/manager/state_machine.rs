@@ -117,6 +117,7 @@ fn damaged(error: DecompressError) -> RestoreError {
 }
 
 /// The state in a snapshot.
+#[cfg(feature = "unstable")]
 pub(crate) fn snapshot_to_json(snapshot: &[u8]) -> Result<Value, RestoreError> {
     let json = decompress(snapshot)?;
     serde_json::from_slice(&json).map_err(|error| RestoreError::new(error.to_string()))

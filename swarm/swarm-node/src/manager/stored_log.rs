@@ -8,7 +8,7 @@ use overlay_raft::{
 use serde_json::{Value, json};
 use swarm_diagnosis::wording::wording;
 
-use super::{MemberContext, snapshot_to_json};
+use super::{MemberContext, state_machine::snapshot_to_json};
 use crate::{
     security::{DataKey, DataKeyError, UnlockKey, UnlockKeyError},
     state_file::raft_dir,

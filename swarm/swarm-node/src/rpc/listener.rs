@@ -88,6 +88,7 @@ impl Listener {
     ///
     /// # Errors
     /// Passes on any error from `getsockname`.
+    #[cfg(feature = "unstable")]
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.tcp.local_addr()
     }
@@ -231,6 +232,7 @@ impl ListenerHandle {
     }
 
     /// The counters since the start.
+    #[cfg(feature = "unstable")]
     pub fn stats(&self) -> ListenerStats {
         let counters = &self.counters;
         ListenerStats {
@@ -248,6 +250,7 @@ impl ListenerHandle {
 /// Number of connections by outcome.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
+#[cfg(feature = "unstable")]
 pub struct ListenerStats {
     /// Authorised connections.
     pub accepted: u64,
@@ -392,6 +395,7 @@ impl Counter {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
+    #[cfg(feature = "unstable")]
     fn read(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -228,6 +228,7 @@ impl Validity {
     }
 
     /// Returns the default validity of a node certificate: 90 days, as in SwarmKit.
+    #[cfg(feature = "unstable")]
     pub fn for_node(now: SystemTime) -> Self {
         Self::new(now, NODE_LIFETIME)
     }
@@ -277,6 +278,7 @@ pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// 20 years, as in SwarmKit.
 const ROOT_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 /// 90 days, as in SwarmKit.
+#[cfg(feature = "unstable")]
 const NODE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
 const MAX_CSR_LEN: usize = 16 * 1024;
 /// Length of an uncompressed point: the tag and two coordinates.

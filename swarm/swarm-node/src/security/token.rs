@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+#[cfg(feature = "manager")]
 use subtle::ConstantTimeEq;
 
 /// The SHA-256 of the root certificate in PEM form. A joining node checks the certificate against it before trusting a

@@ -85,7 +85,7 @@ impl Worker {
     }
 
     /// Notifies the receiver whenever a leader registers this node in a new session.
-    #[cfg(feature = "manager")]
+    #[cfg(any(feature = "manager", feature = "tasks"))]
     pub(crate) fn watch_sessions(&self) -> watch::Receiver<()> {
         self.cluster.session_started.subscribe()
     }

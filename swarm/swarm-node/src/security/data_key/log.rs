@@ -2,7 +2,9 @@
 
 use std::{fs, path::Path};
 
-use overlay_raft::{LogStore, Persist, PersistId, RecordCipher, RedbLog, StoreError};
+use overlay_raft::{LogStore, RecordCipher, RedbLog, StoreError};
+#[cfg(feature = "unstable")]
+use overlay_raft::{Persist, PersistId};
 use swarm_io::files;
 
 use super::{DataKey, DataKeyError, FILE, io_error};
@@ -29,6 +31,7 @@ impl DataKey {
 
     /// Replaces the log in `dir` with a copy under the data key `new`, which is in turn encrypted with the
     /// unlock key. A crash leaves either the old or the new log, each with its own key.
+    #[cfg(feature = "unstable")]
     pub(crate) fn replace(
         &self,
         dir: &Path,

@@ -62,6 +62,10 @@ pub struct HealthResult {
 /// A local task has become healthy or unhealthy.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[cfg_attr(
+    not(feature = "unstable"),
+    expect(dead_code, reason = "only the daemon subscribes")
+)]
 pub struct HealthChange {
     /// The new status.
     pub status: HealthStatus,
@@ -106,6 +110,7 @@ pub(in crate::worker) struct HealthMonitor {
 impl HealthStatus {
     /// Returns the status as Docker spells it.
     #[must_use]
+    #[cfg(feature = "unstable")]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Starting => "starting",
@@ -134,6 +139,7 @@ impl Default for HealthChanges {
 }
 
 impl HealthChanges {
+    #[cfg(feature = "unstable")]
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<HealthChange> {
         self.0.subscribe()
     }

@@ -7,6 +7,10 @@ mod driver;
 mod errors;
 mod evacuation;
 mod files;
+#[cfg_attr(
+    not(feature = "unstable"),
+    allow(unreachable_pub, reason = "`unstable` exports it")
+)]
 pub(crate) mod health;
 mod host_ports;
 mod images;
@@ -35,7 +39,9 @@ pub(super) use swarm_runtime::RuntimeError as AdoptError;
 
 pub(crate) use self::evacuation::{Shutdown, stop_unsupervised};
 pub(crate) use self::health::HealthChanges;
-use self::health::{HealthStatus, HealthTable, TaskHealth};
+#[cfg(feature = "unstable")]
+use self::health::TaskHealth;
+use self::health::{HealthStatus, HealthTable};
 pub(super) use self::logs::output;
 use super::{
     Worker,
@@ -199,6 +205,7 @@ impl Tasks {
 
 impl Worker {
     /// The health of a local task that has a health check.
+    #[cfg(feature = "unstable")]
     pub(crate) fn task_health(&self, task: TaskId) -> Option<TaskHealth> {
         self.tasks.as_ref()?.health.get(task)
     }
