@@ -288,7 +288,7 @@ fn a_program_can_repeat_its_setup_on_every_node() {
                 node.ensure_network(NetworkOptions::new("closed"))
                     .await
                     .unwrap_err(),
-                "attachable",
+                "does not accept attachments",
             ),
         ];
         for (error, cause) in errors {
