@@ -203,6 +203,37 @@ pub(crate) async fn may_have_membership(data_dir: &Path) -> bool {
     !matches!(stored, Ok(None))
 }
 
+/// Ends the membership of a node that the managers have removed, and leaves a marker in its place.
+pub(crate) async fn record_removal(data_dir: &Path) {
+    // Renaming is atomic and needs no free space, so the host cannot end up looking like a new one.
+    let renamed = files::with(data_dir, |data_dir| {
+        files::sync::rename(&path(data_dir), &removal_marker(data_dir))
+    });
+
+    match renamed.await {
+        Ok(()) => delete_membership(data_dir).await,
+        // The next start resumes the membership, and hears of the removal again.
+        Err(error) => tracing::warn!(%error, "cannot record the node's removal"),
+    }
+}
+
+/// Whether the last membership ended with a removal. The answer means nothing while there is a state file.
+pub(crate) async fn was_removed(data_dir: &Path) -> bool {
+    let marker = files::with(&removal_marker(data_dir), files::sync::read).await;
+    !matches!(marker, Ok(None))
+}
+
+pub(crate) async fn forget_removal(data_dir: &Path) -> Result<(), RequestError> {
+    let marker = removal_marker(data_dir);
+    files::remove(&marker)
+        .await
+        .map_err(|error| internal(format!("cannot delete {}: {error}", marker.display())))
+}
+
+fn removal_marker(data_dir: &Path) -> PathBuf {
+    data_dir.join("removed")
+}
+
 /// Deletes what an interrupted `init` or `join` has left.
 ///
 /// # Errors

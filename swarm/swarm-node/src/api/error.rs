@@ -42,6 +42,8 @@ pub enum ErrorKind {
     Conflict,
     /// The node is not in a cluster.
     NotInCluster,
+    /// The node may not enter a cluster, because it was [removed](crate::State::Removed) from one.
+    Removed,
     /// The node belongs to another cluster, or is joining one.
     InOtherCluster,
     /// The node belongs to a cluster but cannot run: see [`State::Failed`](crate::State::Failed).
@@ -108,6 +110,15 @@ impl Error {
             http_status: Some(error.kind.http_status()),
             ..Self::new(kind, wording().message(&error))
         }
+    }
+
+    /// For the calls that enter a cluster, to which being outside one is an obstacle only after a removal.
+    pub(super) fn from_entry(error: RequestError) -> Self {
+        let mut error = Self::from_request(error);
+        if error.kind == ErrorKind::NotInCluster {
+            error.kind = ErrorKind::Removed;
+        }
+        error
     }
 
     pub(super) fn from_start(error: StartError) -> Self {

@@ -43,7 +43,7 @@ pub(super) async fn init(
         subnet_size: options.subnet_prefix_len.unwrap_or(0),
         ..Default::default()
     };
-    let Err(error) = node.init_with(request).await else {
+    let Err(error) = node.init_unless_removed(request).await else {
         return Ok(());
     };
 
@@ -55,7 +55,7 @@ pub(super) async fn init(
         return check_cluster(node, &options);
     }
 
-    Err(Error::from_request(error))
+    Err(Error::from_entry(error))
 }
 
 pub(super) async fn join(
@@ -89,7 +89,7 @@ pub(super) async fn join(
         return check_addresses(&active, addresses);
     }
 
-    Err(Error::from_request(error))
+    Err(Error::from_entry(error))
 }
 
 pub(super) async fn leave(node: &RawNode, options: LeaveOptions) -> Result<(), Error> {

@@ -49,6 +49,7 @@ impl Node {
     /// - `AlreadyExists` if the node is in a cluster with different addresses or options. Only a manager can
     ///   compare the options.
     /// - `InOtherCluster` if the node is joining a cluster.
+    /// - `Removed` if the node was [removed](crate::State::Removed) from a cluster.
     #[cfg(feature = "manager")]
     pub async fn init(&self, options: super::ClusterOptions) -> Result<(), Error> {
         membership::init(&self.raw, self.addresses, options).await
@@ -64,6 +65,7 @@ impl Node {
     /// # Errors
     /// - `Unavailable` if no manager is reachable. After a timeout, the node keeps trying in the background.
     /// - `InvalidArgument` if the ticket is no longer valid.
+    /// - `Removed` if the node was [removed](crate::State::Removed) from a cluster.
     /// - `InOtherCluster` if the node belongs to a different cluster.
     /// - `FailedPrecondition` if the node was admitted but could not start. [Remove](Self::remove_peer) it
     ///   before you try again.
@@ -92,7 +94,8 @@ impl Node {
     /// Leaves the cluster: detaches all workloads, and removes the node's networks and keys from the
     /// host. The others list the node as down until a manager [removes](Self::remove_peer) it.
     ///
-    /// - **Repeating:** succeeds if the node is not in a cluster. It also cancels a pending join.
+    /// - **Repeating:** succeeds if the node is not in a cluster. It also cancels a pending join, and lets a
+    ///   [removed](crate::State::Removed) node join again.
     /// - **Cancelling:** runs to completion, ahead of any later `init` or `join`.
     /// - **Needs:** nothing.
     ///
@@ -226,6 +229,9 @@ impl Node {
 
     /// Removes a worker for good, whether it is up or down. Its certificate is revoked, the cluster's
     /// keys are rotated, and the addresses of its attachments become free.
+    ///
+    /// The node becomes [`Removed`](crate::State::Removed) as soon as it reaches a leader. An intruder could
+    /// erase that state, so [rotate the tickets](crate::Cluster::rotate_tickets) first if you distrust the host.
     ///
     /// - **Repeating:** succeeds if there is no such node.
     /// - **Cancelling:** runs to completion, ahead of this node's next change.

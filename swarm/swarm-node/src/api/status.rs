@@ -26,8 +26,11 @@ pub struct Status {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum State {
-    /// Not in a cluster, because the node is new, has left, or was removed by the managers.
+    /// Not in a cluster, because the node is new or has left.
     Inactive,
+    /// The managers have removed the node. This state survives restarts, and `init` and `join` fail until you
+    /// call [`Node::leave`](crate::Node::leave).
+    Removed,
     /// No manager answered [`Node::join`](crate::Node::join), and the node keeps trying.
     Joining,
     /// A running member of a cluster.
@@ -55,6 +58,7 @@ impl Status {
                 };
             }
             Membership::Inactive => State::Inactive,
+            Membership::Removed => State::Removed,
             Membership::Pending(_) => State::Joining,
             Membership::Closed(None) => State::Closed,
             Membership::Rejected(reason) => State::Failed(Error::from_request(reason)),

@@ -154,7 +154,10 @@ impl Subscription {
                     self.report(self.reported.clone());
                     None
                 }
-                Membership::Inactive | Membership::Pending(_) | Membership::Rejected(_) => {
+                Membership::Inactive
+                | Membership::Removed
+                | Membership::Pending(_)
+                | Membership::Rejected(_) => {
                     self.catalog = None;
                     self.report(Snapshot::default());
                     None

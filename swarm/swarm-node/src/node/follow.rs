@@ -12,7 +12,7 @@ use super::{Membership, RawNode, active::ActiveNode, address, data_dir::Stage, d
 use crate::{
     launch::Launch,
     manager,
-    state_file::{delete_membership, raft_dir},
+    state_file::{raft_dir, record_removal},
 };
 
 /// An event that requires a transition.
@@ -79,9 +79,9 @@ impl RawNode {
 
         match occasion {
             Occasion::Removed => {
-                self.set_membership(Membership::Inactive);
+                self.set_membership(Membership::Removed);
                 node.remove().await;
-                delete_membership(data_dir).await;
+                record_removal(data_dir).await;
             }
             Occasion::NewRole => match change_role(&self.launch(), node).await {
                 Ok(changed) => self.activate(changed),

@@ -99,6 +99,7 @@ impl RawNode {
             }
             Membership::Failed(reason) => Err(cannot_start(&reason)),
             Membership::Inactive
+            | Membership::Removed
             | Membership::Pending(_)
             | Membership::Rejected(_)
             | Membership::Closed(_)

@@ -80,7 +80,10 @@ impl RawNode {
     }
 
     async fn save_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
-        if !matches!(self.membership(), Membership::Inactive) {
+        if !matches!(
+            self.membership(),
+            Membership::Inactive | Membership::Removed
+        ) {
             let text = wording().gateway_in_use();
             return Err(RequestError::new(RequestErrorKind::PermissionDenied, text));
         }

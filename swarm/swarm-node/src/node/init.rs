@@ -22,6 +22,18 @@ impl RawNode {
             .await
     }
 
+    /// Like [`init_with`](Self::init_with), but a removed founder does not start a second swarm.
+    pub(crate) async fn init_unless_removed(
+        &self,
+        request: InitRequest,
+    ) -> Result<NodeId, RequestError> {
+        self.enter_swarm(async move |node| {
+            node.membership().check_not_removed()?;
+            node.init_now(&request).await
+        })
+        .await
+    }
+
     async fn init_now(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
         // Outside a swarm, `force_new_cluster` is just an ordinary `init`.
         match self.membership().check_not_in_swarm() {

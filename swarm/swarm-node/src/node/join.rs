@@ -97,12 +97,14 @@ impl RawNode {
             .await
     }
 
-    /// Like [`join_with`](Self::join_with), but first cancels any join that is pending in the background.
+    /// Like [`join_with`](Self::join_with), but first cancels any join that is pending in the background,
+    /// and fails on a node that was removed.
     pub(crate) async fn join_replacing_pending(
         &self,
         request: JoinRequest,
     ) -> Result<(), RequestError> {
         self.enter_swarm(async |node| {
+            node.membership().check_not_removed()?;
             if let Membership::Pending(_) = node.membership() {
                 node.set_membership(Membership::Inactive);
             }

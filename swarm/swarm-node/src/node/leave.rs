@@ -6,7 +6,7 @@ use swarm_state::{RequestError, spec::NodeRole};
 use super::{Membership, RawNode};
 use crate::{
     errors::{cannot_start, force_required, internal, leave_locked, not_in_swarm},
-    state_file::{delete_membership, may_have_membership, raft_dir},
+    state_file::{delete_membership, forget_removal, may_have_membership, raft_dir},
     worker,
 };
 
@@ -33,7 +33,7 @@ impl RawNode {
         match &membership {
             Membership::Inactive => return Err(not_in_swarm()),
             Membership::Closed(_) => return Err(membership.why_not_active()),
-            Membership::Pending(_) | Membership::Rejected(_) => {}
+            Membership::Pending(_) | Membership::Rejected(_) | Membership::Removed => {}
             Membership::Locked if !force => return Err(leave_locked()),
             Membership::Failed(reason) if has_raft_log && !force => {
                 return Err(cannot_start(reason));
@@ -55,7 +55,15 @@ impl RawNode {
             return Err(error);
         }
 
+        if let Err(error) = forget_removal(data_dir).await {
+            self.set_membership(Membership::Removed);
+            return Err(error);
+        }
+
         self.set_membership(Membership::Inactive);
+        if matches!(membership, Membership::Removed) {
+            return Err(not_in_swarm());
+        }
         tracing::info!("the node has left the swarm");
         Ok(())
     }

@@ -11,6 +11,8 @@ use crate::errors::{already_in_swarm, cannot_start, closed, locked, needs_swarm,
 #[derive(Clone, Debug)]
 pub(crate) enum Membership {
     Inactive,
+    /// Like `Inactive`, but the managers have removed the node. Only an operator's request brings it back.
+    Removed,
     /// The node is joining in the background. Replacing this state aborts the task.
     Pending(Arc<Task<()>>),
     /// A background join failed permanently, or `leave` could not delete its files. Either way, the node is
@@ -29,7 +31,7 @@ impl Membership {
     /// The error for a call that needs an active node.
     pub(crate) fn why_not_active(&self) -> RequestError {
         match self {
-            Self::Inactive | Self::Rejected(_) => needs_swarm(),
+            Self::Inactive | Self::Removed | Self::Rejected(_) => needs_swarm(),
             Self::Pending(_) | Self::Active(_) => still_joining(),
             Self::Locked => locked(),
             Self::Failed(reason) => cannot_start(reason),
@@ -41,10 +43,20 @@ impl Membership {
         }
     }
 
+    /// Stops the calls that a program makes at every start from undoing a removal.
+    pub(super) fn check_not_removed(&self) -> Result<(), RequestError> {
+        if matches!(self, Self::Removed) {
+            let text = "the managers have removed this node from its cluster; \
+                call `Node::leave` before it enters a cluster again";
+            return Err(RequestError::new(RequestErrorKind::NotInSwarm, text));
+        }
+        Ok(())
+    }
+
     /// Checks that the node can create, join or restore a swarm.
     pub(super) fn check_not_in_swarm(&self) -> Result<(), RequestError> {
         match self {
-            Self::Inactive | Self::Rejected(_) => Ok(()),
+            Self::Inactive | Self::Removed | Self::Rejected(_) => Ok(()),
             Self::Pending(_) | Self::Active(_) => Err(already_in_swarm()),
             Self::Locked | Self::Failed(_) | Self::Closed(_) => Err(self.why_not_active()),
         }

@@ -2,7 +2,7 @@
 //! and stopping.
 //!
 //! ```text
-//!   Inactive ── init, join ──▶ Active ── leave, removal ──▶ Inactive
+//!   Inactive ── init, join ──▶ Active ── leave, removal ──▶ Inactive, Removed
 //!      └─ join ─▶ Pending ──────┘  ▲
 //!   start ─▶ Failed, Locked ── resume                any of them ── shutdown, drop, panic ──▶ Closed
 //! ```
@@ -174,7 +174,10 @@ impl RawNode {
 
     fn set_membership(&self, membership: Membership) {
         // Both belong to the swarm that the node has left, and must not carry over to the next one.
-        if matches!(membership, Membership::Inactive | Membership::Closed(_)) {
+        if matches!(
+            membership,
+            Membership::Inactive | Membership::Removed | Membership::Closed(_)
+        ) {
             *lock(&self.inner.data_key) = None;
             *lock(&self.inner.clone_finding) = None;
         }

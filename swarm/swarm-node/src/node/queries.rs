@@ -81,7 +81,7 @@ impl RawNode {
         };
 
         match self.membership() {
-            Membership::Inactive => inactive,
+            Membership::Inactive | Membership::Removed => inactive,
             Membership::Pending(_) => LocalStatus {
                 state: LocalState::Pending,
                 ..inactive

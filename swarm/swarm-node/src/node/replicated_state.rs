@@ -74,6 +74,7 @@ impl RawNode {
             }
             stopped @ (Membership::Locked | Membership::Closed(_)) => Err(stopped.why_not_active()),
             Membership::Inactive
+            | Membership::Removed
             | Membership::Pending(_)
             | Membership::Rejected(_)
             | Membership::Failed(_) => Err(no_swarm()),

@@ -12,7 +12,7 @@ use crate::{
     launch::ResumeError,
     manager,
     security::DataKey,
-    state_file::{StateFile, load_identity},
+    state_file::{StateFile, load_identity, was_removed},
     worker::Standby,
 };
 
@@ -45,6 +45,9 @@ impl RawNode {
     pub(super) async fn resume(&self) -> bool {
         match self.start_stored().await {
             Ok(Some(node)) => self.activate(node),
+            Ok(None) if was_removed(&self.inner.config.data_dir).await => {
+                self.set_membership(Membership::Removed);
+            }
             Ok(None) => self.set_membership(Membership::Inactive),
             Err(ResumeError::Locked) => {
                 tracing::warn!("{}", wording().started_locked());

@@ -23,7 +23,9 @@ impl RawNode {
     async fn unlock_now(&self, key: &str) -> Result<(), RequestError> {
         match self.membership() {
             Membership::Locked => {}
-            Membership::Inactive | Membership::Closed(_) => return Err(not_in_swarm()),
+            Membership::Inactive | Membership::Removed | Membership::Closed(_) => {
+                return Err(not_in_swarm());
+            }
             Membership::Pending(_)
             | Membership::Rejected(_)
             | Membership::Active(_)

@@ -147,7 +147,7 @@ async fn find(app: &AppState, params: &Params) -> Result<Attachment, ApiError> {
     found.ok_or_else(|| {
         if matches!(
             state,
-            swarm_node::State::Active | swarm_node::State::Inactive
+            swarm_node::State::Active | swarm_node::State::Inactive | swarm_node::State::Removed
         ) {
             return ApiError::not_found(format!(
                 "{} has no attachment in network {}",

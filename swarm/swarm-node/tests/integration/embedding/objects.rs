@@ -94,7 +94,7 @@ fn a_peer_is_promoted_demoted_and_removed() {
     first.run(manager.remove_peer(id)).unwrap();
     assert_eq!(listed(), None);
     wait_until("it leaves", TIMEOUT, || {
-        other.status().state == State::Inactive
+        other.status().state == State::Removed
     });
 }
 

@@ -123,7 +123,12 @@ pub(crate) async fn remove(
         )));
     }
 
-    if name == lookup::GATEWAY_BRIDGE && app.node.status().state == swarm_node::State::Inactive {
+    if name == lookup::GATEWAY_BRIDGE
+        && matches!(
+            app.node.status().state,
+            swarm_node::State::Inactive | swarm_node::State::Removed
+        )
+    {
         app.node.raw().set_gateway_network(None).await?;
         return Ok(StatusCode::NO_CONTENT);
     }
