@@ -112,10 +112,21 @@ impl Node {
         self.detach(AttachRequest::HOST_OWNER, network).await
     }
 
-    /// Returns this node's attachments, including any made before a restart. The list is empty unless the
-    /// node is active.
+    /// Returns the attachments of this node's workloads, including any made before a restart. The list is empty
+    /// unless the node is active.
     #[must_use]
     pub fn attachments(&self) -> Vec<Attachment> {
+        self.attachments_where(|status| !status.options.is_for_host())
+    }
+
+    /// Returns the host's own attachment in each [exposed](Self::expose) network. The list is empty unless the
+    /// node is active.
+    #[must_use]
+    pub fn exposures(&self) -> Vec<Attachment> {
+        self.attachments_where(|status| status.options.is_for_host())
+    }
+
+    fn attachments_where(&self, is_wanted: fn(&AttachmentStatus) -> bool) -> Vec<Attachment> {
         let Some(node) = self.raw.active() else {
             return Vec::new();
         };
@@ -123,6 +134,7 @@ impl Node {
         let statuses = attachments::statuses(&node.worker.attachments());
         statuses
             .into_iter()
+            .filter(is_wanted)
             .map(|status| Attachment::new(&self.raw, status))
             .collect()
     }

@@ -16,7 +16,7 @@ use crate::api::handlers::networks::check_not_predefined;
 /// `GET /attachments`.
 pub(crate) async fn list(State(app): State<AppState>) -> Json<Vec<AttachmentStatus>> {
     app.detach_notes.execute(&app.node).await;
-    let attachments = app.node.attachments();
+    let attachments = with_exposures(&app);
     Json(
         attachments
             .iter()
@@ -138,7 +138,7 @@ async fn find(app: &AppState, params: &Params) -> Result<Attachment, ApiError> {
     app.detach_notes.execute(&app.node).await;
 
     let state = app.node.status().state;
-    let found = app.node.attachments().into_iter().find(|attachment| {
+    let found = with_exposures(app).into_iter().find(|attachment| {
         let is_in_network =
             attachment.network == network || attachment.network_id().as_str() == network;
         attachment.owner == owner && is_in_network
@@ -162,6 +162,10 @@ async fn find(app: &AppState, params: &Params) -> Result<Attachment, ApiError> {
             "this node is not active in its swarm; see \"docker info\"",
         )
     })
+}
+
+fn with_exposures(app: &AppState) -> Vec<Attachment> {
+    [app.node.attachments(), app.node.exposures()].concat()
 }
 
 /// The owner and the network in the query.

@@ -42,7 +42,7 @@ fn the_host_reaches_exposed_networks_and_containers_resolve_the_names_of_its_bri
     NetNs::unpin(&path).unwrap();
     cluster.restart_daemon(1);
     wait_until("the network is exposed again", TIMEOUT, || {
-        let attachments = cluster.node(1).attachments();
+        let attachments = cluster.node(1).exposures();
         attachments
             .iter()
             .any(|attachment| attachment.options.name == "swarm.host")
