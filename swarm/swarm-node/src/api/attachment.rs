@@ -178,7 +178,9 @@ impl Attachment {
     /// Makes the workload not ready, and waits until no host sends it new connections. That usually
     /// takes about 0.3 s. The workload should then finish its requests and stop.
     ///
-    /// A host keeps forwarding packets while its node is stopped, so the call waits for such hosts too.
+    /// A host keeps forwarding packets while its node is stopped, so the call waits for such hosts too, even if
+    /// the managers have declared them down. It skips only hosts whose kernels do not answer, and needs about a
+    /// second to establish that.
     ///
     /// - **Repeating:** safe, and waits again.
     /// - **Cancelling:** the workload still becomes not ready.

@@ -101,6 +101,13 @@ impl Confirmations {
         }
     }
 
+    /// Waits until one node's confirmation is no longer missing. It polls, because only the last one notifies.
+    pub(super) async fn wait_for_node(&self, change: Change, node: NodeId) {
+        while self.missing(change).contains(&node) {
+            sleep(QUERY_INTERVAL).await;
+        }
+    }
+
     /// The nodes whose confirmation of a change is still awaited.
     pub(in crate::worker) fn missing(&self, change: Change) -> BTreeSet<NodeId> {
         self.missing
@@ -169,7 +176,7 @@ impl Confirmations {
         }
     }
 
-    fn confirm(&self, node: NodeId, changes: &[Change]) {
+    pub(super) fn confirm(&self, node: NodeId, changes: &[Change]) {
         // Wake the waiters only when a change has its last confirmation, rather than once for every node.
         self.missing.send_if_modified(|missing| {
             let mut is_any_complete = false;

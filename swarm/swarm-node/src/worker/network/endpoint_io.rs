@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use overlay_dataplane::{PortKey, UpdateError};
 use overlay_gossip::tokio::Agent;
 use swarm_diagnosis::checks::listening::wait_until_listening;
@@ -19,12 +20,12 @@ use swarm_state::{
 };
 use tokio::{
     sync::watch,
-    time::{sleep_until, timeout},
+    time::{sleep, sleep_until, timeout},
 };
 
 use super::{
     LocalWorkload, NodeNetwork, confirmations::PhaseChange, endpoints::publish_held_back,
-    publish_endpoints,
+    liveness::wait_until_silent, publish_endpoints,
 };
 use crate::{gossip::members, worker::cluster::ClusterWatch};
 
@@ -153,6 +154,10 @@ impl EndpointIo {
         }
         peers.remove(&assignment.node);
 
+        if matches!(self.patience, Patience::Unlimited) && phase == PhaseChange::Draining {
+            return self.wait_until_drained(&agent, peers).await;
+        }
+
         let mut confirmed =
             pin!(confirmations.wait(change, peers.clone(), || self.excused(&agent, &peers)));
         match self.patience {
@@ -166,7 +171,35 @@ impl EndpointIo {
         }
     }
 
-    /// Returns the peers that we no longer need to wait for.
+    /// Waits until each peer has confirmed the drain, or has proved unable to send us connections.
+    async fn wait_until_drained(&self, agent: &Agent, peers: BTreeSet<NodeId>) {
+        let confirmations = &self.network.confirmations;
+        let change = (self.id, PhaseChange::Draining);
+
+        let excuse_silent_hosts = async {
+            loop {
+                let absent = self.excused(agent, &confirmations.missing(change));
+                join_all(absent.into_iter().map(|node| async move {
+                    tokio::select! {
+                        () = wait_until_silent(&self.cluster, &self.network, node) => {
+                            confirmations.confirm(node, &[change]);
+                        }
+                        () = confirmations.wait_for_node(change, node) => {}
+                    }
+                }))
+                .await;
+                sleep(ABSENCE_POLL_INTERVAL).await;
+            }
+        };
+
+        tokio::select! {
+            biased;
+            () = confirmations.wait(change, peers, BTreeSet::new) => {}
+            () = excuse_silent_hosts => {}
+        }
+    }
+
+    /// Returns the peers from which no confirmation can be expected.
     fn excused(&self, agent: &Agent, peers: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         // Start with everyone excused, then take out the peers that can still answer or send traffic.
         let mut excused = peers.clone();
@@ -288,3 +321,4 @@ pub(in crate::worker) async fn until(deadline: Option<Instant>) {
 
 /// After this time a task continues without the missing confirmations.
 pub(super) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+const ABSENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -96,6 +96,23 @@ fn publish(cluster: &ClusterWatch, network: &NodeNetwork, absent: AbsentMembers)
     cluster.absent.send_replace(absent);
 }
 
+/// Returns once a host no longer forwards packets to this one. [`Liveness`] cannot tell, because it stops
+/// checking a node that the managers have declared down.
+pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) {
+    let mut silences = 0;
+    while silences < SILENCES_IN_A_ROW {
+        match check_host(cluster, network, node).await {
+            HostAnswer::Silence => silences += 1,
+            // A node that has left has removed its networks, but its host still refuses connections.
+            HostAnswer::Connection if cluster.absent.borrow().left.contains(&node) => return,
+            HostAnswer::Echo | HostAnswer::Connection => {
+                silences = 0;
+                sleep(RECHECK_INTERVAL).await;
+            }
+        }
+    }
+}
+
 async fn check_host(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> HostAnswer {
     // `None` means that no echo could be tried, so fall back on a TCP connection.
     match network.data_plane.echo(node.as_str()).await {
@@ -151,6 +168,9 @@ async fn answers_connections(cluster: &ClusterWatch, network: &NodeNetwork, node
     false
 }
 
+/// A busy host can miss a single check.
+const SILENCES_IN_A_ROW: u32 = 2;
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECTION_ATTEMPTS: u32 = 4;
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(125);
 
