@@ -188,6 +188,11 @@ pub(crate) fn raft_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("raft")
 }
 
+/// On a worker, contains the networks and services that its program has declared.
+pub(crate) fn declarations_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("declarations.json")
+}
+
 /// On a clone, contains the address of the original.
 pub(crate) fn verdict_file(data_dir: &Path) -> PathBuf {
     data_dir.join("clone-of")
@@ -254,6 +259,7 @@ pub(crate) async fn delete_membership(data_dir: &Path) {
         let _ = files::sync::remove(&path(data_dir));
         let _ = files::sync::remove(&data_dir.join("assignment.json"));
         let _ = files::sync::remove(&data_dir.join("endpoints.json"));
+        let _ = files::sync::remove(&declarations_file(data_dir));
         let _ = files::sync::remove(&verdict_file(data_dir));
         let _ = files::sync::remove(&raft_dir(data_dir));
         let _ = store::remove(&identity_dir(data_dir));

@@ -284,7 +284,8 @@ impl Node {
     ///
     /// - **Repeating:** returns the same network.
     /// - **Cancelling:** runs to completion, ahead of this node's next change.
-    /// - **Needs:** a leader; and a manager, unless the network exists.
+    /// - **Needs:** a manager and a leader, unless the network exists. Without a leader, the node answers from
+    ///   what it last knew, which on a worker covers the networks that it has ensured before or has workloads in.
     ///
     /// # Errors
     /// - `AlreadyExists` if an existing network lacks one of the options, since networks are immutable.
@@ -338,7 +339,8 @@ impl Node {
     ///
     /// - **Repeating:** returns the same service.
     /// - **Cancelling:** runs to completion, ahead of this node's next change.
-    /// - **Needs:** a leader; and a manager, unless nothing has to change.
+    /// - **Needs:** a manager and a leader, unless nothing has to change. Without a leader, the node answers as
+    ///   for [`ensure_network`](Self::ensure_network), and may leave out the members.
     ///
     /// # Errors
     /// - `NotFound` if the network does not exist.

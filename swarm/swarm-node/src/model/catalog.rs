@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 #[cfg(feature = "manager")]
 use swarm_state::State;
 
-use super::{Network, Service};
+use super::{Network, NetworkOptions, Service, ServiceOptions};
 
 /// Everything that a worker may know about the cluster's networks and services.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct AttachableObjects {
     /// The Raft log index at which this snapshot was taken.
     pub(crate) index: u64,
@@ -35,5 +35,52 @@ impl AttachableObjects {
             networks,
             services,
         }
+    }
+
+    /// Returns the network, if it exists and has these options.
+    pub(crate) fn network_for(&self, options: &NetworkOptions) -> Option<Network> {
+        let network = self.network(&options.name)?;
+        options
+            .missing_in(network)
+            .is_none()
+            .then(|| network.clone())
+    }
+
+    /// Returns the service, if it exists and has these options.
+    pub(crate) fn service_for(&self, options: &ServiceOptions) -> Option<Service> {
+        let network = self.network(&options.network)?;
+        let service = self
+            .services
+            .iter()
+            .find(|service| service.name == options.name)?;
+        (service.networks.contains(&network.name) && options.are_met_by(service))
+            .then(|| service.clone())
+    }
+
+    /// Records the result of looking up a network by name or id.
+    pub(crate) fn set_network(&mut self, term: &str, found: Option<Network>) {
+        let term = found.as_ref().map_or(term, |network| &network.name);
+        self.networks
+            .retain(|network| network.name != term && network.id.as_str() != term);
+        self.networks.extend(found);
+        self.networks.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+
+    /// Records the result of looking up a service by name or id, without its ever-changing members.
+    pub(crate) fn set_service(&mut self, term: &str, found: Option<Service>) {
+        let term = found.as_ref().map_or(term, |service| &service.name);
+        self.services
+            .retain(|service| service.name != term && service.id.as_str() != term);
+        self.services.extend(found.map(|service| Service {
+            members: Vec::new(),
+            ..service
+        }));
+        self.services.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+
+    fn network(&self, term: &str) -> Option<&Network> {
+        self.networks
+            .iter()
+            .find(|network| network.name == term || network.id.as_str() == term)
     }
 }

@@ -9,6 +9,7 @@ use swarm_state::spec::{
 };
 #[cfg(feature = "manager")]
 use swarm_state::{State, object};
+use swarm_state::{AssignedService, Assignment};
 
 use super::{Id, Protocol};
 
@@ -235,6 +236,14 @@ impl ServiceOptions {
 }
 
 impl ServicePort {
+    fn new(port: &PortConfig) -> Self {
+        Self {
+            protocol: Protocol::from_spec(port.protocol()),
+            published_port: port.published_port,
+            target_port: port.target_port,
+        }
+    }
+
     fn fulfils(self, wanted: Self) -> bool {
         self.protocol == wanted.protocol
             && self.target_port == wanted.target_port
@@ -259,11 +268,7 @@ impl Service {
             .iter()
             .filter(|vip| Some(vip.network) != ingress);
 
-        let ports = service.endpoint.ports.iter().map(|port| ServicePort {
-            protocol: Protocol::from_spec(port.protocol()),
-            published_port: port.published_port,
-            target_port: port.target_port,
-        });
+        let ports = service.endpoint.ports.iter().map(ServicePort::new);
 
         let members = state.members_of(service).map(|attachment| Member {
             service: service.spec.name.clone(),
@@ -284,6 +289,31 @@ impl Service {
             balancing: LbPolicy::of_service(&service.spec)
                 .unwrap_or_default()
                 .into(),
+        }
+    }
+
+    /// Describes a service within the networks of an assignment, without its members.
+    pub(crate) fn of_assigned(assignment: &Assignment, service: &AssignedService) -> Self {
+        let is_in = |network| service.aliases.contains_key(&network);
+        Self {
+            id: Id(service.id.into()),
+            name: service.name.clone(),
+            networks: assignment
+                .networks
+                .iter()
+                .filter(|network| is_in(network.id))
+                .map(|network| network.name.clone())
+                .collect(),
+            virtual_ips: service
+                .virtual_ips
+                .iter()
+                .filter(|vip| is_in(vip.network))
+                .map(|vip| vip.addr.addr())
+                .collect(),
+            ports: service.ports.iter().map(ServicePort::new).collect(),
+            members: Vec::new(),
+            access: service.access.clone(),
+            balancing: service.lb_policy.into(),
         }
     }
 }

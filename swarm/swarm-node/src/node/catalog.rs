@@ -92,22 +92,30 @@ impl RawNode {
         &self,
         options: NetworkOptions,
     ) -> Result<Network, RequestError> {
-        self.change_in_turn(async move |node| node.find_or_create_network(&options).await)
-            .await
+        self.change_in_turn(async move |node| {
+            let ask_leader = node.find_or_create_network(&options);
+            node.or_last_known(ask_leader, |known| known.network_for(&options))
+                .await
+        })
+        .await
     }
 
     pub(crate) async fn ensure_service(
         &self,
         options: ServiceOptions,
     ) -> Result<Service, RequestError> {
-        self.change_in_turn(async move |node| node.find_or_change_service(&options).await)
-            .await
+        self.change_in_turn(async move |node| {
+            let ask_leader = node.find_or_change_service(&options);
+            node.or_last_known(ask_leader, |known| known.service_for(&options))
+                .await
+        })
+        .await
     }
 
     pub(crate) async fn remove_network(&self, name: &str) -> Result<(), RequestError> {
         let name = name.to_owned();
         self.change_in_turn(async move |node| {
-            let Some(network) = node.find_network(&name).await? else {
+            let Some(network) = node.refresh_network(&name).await? else {
                 return Ok(());
             };
 
@@ -121,7 +129,7 @@ impl RawNode {
     pub(crate) async fn remove_service(&self, name: &str) -> Result<(), RequestError> {
         let name = name.to_owned();
         self.change_in_turn(async move |node| {
-            let Some(service) = node.find_service(&name).await? else {
+            let Some(service) = node.refresh_service(&name).await? else {
                 return Ok(());
             };
 
@@ -137,7 +145,7 @@ impl RawNode {
         options: &NetworkOptions,
     ) -> Result<Network, RequestError> {
         let name = &options.name;
-        let mut found = self.find_network(name).await?;
+        let mut found = self.refresh_network(name).await?;
         if found.is_none() {
             let id = NetworkId::from_random(clock::random());
             let spec = Box::new(options.to_spec());
@@ -165,12 +173,12 @@ impl RawNode {
         options: &ServiceOptions,
     ) -> Result<Service, RequestError> {
         let name = &options.name;
-        let Some(network) = self.find_network(&options.network).await? else {
+        let Some(network) = self.refresh_network(&options.network).await? else {
             let text = format!("network {} not found", options.network);
             return Err(RequestError::new(RequestErrorKind::NotFound, text));
         };
 
-        let present = self.find_service(name).await?;
+        let present = self.refresh_service(name).await?;
         let changed = match present {
             Some(service) if !service.networks.contains(&network.name) => {
                 let network = network.name;
@@ -198,6 +206,22 @@ impl RawNode {
             }
             Some(_) | None => Err(changed.err().unwrap_or_else(|| changed_meanwhile(name))),
         }
+    }
+
+    /// Looks up a network, and remembers the answer for times without a leader.
+    async fn refresh_network(&self, name: &str) -> Result<Option<Network>, RequestError> {
+        let found = self.find_network(name).await?;
+        self.edit_declarations(|known| known.set_network(name, found.clone()))
+            .await;
+        Ok(found)
+    }
+
+    /// Looks up a service, and remembers the answer for times without a leader.
+    async fn refresh_service(&self, name: &str) -> Result<Option<Service>, RequestError> {
+        let found = self.find_service(name).await?;
+        self.edit_declarations(|known| known.set_service(name, found.clone()))
+            .await;
+        Ok(found)
     }
 
     async fn update_service(&self, id: Id, options: &ServiceOptions) -> Result<(), RequestError> {

@@ -31,6 +31,7 @@ mod init;
 #[cfg(feature = "unstable")]
 mod inspection;
 mod join;
+mod last_known;
 mod leave;
 mod life;
 mod membership;

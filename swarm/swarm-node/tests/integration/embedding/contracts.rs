@@ -298,7 +298,6 @@ impl<'a> Subject<'a> {
             call("peers", Cluster, async { node.peers() }),
             call("set_role", ManagerAndLeader, own_role),
             call("remove_peer", ManagerAndLeader, node.remove_peer(unknown)),
-            call("existing network", Leader, network("app")),
             call("new network", ManagerAndLeader, network("batch")),
             call("diagnose", Leader, node.diagnose()),
             call(
@@ -314,7 +313,6 @@ impl<'a> Subject<'a> {
                 ManagerAndLeader,
                 node.remove_network("spare"),
             ),
-            call("existing service", Leader, node.ensure_service(web())),
             call("new service", ManagerAndLeader, new_service),
             call("services", Leader, node.services()),
             call("missing service", Leader, node.remove_service("none")),
@@ -326,6 +324,22 @@ impl<'a> Subject<'a> {
             call("attach", Leader, node.attach(sandbox.options.clone())),
             call("detach", Nothing, node.detach("nobody", "app")),
         ];
+
+        // Without a leader, these would queue behind the changes above. `second_day` makes them on their own.
+        if !matches!(
+            situation,
+            Situation::Active {
+                has_leader: false,
+                ..
+            }
+        ) {
+            calls.push(call("existing network", Cluster, network("app")));
+            calls.push(call(
+                "existing service",
+                Cluster,
+                node.ensure_service(web()),
+            ));
+        }
 
         if let Some((attachment, sandbox)) = &self.attached {
             calls.extend([

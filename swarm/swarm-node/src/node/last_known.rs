@@ -1,0 +1,107 @@
+//! What a node knows about networks and services without a leader, so that a program can repeat its
+//! declarations when it restarts during an outage.
+//!
+//! The assignment is the best source, but covers only the node's own networks. For the others, a manager has
+//! its copy of the state, and a worker saves the results of its earlier calls.
+
+use std::time::Duration;
+
+use swarm_io::files;
+use swarm_state::{RequestError, RequestErrorKind};
+use tokio::time::timeout;
+
+use super::RawNode;
+use crate::{
+    model::{Catalog, Network, Service},
+    state_file::declarations_file,
+};
+
+impl RawNode {
+    /// Runs `ask_leader`, unless there is no leader and `find` finds the answer in what the node knows.
+    pub(super) async fn or_last_known<T>(
+        &self,
+        ask_leader: impl Future<Output = Result<T, RequestError>>,
+        find: impl Fn(Catalog) -> Option<T>,
+    ) -> Result<T, RequestError> {
+        let had_leader = self.reaches_leader_soon().await;
+        if !had_leader && let Some(known) = self.last_known().await.and_then(&find) {
+            return Ok(known);
+        }
+
+        match ask_leader.await {
+            // The session outlasts its leader by a few seconds.
+            Err(error) if error.kind == RequestErrorKind::Unavailable => {
+                self.last_known().await.and_then(&find).ok_or(error)
+            }
+            answer => answer,
+        }
+    }
+
+    /// Updates a worker's saved results. The caller has the turn for changes, so nobody else writes the file.
+    pub(super) async fn edit_declarations(&self, edit: impl FnOnce(&mut Catalog)) {
+        if self.active().is_none_or(|node| node.manager.is_some()) {
+            return;
+        }
+
+        let saved = self.declarations().await;
+        let mut edited = saved.clone();
+        edit(&mut edited);
+
+        let file = declarations_file(&self.inner.config.data_dir);
+        if edited != saved
+            && let Err(error) = files::save(&file, &edited).await
+        {
+            tracing::warn!(%error, "cannot save networks and services for a start without a leader");
+        }
+    }
+
+    async fn reaches_leader_soon(&self) -> bool {
+        let Some(node) = self.active() else {
+            return false;
+        };
+
+        // Once the outage is a finding, further calls need not wait again.
+        node.worker.session_finding().is_none()
+            && timeout(SESSION_TIMEOUT, node.worker.leader().session())
+                .await
+                .is_ok()
+    }
+
+    async fn last_known(&self) -> Option<Catalog> {
+        let assignment = self.active()?.assignment()?;
+        let mut known = match self.read(Catalog::new) {
+            Ok(catalog) => catalog,
+            Err(_) => self.declarations().await,
+        };
+
+        for network in &assignment.networks {
+            let is_attachable = network.attachable && !network.ingress;
+            known.set_network(
+                &network.name,
+                is_attachable.then(|| Network::of_assigned(network)),
+            );
+            known
+                .services
+                .retain(|service| !service.networks.contains(&network.name));
+        }
+
+        // An assignment also names the published services of other networks, but not their networks.
+        for assigned in &assignment.services {
+            let service = Service::of_assigned(&assignment, assigned);
+            if !service.networks.is_empty() {
+                known.services.retain(|other| other.name != service.name);
+                known.services.push(service);
+            }
+        }
+        Some(known)
+    }
+
+    /// The file is only a cache, so an unreadable one counts as empty.
+    async fn declarations(&self) -> Catalog {
+        let saved = files::load(&declarations_file(&self.inner.config.data_dir)).await;
+        saved.ok().flatten().unwrap_or_default()
+    }
+}
+
+/// Enough for a node that has just started to find a running leader, or for one election.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
