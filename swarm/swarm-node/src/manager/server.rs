@@ -365,26 +365,9 @@ async fn issue(
     if let Some(replacement) = manager.replacement() {
         return refuse(&replacement.to_string());
     }
-    let Some(tokens) = manager.read(|state| Some(state.cluster()?.tokens.clone())) else {
-        return refuse_because(RequestError::new(RequestErrorKind::Unavailable, NO_CLUSTER));
-    };
-    let Ok(token) = request.token.parse::<JoinToken>() else {
-        return refuse_because(RequestError::rpc(
-            RequestErrorKind::InvalidArgument,
-            WRONG_TOKEN,
-        ));
-    };
-
-    // The node does not ask for a role. It is implied by which of the two tokens it presents.
-    let role = if is_token(&tokens.manager, &token) {
-        NodeRole::Manager
-    } else if is_token(&tokens.worker, &token) {
-        NodeRole::Worker
-    } else {
-        return refuse_because(RequestError::rpc(
-            RequestErrorKind::InvalidArgument,
-            WRONG_TOKEN,
-        ));
+    let role = match admit(manager, &request.token).await {
+        Ok(role) => role,
+        Err(error) => return refuse_because(error),
     };
 
     let id = new_node_id(&request);
@@ -440,10 +423,39 @@ fn new_node_id(request: &IssueRequest) -> NodeId {
     NodeId::from_random(bytes.unwrap_or_else(clock::random))
 }
 
-fn is_token(expected: &str, token: &JoinToken) -> bool {
-    expected
-        .parse::<JoinToken>()
-        .is_ok_and(|expected| expected.matches(token))
+/// Returns the role that a token grants.
+async fn admit(manager: &ManagerCore, token: &str) -> Result<NodeRole, RequestError> {
+    // The first check keeps strangers from causing Raft traffic. The second one catches a rotation that this
+    // manager had not applied yet.
+    check_token(manager, token)?;
+    manager.read_barrier().await?;
+    check_token(manager, token)
+}
+
+fn check_token(manager: &ManagerCore, token: &str) -> Result<NodeRole, RequestError> {
+    let Some(tokens) = manager.read(|state| Some(state.cluster()?.tokens.clone())) else {
+        return Err(RequestError::new(RequestErrorKind::Unavailable, NO_CLUSTER));
+    };
+
+    // The node does not ask for a role. It is implied by which of the two tokens it presents.
+    for (role, lasting) in [
+        (NodeRole::Manager, tokens.manager),
+        (NodeRole::Worker, tokens.worker),
+    ] {
+        if let (Ok(lasting), Ok(token)) = (lasting.parse::<JoinToken>(), token.parse::<JoinToken>())
+            && let Some(expiry_ms) = lasting.expiry_ms_of(&token)
+        {
+            if expiry_ms <= clock::now().as_millis() {
+                let text = "the ticket has expired; get a new one from a manager";
+                return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
+            }
+            return Ok(role);
+        }
+    }
+    Err(RequestError::rpc(
+        RequestErrorKind::InvalidArgument,
+        WRONG_TOKEN,
+    ))
 }
 
 fn refuse(reason: &str) -> IssueReply {

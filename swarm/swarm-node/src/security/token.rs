@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use ring::hmac;
 #[cfg(feature = "manager")]
 use subtle::ConstantTimeEq;
 
@@ -69,6 +70,34 @@ impl JoinToken {
     /// The digest of the cluster's root certificate.
     pub fn digest(&self) -> CaDigest {
         self.digest
+    }
+
+    /// Derives a token that is valid until `expiry_ms`, in milliseconds since the Unix epoch.
+    ///
+    /// Its secret consists of that time (48 bits) and an HMAC of it under this token's secret (80 bits). The
+    /// holder can therefore neither change the time nor recover this token, and the managers store nothing.
+    pub(crate) fn expiring_at(&self, expiry_ms: u64) -> Self {
+        let [_, _, time @ ..] = expiry_ms.min((1 << 48) - 1).to_be_bytes();
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.secret), &time);
+
+        let mut secret = [0; 16];
+        for (byte, source) in secret.iter_mut().zip(time.iter().chain(tag.as_ref())) {
+            *byte = *source;
+        }
+        Self::new(self.digest, secret)
+    }
+
+    /// Returns when `presented` expires, or `None` if it is neither this token nor derived from it.
+    pub(crate) fn expiry_ms_of(&self, presented: &Self) -> Option<u64> {
+        if self.matches(presented) {
+            return Some(u64::MAX);
+        }
+
+        let [a, b, c, d, e, f, ..] = presented.secret;
+        let expiry_ms = u64::from_be_bytes([0, 0, a, b, c, d, e, f]);
+        self.expiring_at(expiry_ms)
+            .matches(presented)
+            .then_some(expiry_ms)
     }
 
     /// Compares two tokens in constant time.
@@ -198,6 +227,21 @@ mod tests {
             if let Ok(token) = tail.parse::<JoinToken>() {
                 prop_assert!(token.to_string().parse::<JoinToken>().unwrap().matches(&token));
             }
+        }
+    }
+
+    #[test]
+    fn an_expiring_token_cannot_be_altered_extended_or_used_for_another_role() {
+        let lasting = JoinToken::generate("root");
+        let expiring = lasting.expiring_at(1_000);
+        assert_eq!(lasting.expiry_ms_of(&expiring), Some(1_000));
+        assert_eq!(lasting.expiry_ms_of(&expiring.expiring_at(2_000)), None);
+        assert_eq!(JoinToken::generate("root").expiry_ms_of(&expiring), None);
+
+        for bit in 0..128 {
+            let secret = u128::from_be_bytes(expiring.secret) ^ (1 << bit);
+            let altered = JoinToken::new(expiring.digest, secret.to_be_bytes());
+            assert_eq!(lasting.expiry_ms_of(&altered), None);
         }
     }
 
