@@ -23,6 +23,18 @@ pub(super) struct Addresses {
 }
 
 #[cfg(feature = "manager")]
+impl Addresses {
+    pub(super) fn to_init_request(self) -> crate::config::InitRequest {
+        crate::config::InitRequest {
+            listen_addr: text(self.listen),
+            advertise_addr: text(self.advertise),
+            data_path_addr: text(self.data_path),
+            ..Default::default()
+        }
+    }
+}
+
+#[cfg(feature = "manager")]
 pub(super) async fn init(
     node: &RawNode,
     addresses: Addresses,
@@ -35,13 +47,10 @@ pub(super) async fn init(
     }
 
     let request = crate::config::InitRequest {
-        listen_addr: text(addresses.listen),
-        advertise_addr: text(addresses.advertise),
-        data_path_addr: text(addresses.data_path),
         data_path_port: options.data_path_port.unwrap_or(0),
         default_pools: options.address_pools.clone(),
         subnet_size: options.subnet_prefix_len.unwrap_or(0),
-        ..Default::default()
+        ..addresses.to_init_request()
     };
     let Err(error) = node.init_unless_removed(request).await else {
         return Ok(());

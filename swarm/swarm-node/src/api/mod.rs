@@ -3,6 +3,7 @@
 
 mod attachment;
 mod builder;
+mod cluster;
 pub mod diagnosis;
 mod error;
 mod membership;
@@ -14,6 +15,7 @@ mod ticket;
 
 pub use attachment::Attachment;
 pub use builder::Builder;
+pub use cluster::Cluster;
 pub use error::{Error, ErrorKind};
 pub use node::Node;
 #[cfg(feature = "manager")]

@@ -74,7 +74,8 @@ impl Node {
         membership::join(&self.raw, self.addresses, ticket).await
     }
 
-    /// Returns a ticket that lets any number of nodes join in the given role.
+    /// Returns a ticket that lets any number of nodes join in the given role, until the tickets are
+    /// [rotated](crate::Cluster::rotate_tickets). There are also [expiring](crate::Cluster::expiring_ticket) ones.
     ///
     /// - **Repeating** and **cancelling:** safe, because it changes nothing.
     /// - **Needs:** a manager, but no leader.

@@ -17,7 +17,6 @@
 //! Without the `manager` feature, `absent.rs` replaces this module.
 
 mod autolock;
-#[cfg(feature = "unstable")]
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 mod control;

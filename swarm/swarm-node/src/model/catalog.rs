@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(feature = "manager")]
 use swarm_state::State;
 
-use super::{Network, NetworkOptions, Service, ServiceOptions};
+use super::{Network, NetworkOptions, Service, ServiceOptions, Workload};
 
 /// Everything that a worker may know about the cluster's networks and services.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -13,6 +13,9 @@ pub(crate) struct AttachableObjects {
     pub(crate) index: u64,
     pub(crate) networks: Vec<Network>,
     pub(crate) services: Vec<Service>,
+    /// `None` from a leader that is too old to list them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) workloads: Option<Vec<Workload>>,
 }
 
 #[cfg(feature = "manager")]
@@ -34,6 +37,7 @@ impl AttachableObjects {
             index: state.index(),
             networks,
             services,
+            workloads: Some(Workload::all_in(state)),
         }
     }
 

@@ -8,6 +8,7 @@ mod peer;
 mod protocol;
 mod service;
 mod term;
+mod workload;
 
 pub(crate) use catalog::AttachableObjects;
 pub use host_port::HostPort;
@@ -17,3 +18,4 @@ pub use peer::{Peer, Role};
 pub use protocol::Protocol;
 pub use service::{Member, Service, ServiceOptions, ServicePort};
 pub(crate) use term::Term;
+pub use workload::Workload;

@@ -1,6 +1,6 @@
 //! The nodes of a cluster.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 use swarm_state::{Assignment, spec::NodeRole};
@@ -22,6 +22,9 @@ pub struct Peer {
     pub role: Role,
     /// False once the managers have declared it down.
     pub is_up: bool,
+    /// The labels that a manager has [set](crate::Cluster::set_label). A worker cannot change its own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A node's role in the cluster. Both roles can attach workloads.
@@ -48,6 +51,7 @@ impl Peer {
                 role: Role::of(is_manager),
                 // A node has no host name before its first session.
                 is_up: !node.down && !node.hostname.is_empty(),
+                labels: node.labels.clone(),
             });
         }
         peers

@@ -25,6 +25,21 @@ use crate::{
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl RawNode {
+    /// Forces a new cluster. Unlike Docker's `init`, it never creates an empty swarm on a node that has none.
+    pub(crate) async fn recover_quorum(
+        &self,
+        request: InitRequest,
+    ) -> Result<NodeId, RequestError> {
+        self.transition(async move |node| {
+            // A manager that cannot start may need exactly this.
+            if !matches!(node.membership(), Membership::Failed(_)) {
+                node.require_active()?;
+            }
+            node.force_new_cluster(&request).await
+        })
+        .await
+    }
+
     /// Makes this node the only manager of its swarm. Its tasks keep running. After an error the
     /// node continues as before.
     pub(super) async fn force_new_cluster(

@@ -41,7 +41,7 @@ mod peers;
 #[cfg(feature = "unstable")]
 mod queries;
 mod replicated_state;
-#[cfg(feature = "unstable")]
+#[cfg(feature = "manager")]
 mod restore;
 mod resume;
 #[cfg(feature = "unstable")]

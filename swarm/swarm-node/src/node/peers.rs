@@ -1,19 +1,23 @@
-//! Lists, invites, promotes and removes nodes.
+//! Lists, invites, labels, promotes and removes nodes.
 
 use std::{net::SocketAddr, time::Duration};
 
 use swarm_state::{
-    Assignment, ClusterId, NodeId, Operation, RequestError, RequestErrorKind, spec::NodeRole,
+    Assignment, ClusterId, NodeId, Operation, RequestError, RequestErrorKind, State, TaskId,
+    object::{JoinTokens, Node},
+    spec::NodeRole,
 };
 use tokio::time::timeout;
 
 use super::RawNode;
 use crate::{
-    errors::{internal, not_a_manager, unavailable},
+    errors::{internal, invalid_argument, not_a_manager, unavailable},
     model::{Id, Peer, Role},
     security::JoinToken,
 };
 
+/// Every node receives the labels of all others, so their size per node is limited.
+const MAX_LABEL_BYTES: usize = 4096;
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl RawNode {
@@ -61,11 +65,7 @@ impl RawNode {
         self.require_manager_role().await?;
 
         self.change_in_turn(async move |node| {
-            node.read_barrier().await?;
-            let Some(mut peer) = node.read(|state| state.node(id).cloned())? else {
-                let message = format!("node {id} not found");
-                return Err(RequestError::new(RequestErrorKind::NotFound, message));
-            };
+            let mut peer = node.latest_peer(id).await?;
             if peer.spec.role == role.to_spec() {
                 return Ok(());
             }
@@ -114,6 +114,115 @@ impl RawNode {
         .await
     }
 
+    /// Sets a label, or removes it if `value` is `None`.
+    pub(crate) async fn set_label(
+        &self,
+        peer: Id,
+        key: String,
+        value: Option<String>,
+    ) -> Result<(), RequestError> {
+        let id = NodeId::new(peer.0);
+        self.require_manager_role().await?;
+
+        self.change_in_turn(async move |node| {
+            let mut peer = node.latest_peer(id).await?;
+            let labels = &mut peer.spec.labels;
+            let former = match &value {
+                Some(value) => labels.insert(key.clone(), value.clone()),
+                None => labels.remove(&key),
+            };
+            if former == value {
+                return Ok(());
+            }
+
+            let bytes: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+            if value.is_some() && (key.is_empty() || bytes > MAX_LABEL_BYTES) {
+                return Err(invalid_argument(format!(
+                    "a label needs a key, and the labels of a node may have {MAX_LABEL_BYTES} bytes in total"
+                )));
+            }
+
+            node.require_upgraded_managers("labels")?;
+            let update = Operation::UpdateNode { id, version: peer.meta.version, spec: peer.spec };
+            node.propose(update).await?;
+
+            node.wait_for_assignment(|assignment| {
+                assignment.nodes.iter().all(|peer| peer.id != id || peer.labels.get(&key) == value.as_ref())
+            })
+            .await;
+            Ok(())
+        })
+        .await
+    }
+
+    pub(crate) async fn rotate_tokens(&self) -> Result<(), RequestError> {
+        self.require_manager_role().await?;
+
+        self.change_in_turn(async |node| {
+            node.read_barrier().await?;
+            let Some(cluster) = node.read(|state| state.cluster().cloned())? else {
+                return Err(unavailable("this manager has no state yet; try again"));
+            };
+
+            let root = &cluster.root_ca.certificate;
+            let update = Operation::UpdateCluster {
+                version: cluster.meta.version,
+                tokens: Some(JoinTokens {
+                    worker: JoinToken::generate(root).to_string(),
+                    manager: JoinToken::generate(root).to_string(),
+                }),
+                spec: Box::new(cluster.spec),
+            };
+            node.propose(update).await.map(drop)
+        })
+        .await
+    }
+
+    /// Releases an owner's addresses in the name of a node that cannot ask for it.
+    pub(crate) async fn release(
+        &self,
+        peer: Id,
+        owner: String,
+        network: String,
+    ) -> Result<(), RequestError> {
+        let id = NodeId::new(peer.0);
+        self.require_manager_role().await?;
+
+        self.change_in_turn(async move |node| {
+            node.read_barrier().await?;
+            let detach = node.read(|state| grants_to_release(state, id, &owner, &network))??;
+            if !detach.is_empty() {
+                let update = Operation::UpdateAttachments {
+                    node: id,
+                    detach,
+                    attach: Vec::new(),
+                };
+                node.propose(update).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Fails while a manager is too old for `what`, which came in the same version as the store.
+    pub(crate) fn require_upgraded_managers(&self, what: &str) -> Result<(), RequestError> {
+        match self.read(State::check_store_support)? {
+            Err(error) if error.kind != RequestErrorKind::Unavailable => {
+                let text =
+                    format!("a manager's version does not support {what}; upgrade or demote it");
+                Err(RequestError::new(error.kind, text))
+            }
+            checked => checked,
+        }
+    }
+
+    async fn latest_peer(&self, id: NodeId) -> Result<Node, RequestError> {
+        self.read_barrier().await?;
+        self.read(|state| state.node(id).cloned())?.ok_or_else(|| {
+            RequestError::new(RequestErrorKind::NotFound, format!("node {id} not found"))
+        })
+    }
+
     /// Waits for a change to reach this node's assignment, which follows the state by a moment. A timeout
     /// is not an error, because the change has been made either way.
     async fn wait_for_assignment(&self, has_change: impl Fn(&Assignment) -> bool) {
@@ -126,11 +235,43 @@ impl RawNode {
     }
 
     /// Fails early on a worker. Queueing first could time out with "try again", which would never help.
-    async fn require_manager_role(&self) -> Result<(), RequestError> {
+    pub(crate) async fn require_manager_role(&self) -> Result<(), RequestError> {
         self.wait_for_role(NodeRole::Manager).await;
         match self.require_active()?.manager {
             Some(_) => Ok(()),
             None => Err(not_a_manager()),
         }
     }
+}
+
+/// Includes reservations, because a node keeps the address of a workload that has stopped.
+fn grants_to_release(
+    state: &State,
+    node: NodeId,
+    owner: &str,
+    network: &str,
+) -> Result<Vec<TaskId>, RequestError> {
+    let network = state.attachable_network(network)?.id;
+    let grants: Vec<TaskId> = state
+        .attachments()
+        .values()
+        .chain(state.reservations().values())
+        .filter(|grant| {
+            grant.node_id == node && grant.owner == owner && grant.interface.network_id == network
+        })
+        .map(|grant| grant.id)
+        .collect();
+
+    if !grants.is_empty()
+        && let Some(node) = state.node(node)
+        && node.may_be_running()
+    {
+        let name = node.display_name();
+        let text = format!("node {name} is not down; detach {owner} there, or wait until it is");
+        return Err(RequestError::new(
+            RequestErrorKind::FailedPrecondition,
+            text,
+        ));
+    }
+    Ok(grants)
 }

@@ -7,6 +7,7 @@ use swarm_state::{NodeId, RequestError};
 use super::{Membership, RawNode, advertise, force_new_cluster::with_addresses};
 use crate::{
     config::InitRequest,
+    errors::invalid_argument,
     manager::{
         backup,
         sole_member::{in_next_epoch, sole_member},
@@ -39,14 +40,33 @@ impl RawNode {
         backup: Vec<u8>,
         advertise_addr: String,
     ) -> Result<NodeId, RequestError> {
-        self.transition(async move |node| node.restore_now(&backup, advertise_addr).await)
+        let addresses = InitRequest {
+            advertise_addr,
+            ..InitRequest::default()
+        };
+        self.transition(async move |node| node.restore_now(&backup, &addresses, None).await)
             .await
+    }
+
+    /// Like [`restore`](Self::restore), but with all address options, and not on a node that was removed.
+    pub(crate) async fn restore_unless_removed(
+        &self,
+        backup: Vec<u8>,
+        addresses: InitRequest,
+        manager_port: Option<u16>,
+    ) -> Result<NodeId, RequestError> {
+        self.enter_swarm(async move |node| {
+            node.membership().check_not_removed()?;
+            node.restore_now(&backup, &addresses, manager_port).await
+        })
+        .await
     }
 
     async fn restore_now(
         &self,
         backup: &[u8],
-        advertise_addr: String,
+        addresses: &InitRequest,
+        manager_port: Option<u16>,
     ) -> Result<NodeId, RequestError> {
         self.membership().check_not_in_swarm()?;
         check_hostname(&self.inner.config.hostname)?;
@@ -54,15 +74,19 @@ impl RawNode {
         let (header, snapshot) = backup::parse(backup)?;
 
         let config = &self.inner.config;
-        let on_this_host = if advertise_addr.is_empty() {
+        let stored = if addresses.advertise_addr.is_empty() {
             advertise::on_this_host(&header.membership).await?
         } else {
-            let request = InitRequest {
-                advertise_addr,
-                ..InitRequest::default()
-            };
-            with_addresses(config, header.membership, &request).await?
+            header.membership
         };
+        let on_this_host = with_addresses(config, stored, addresses).await?;
+
+        let port = on_this_host.manager_addr().port();
+        if manager_port.is_some_and(|wanted| wanted != port) {
+            return Err(invalid_argument(format!(
+                "the backup has the manager port {port}; to change it, also set the address to advertise"
+            )));
+        }
 
         delete_incomplete(&config.data_dir).await?;
         let state = in_next_epoch(config, on_this_host).await?;

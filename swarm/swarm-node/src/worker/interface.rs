@@ -13,7 +13,7 @@ use swarm_diagnosis::{
 };
 #[cfg(feature = "tasks")]
 use swarm_state::AssignedTask;
-use swarm_state::Assignment;
+use swarm_state::{Assignment, NodeId, TaskId};
 #[cfg(feature = "manager")]
 use swarm_state::worker::AbsentMembers;
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use super::{
     RenewError, Worker, attachments::Attachments, leader_requests::LeaderRequests,
     network::NodeNetwork,
 };
-use crate::{credentials::Credentials, security::NodeIdentity};
+use crate::{credentials::Credentials, model::Workload, security::NodeIdentity};
 
 /// The cluster, as this node sees it.
 impl Worker {
@@ -124,6 +124,27 @@ impl Worker {
 
     pub(crate) fn data_plane(&self) -> &DataPlane {
         &self.network.data_plane
+    }
+
+    /// Replaces the managers' view of readiness with this node's own wherever it has one, because gossip is
+    /// faster and needs no leader.
+    pub(crate) fn refresh_readiness(&self, workloads: &mut [Workload]) {
+        let Some(assignment) = self.assignment().filter(|_| self.network.is_enabled()) else {
+            return;
+        };
+
+        let silent = self.network.nodes_without_traffic();
+        for workload in workloads {
+            // The managers judge a silent host, since it may be this node that is cut off.
+            if !silent.contains(&NodeId::new(workload.node.0))
+                && assignment
+                    .networks
+                    .iter()
+                    .any(|network| network.name == workload.network)
+            {
+                workload.is_ready = self.network.is_ready(TaskId::new(workload.id.0));
+            }
+        }
     }
 
     /// Reports a host network that overlaps the gateway bridge.

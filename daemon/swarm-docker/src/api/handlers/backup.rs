@@ -15,7 +15,7 @@ use crate::api::extract::{Params, read_body};
 pub(crate) async fn backup(
     State(app): State<AppState>,
 ) -> Result<([(HeaderName, &'static str); 1], Vec<u8>), ApiError> {
-    let backup = app.node.raw().backup().await?;
+    let backup = app.node.cluster().backup().await?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], backup))
 }
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use swarm_io::blocking;
-use swarm_state::Assignment;
+use swarm_state::{Assignment, RequestErrorKind};
 use tokio::time::{sleep, timeout};
 
 use super::table::{Attachments, Entry};
@@ -124,6 +124,39 @@ pub(super) async fn sweep(attachments: &Attachments) {
     }
 }
 
+/// Removes the attachments that the managers have released, and whose addresses or names now belong to other
+/// workloads. They would otherwise keep asking, and take an address back while its new owner restarts.
+async fn remove_displaced(attachments: &Attachments) {
+    for entry in attachments.all() {
+        if !is_displaced(attachments, &entry) {
+            continue;
+        }
+
+        let _lock = attachments.lock_owner(entry.options.owner_or_name()).await;
+        if is_displaced(attachments, &entry) {
+            let attachment = &entry.options.name;
+            tracing::warn!(
+                attachment,
+                "removing an attachment that another workload has replaced"
+            );
+            disconnect(attachments, &entry).await;
+        }
+    }
+}
+
+fn is_displaced(attachments: &Attachments, entry: &Entry) -> bool {
+    let assignment = attachments.cluster.assignment();
+    let state = entry.state.borrow();
+
+    state.status.is_some()
+        && !state.is_removed
+        && state
+            .refusal
+            .as_ref()
+            .is_some_and(|refusal| refusal.kind == RequestErrorKind::AlreadyExists)
+        && assignment.is_some_and(|assignment| assignment.attachment(entry.id).is_none())
+}
+
 pub(super) async fn sweep_regularly(attachments: Arc<Attachments>) {
     let mut entries = attachments.entries.subscribe();
     while entries
@@ -133,6 +166,7 @@ pub(super) async fn sweep_regularly(attachments: Arc<Attachments>) {
     {
         sleep(SWEEP_INTERVAL).await;
         sweep(&attachments).await;
+        remove_displaced(&attachments).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use swarm_state::{
     Assignment, AttachRequest, TaskId,
-    object::{AttachmentGrant, AttachmentReport, Readiness},
+    object::{AttachmentReport, Readiness},
 };
 use tokio::time::{sleep, timeout};
 
@@ -62,7 +62,7 @@ pub(super) async fn wait_until_reported(attachments: &Attachments, entry: &Entry
     let is_reported = |assignment: &Assignment| {
         let grant = assignment.attachment(entry.id);
         !assignment.allows_reservations
-            || grant.is_none_or(|grant| has_same_options(&grant.report, &report(entry, grant)))
+            || grant.is_none_or(|grant| has_same_options(&grant.report, &report(entry)))
     };
     let mut assignments = attachments.cluster.assignment.subscribe();
     let _ = assignments
@@ -81,22 +81,18 @@ fn outdated(attachments: &Attachments, assignment: &Assignment) -> Vec<(TaskId, 
         let grant = assignment
             .attachment(entry.id)
             .filter(|grant| grant.is_active())?;
-        let report = report(entry, grant);
+        let report = report(entry);
         (report != grant.report).then_some((entry.id, report))
     });
     reports.take(AttachRequest::MAX_PER_OPERATION).collect()
 }
 
-fn report(entry: &Entry, grant: &AttachmentGrant) -> AttachmentReport {
+fn report(entry: &Entry) -> AttachmentReport {
     let state = entry.state.borrow();
     let status = state.status.as_ref();
     let is_ready = status.map_or(entry.options.is_ready_at_first(), |status| status.is_ready);
 
-    // Readiness only matters for members of a service. The others always report `Ready`, so that a change costs no Raft
-    // entry.
-    let readiness = if grant.service_id.is_none() {
-        Readiness::Ready
-    } else if !is_ready {
+    let readiness = if !is_ready {
         Readiness::NotReady
     } else if state.is_held_back {
         Readiness::NotListening

@@ -203,7 +203,7 @@ impl NodeNetwork {
     }
 
     /// The nodes that get no new connections.
-    pub(super) fn nodes_without_traffic(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn nodes_without_traffic(&self) -> BTreeSet<NodeId> {
         self.described().endpoints.absent.without_traffic()
     }
 

@@ -298,6 +298,18 @@ impl<'a> Subject<'a> {
             call("peers", Cluster, async { node.peers() }),
             call("set_role", ManagerAndLeader, own_role),
             call("remove_peer", ManagerAndLeader, node.remove_peer(unknown)),
+            call("workloads", Leader, node.cluster().workloads()),
+            call("backup", ManagerAndLeader, node.cluster().backup()),
+            call(
+                "expiring_ticket",
+                Manager,
+                node.cluster().expiring_ticket(Role::Worker, Duration::MAX),
+            ),
+            call(
+                "release",
+                ManagerAndLeader,
+                node.cluster().release(unknown, "nobody", "app"),
+            ),
             call("new network", ManagerAndLeader, network("batch")),
             call("diagnose", Leader, node.diagnose()),
             call(

@@ -1,0 +1,103 @@
+//! The workloads of all nodes.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use swarm_state::{AttachRequest, State, object};
+
+use super::Id;
+
+/// An attachment or task on any node, in one network. A workload in two networks is listed twice.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct Workload {
+    /// The id of the attachment or task.
+    pub id: Id,
+    /// The workload's DNS name.
+    pub name: String,
+    /// The attachment's owner, or `None` for a task.
+    pub owner: Option<String>,
+    /// The node that the workload runs on.
+    pub node: Id,
+    /// The name of the network.
+    pub network: String,
+    /// One address for each IP version of the network.
+    pub addresses: Vec<IpAddr>,
+    /// The name of the service that the workload is a member of.
+    pub service: Option<String>,
+    /// Whether the workload should get new connections: it is ready, and its node is not down.
+    ///
+    /// In a network that this node has [exposed](crate::Node::expose) or has workloads in, this follows the
+    /// node's own load balancer. Elsewhere it is the managers' view, which lags by a moment and takes a new
+    /// attachment for ready until its node has reported.
+    pub is_ready: bool,
+}
+
+impl Workload {
+    /// Returns the workloads in all networks that accept attachments, ordered by network and name.
+    pub(crate) fn all_in(state: &State) -> Vec<Self> {
+        let mut all: Vec<Self> = state
+            .attachments()
+            .values()
+            .filter(|attachment| attachment.owner != AttachRequest::HOST_OWNER)
+            .filter_map(|attachment| Self::of_attachment(state, attachment))
+            .collect();
+        for task in state.tasks().values().filter(|task| !task.has_ended()) {
+            all.extend(
+                task.networks
+                    .iter()
+                    .filter_map(|interface| Self::of_task(state, task, interface)),
+            );
+        }
+
+        all.sort_by(|a, b| (&a.network, &a.name).cmp(&(&b.network, &b.name)));
+        all
+    }
+
+    fn of_attachment(state: &State, attachment: &object::AttachmentGrant) -> Option<Self> {
+        Some(Self {
+            network: attachable_name(state, &attachment.interface)?,
+            id: Id(attachment.id.into()),
+            name: attachment.name.clone(),
+            owner: Some(attachment.owner.clone()),
+            node: Id(attachment.node_id.into()),
+            addresses: attachment
+                .interface
+                .addresses
+                .iter()
+                .map(IpNet::addr)
+                .collect(),
+            service: attachment.service_id.and(attachment.service_name.clone()),
+            is_ready: state.member_obstacle(attachment).is_none(),
+        })
+    }
+
+    fn of_task(
+        state: &State,
+        task: &object::Task,
+        interface: &object::NetworkAttachment,
+    ) -> Option<Self> {
+        let node = state.node(task.node_id?)?;
+        Some(Self {
+            network: attachable_name(state, interface)?,
+            id: Id(task.id.into()),
+            name: task.container_name(),
+            owner: None,
+            node: Id(node.id.into()),
+            addresses: interface.addresses.iter().map(IpNet::addr).collect(),
+            service: state
+                .service(task.service_id)
+                .map(|service| service.spec.name.clone()),
+            is_ready: [task.status.state, task.desired_state] == [object::TaskState::Running; 2]
+                && node.may_be_running(),
+        })
+    }
+}
+
+/// Workers may only learn about the networks that they could enter anyway.
+fn attachable_name(state: &State, interface: &object::NetworkAttachment) -> Option<String> {
+    let network = state.network(interface.network_id)?;
+    (network.spec.attachable && !network.is_ingress()).then(|| network.spec.name.clone())
+}
