@@ -75,14 +75,13 @@ mod worker;
 #[cfg(feature = "manager")]
 pub use api::ClusterOptions;
 pub use api::{
-    Attachment, Builder, Cluster, Error, ErrorKind, LeaveOptions, Node, State, Status, Ticket,
-    diagnosis, store,
+    Attachment, Builder, Cluster, Error, ErrorKind, Event, Events, LeaveOptions, Node, State,
+    Status, Ticket, diagnosis, store,
 };
 pub use model::{
     HostPort, Id, Member, Network, NetworkOptions, ParseError, Peer, Protocol, Role, Service,
     ServiceOptions, ServicePort, Workload,
 };
-pub use node::{Event, Events};
 pub use overlay_core::MacAddr;
 pub use overlay_dataplane::{
     AccessPolicy, AllowList, AllowListError, DataPlaneFailure, FailedObject, Permission, PortRange,

@@ -6,6 +6,7 @@ mod builder;
 mod cluster;
 pub mod diagnosis;
 mod error;
+mod events;
 mod membership;
 mod node;
 mod options;
@@ -17,6 +18,7 @@ pub use attachment::Attachment;
 pub use builder::Builder;
 pub use cluster::Cluster;
 pub use error::{Error, ErrorKind};
+pub use events::{Event, Events};
 pub use node::Node;
 #[cfg(feature = "manager")]
 pub use options::ClusterOptions;

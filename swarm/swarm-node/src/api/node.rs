@@ -5,13 +5,13 @@ use std::path::Path;
 use swarm_diagnosis::findings::Finding;
 
 use super::{
-    Error, LeaveOptions, Status, Ticket,
+    Error, Events, LeaveOptions, Status, Ticket,
     membership::{self, Addresses},
     store::{Leadership, Store},
 };
 use crate::{
     model::{Id, Network, NetworkOptions, Peer, Role, Service, ServiceOptions},
-    node::{Events, RawNode},
+    node::RawNode,
 };
 
 /// A handle to the cluster member running on this host. Clones refer to the same node.
@@ -191,7 +191,7 @@ impl Node {
     /// ```
     #[must_use]
     pub fn events(&self) -> Events {
-        self.raw.events()
+        Events::of(&self.raw)
     }
 
     /// Returns the interface for Docker's semantics, such as services with tasks, which is exempt from semver.

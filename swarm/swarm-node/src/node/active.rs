@@ -153,7 +153,7 @@ impl ActiveNode {
         self.worker.watch_assignment()
     }
 
-    pub(super) fn has_session(&self) -> bool {
+    pub(crate) fn has_session(&self) -> bool {
         self.worker.has_session()
     }
 
@@ -166,7 +166,7 @@ impl ActiveNode {
     }
 
     /// Whether `stop` or `remove` has begun.
-    pub(super) fn has_stopped(&self) -> bool {
+    pub(crate) fn has_stopped(&self) -> bool {
         *self.has_stopped.borrow()
     }
 

@@ -182,7 +182,7 @@ impl RawNode {
     }
 
     /// Runs a call as one of the node's tasks, so that it ends with the node and not with the caller.
-    pub(super) async fn run_to_completion<T: Send + 'static>(
+    pub(crate) async fn run_to_completion<T: Send + 'static>(
         &self,
         name: &'static str,
         call: impl Future<Output = Result<T, RequestError>> + Send + 'static,

@@ -24,7 +24,7 @@ impl RawNode {
     }
 
     /// Returns `None` if the leader's state is still at the index `known`.
-    pub(super) async fn catalog_since(
+    pub(crate) async fn catalog_since(
         &self,
         known: Option<u64>,
         limit: Duration,

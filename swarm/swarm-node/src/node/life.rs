@@ -242,7 +242,11 @@ mod tests {
         let node = RawNode::start(NodeConfig::new(dir.path())).await.unwrap();
         node.inner.tasks.spawn("faulty", async { panic!("a bug") });
 
-        assert_eq!(node.events().next().await, None);
+        let mut stage = node.inner.stage.subscribe();
+        stage
+            .wait_for(|stage| *stage == Stage::Stopped)
+            .await
+            .unwrap();
         let error = node.leave(true).await.unwrap_err();
         assert_eq!(error.kind, RequestErrorKind::Closed);
         assert!(error.message.contains("\"faulty\" panicked: a bug"));

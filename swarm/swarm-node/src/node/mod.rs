@@ -18,7 +18,6 @@ mod certificate;
 mod data_dir;
 mod diagnosis;
 mod duplicate;
-mod events;
 mod findings;
 mod follow;
 #[cfg(feature = "manager")]
@@ -62,16 +61,13 @@ use swarm_io::{Alarm, Spawner};
 use swarm_state::{Change, RequestError};
 use tokio::sync::{self, broadcast, watch};
 
+pub use self::data_dir::StartError;
 pub(crate) use self::{
     active::ActiveNode,
     membership::Membership,
     store::{StoreReader, StoreView},
 };
 use self::{data_dir::Stage, life::Owner};
-pub use self::{
-    data_dir::StartError,
-    events::{Event, Events},
-};
 #[cfg(feature = "unstable")]
 pub use self::{
     gateway::GatewayEndpoint,

@@ -304,7 +304,7 @@ fn events_tell_about_nodes_members_and_attachments() {
         &cluster,
         ServiceOptions::new("web", "app").publish_tcp(8080, 80),
     );
-    let mut events = Some(cluster.nodes[0].handle.events());
+    let mut events = Some(cluster.node(0).events());
     let mut expect = |cluster: &Cluster, expected: BTreeSet<String>| {
         let mut subscription = events.take().unwrap();
         events = Some(cluster.run(0, async move {

@@ -18,9 +18,9 @@ use swarm_diagnosis::findings::{Cause, Finding};
 use swarm_state::Assignment;
 use tokio::time::{Instant, timeout};
 
-use super::{Membership, RawNode, active::ActiveNode};
 use crate::{
     model::{AttachableObjects, Id, Member, Network, Peer, Service},
+    node::{ActiveNode, Membership, RawNode},
     worker::{
         Worker,
         attachments::{self, AttachmentStatus},
@@ -91,12 +91,10 @@ struct Snapshot {
     findings: BTreeMap<(Cause, String), Finding>,
 }
 
-impl RawNode {
-    /// See [`Node::events`](crate::Node::events).
-    #[must_use]
-    pub fn events(&self) -> Events {
+impl Events {
+    pub(super) fn of(node: &RawNode) -> Self {
         let subscription = Subscription {
-            node: self.unowned(),
+            node: node.unowned(),
             reported: Snapshot::default(),
             pending: VecDeque::new(),
             catalog: None,
@@ -106,11 +104,9 @@ impl RawNode {
         let events = stream::unfold(subscription, |mut subscription| async move {
             Some((subscription.next().await?, subscription))
         });
-        Events(Box::pin(events.fuse()))
+        Self(Box::pin(events.fuse()))
     }
-}
 
-impl Events {
     /// Waits for the next event; `None` once the node has stopped. No event is lost if the future is
     /// dropped.
     pub async fn next(&mut self) -> Option<Event> {
