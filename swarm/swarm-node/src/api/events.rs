@@ -8,6 +8,7 @@ use std::{
     fmt,
     future::pending,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -15,11 +16,12 @@ use std::{
 use futures_util::{Stream, StreamExt, stream};
 use overlay_dataplane::Phase;
 use swarm_diagnosis::findings::{Cause, Finding};
-use swarm_state::Assignment;
+use swarm_state::{Assignment, NodeId};
 use tokio::time::{Instant, timeout};
 
+use super::{State, Status};
 use crate::{
-    model::{AttachableObjects, Id, Member, Network, Peer, Service},
+    model::{AttachableObjects, Id, Member, Network, Peer, Service, Workload},
     node::{ActiveNode, Membership, RawNode},
     worker::{
         Worker,
@@ -30,17 +32,31 @@ use crate::{
 /// A [`Stream`] of a node's [`Event`]s, from [`Node::events`](crate::Node::events). It does not keep the
 /// node running.
 ///
-/// A change that is undone before you poll again produces no events. Changes of networks, services and
-/// findings arrive within about a second, the others immediately.
+/// A change that is undone before you poll again produces no events. Changes of peers, members and this node's
+/// attachments arrive immediately, the others within about a second.
+///
+/// Only the managers declare another host down, so a node that is cut off reports [`Event::LeaderLost`] and
+/// keeps its picture of the cluster. The exception is a cluster's only manager, which cannot tell its own
+/// isolation from the failure of all other hosts.
 pub struct Events(Pin<Box<dyn Stream<Item = Event> + Send>>);
 
 /// A change that this node has noticed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
+    /// This node has a new state, role or address. It is the first event of each stream.
+    ///
+    /// When the node has left or was removed, or its id has changed, discard what you know about the cluster.
+    /// No events report its objects as gone, because they still exist.
+    StatusChanged(Status),
+    /// This node is in contact with a leader.
+    LeaderFound,
+    /// This node has lost that contact, because it is cut off or the managers have no leader. What it knows about
+    /// the cluster may be out of date until the next [`LeaderFound`](Self::LeaderFound).
+    LeaderLost,
     /// A node has joined or come back.
     PeerUp(Peer),
-    /// A node that is up has a new address, host name or role.
+    /// A node that is up has a new address, host name, role or labels.
     PeerChanged(Peer),
     /// The managers have declared a node down, or removed it.
     PeerDown(Peer),
@@ -59,8 +75,14 @@ pub enum Event {
     /// A workload on any node has started to receive its service's connections. Reported for services that
     /// publish ports or share a network with one of this node's workloads.
     MemberReady(Member),
-    /// A member no longer receives new connections, because it is not ready, it is gone, or its node has failed.
+    /// A member no longer receives new connections, because it is not ready, it is gone, or its node is down.
     MemberLeft(Member),
+    /// A workload has appeared on any node, or already existed when you subscribed.
+    WorkloadAdded(Workload),
+    /// A workload's readiness, name or service has changed.
+    WorkloadChanged(Workload),
+    /// A workload has left its network.
+    WorkloadRemoved(Workload),
     /// This node has a new attachment.
     Attached(Box<AttachmentStatus>),
     /// An attachment of this node was detached or replaced, or its device is gone.
@@ -75,6 +97,7 @@ struct Subscription {
     node: RawNode,
     /// The state that the returned and the pending events describe.
     reported: Snapshot,
+    status: Option<Status>,
     pending: VecDeque<Event>,
     /// The leader's last answer, which stays valid while there is no leader.
     catalog: Option<AttachableObjects>,
@@ -83,6 +106,10 @@ struct Subscription {
 
 #[derive(Clone, Debug, Default)]
 struct Snapshot {
+    /// The id that this node had in the cluster that the snapshot describes.
+    own_id: Option<Id>,
+    has_leader: bool,
+    workloads: BTreeMap<(Id, String), Workload>,
     peers: BTreeMap<Id, Peer>,
     networks: BTreeMap<Id, Network>,
     services: BTreeMap<Id, Service>,
@@ -96,6 +123,7 @@ impl Events {
         let subscription = Subscription {
             node: node.unowned(),
             reported: Snapshot::default(),
+            status: None,
             pending: VecDeque::new(),
             catalog: None,
             next_catalog_request: None,
@@ -139,23 +167,34 @@ impl Subscription {
 
             self.refresh_catalog().await;
             let changed = match self.node.membership() {
-                Membership::Closed(_) => return None,
+                closed @ Membership::Closed(_) => {
+                    // The end of the stream says that the node has stopped, but not that it has failed.
+                    let status = Status::of(closed);
+                    if status.state != State::Closed {
+                        self.report_status(status);
+                    }
+                    return self.pending.pop_front();
+                }
                 Membership::Active(node) => {
                     let changed = changed(&node.worker);
                     self.look_at(&node);
                     Some(changed)
                 }
                 // The node cannot see the cluster, which says nothing about its peers and services.
-                Membership::Locked | Membership::Failed(_) => {
-                    self.report(self.reported.clone());
+                stopped @ (Membership::Locked | Membership::Failed(_)) => {
+                    self.report_status(Status::of(stopped));
+                    self.report(Snapshot {
+                        has_leader: false,
+                        ..self.reported.clone()
+                    });
                     None
                 }
-                Membership::Inactive
+                outside @ (Membership::Inactive
                 | Membership::Removed
                 | Membership::Pending(_)
-                | Membership::Rejected(_) => {
-                    self.catalog = None;
-                    self.report(Snapshot::default());
+                | Membership::Rejected(_)) => {
+                    self.report_status(Status::of(outside));
+                    self.forget_cluster();
                     None
                 }
             };
@@ -190,13 +229,61 @@ impl Subscription {
         self.next_catalog_request = Some(now + POLL_INTERVAL);
     }
 
-    fn look_at(&mut self, node: &ActiveNode) {
+    fn look_at(&mut self, node: &Arc<ActiveNode>) {
+        let status = Status::of(Membership::Active(Arc::clone(node)));
+        let own_id = status.id;
+        self.report_status(status);
+
+        // The node may have left and joined again since the last poll.
+        if self.reported.own_id.is_some() && self.reported.own_id != own_id {
+            self.forget_cluster();
+        }
+        self.reported.own_id = own_id;
+
+        // Ask before and after the snapshot, so that a host that falls silent or returns meanwhile is included.
+        let network = node.worker.network();
+        let is_enabled = network.is_enabled();
+        let mut silent = network.nodes_without_traffic();
+        let mut new = Snapshot::of(&node.worker, self.catalog.as_ref());
+        silent.extend(network.nodes_without_traffic());
+
         // While the role changes, the old worker has stopped, and the new one needs a moment to learn
-        // the other nodes' endpoints. Looking now would report that all members have left.
-        if !node.has_stopped() && node.worker.network().is_enabled() {
-            self.report(Snapshot::of(&node.worker, self.catalog.as_ref()));
-        } else {
-            self.report(self.reported.clone());
+        // the other nodes' endpoints. The snapshot would then report that all members have left.
+        if node.has_stopped() || !is_enabled {
+            return self.report(self.reported.clone());
+        }
+
+        // Our load balancer avoids a silent host at once, but it may be this node that is cut off.
+        for (key, member) in &self.reported.members {
+            if silent.contains(&NodeId::new(member.node.0)) && new.peers.contains_key(&member.node)
+            {
+                new.members.insert(key.clone(), member.clone());
+            }
+        }
+        self.report(Snapshot { own_id, ..new });
+    }
+
+    /// Reports the end of this node's own workloads, and drops the rest of the cluster without events.
+    fn forget_cluster(&mut self) {
+        let known = &mut self.reported;
+        known.peers.clear();
+        known.networks.clear();
+        known.services.clear();
+        known
+            .members
+            .retain(|_, member| Some(member.node) == known.own_id);
+        known
+            .workloads
+            .retain(|_, workload| Some(workload.node) == known.own_id);
+
+        self.catalog = None;
+        self.report(Snapshot::default());
+    }
+
+    fn report_status(&mut self, status: Status) {
+        if self.status.as_ref() != Some(&status) {
+            self.status = Some(status.clone());
+            self.pending.push_back(Event::StatusChanged(status));
         }
     }
 
@@ -211,8 +298,15 @@ impl Subscription {
         let new = &self.reported;
         let events = &mut self.pending;
 
+        match (old.has_leader, new.has_leader) {
+            (false, true) => events.push_back(Event::LeaderFound),
+            (true, false) => events.push_back(Event::LeaderLost),
+            _ => {}
+        }
+
         // Order events by dependency: a member is removed before its service, and added after it.
         events.extend(only_in(&old.members, &new.members).map(Event::MemberLeft));
+        events.extend(only_in(&old.workloads, &new.workloads).map(Event::WorkloadRemoved));
         events.extend(only_in(&old.attachments, &new.attachments).map(Event::Detached));
         events.extend(only_in(&old.services, &new.services).map(Event::ServiceRemoved));
         events.extend(only_in(&old.networks, &new.networks).map(Event::NetworkRemoved));
@@ -227,6 +321,8 @@ impl Subscription {
         events.extend(only_in(&new.networks, &old.networks).map(Event::NetworkAdded));
         events.extend(only_in(&new.services, &old.services).map(Event::ServiceAdded));
         events.extend(only_in(&new.attachments, &old.attachments).map(Event::Attached));
+        events.extend(only_in(&new.workloads, &old.workloads).map(Event::WorkloadAdded));
+        events.extend(changed_in(&old.workloads, &new.workloads).map(Event::WorkloadChanged));
         events.extend(only_in(&new.members, &old.members).map(Event::MemberReady));
         events.extend(only_in(&new.findings, &old.findings).map(Event::FindingRaised));
     }
@@ -234,9 +330,14 @@ impl Subscription {
 
 impl Snapshot {
     fn of(worker: &Worker, catalog: Option<&AttachableObjects>) -> Self {
-        let mut snapshot = Self::default();
+        let mut snapshot = Self {
+            has_leader: worker.leader().has_session(),
+            ..Self::default()
+        };
         for status in attachments::statuses(&worker.attachments()) {
-            snapshot.attachments.insert(status.id(), Box::new(status));
+            if !status.options.is_for_host() {
+                snapshot.attachments.insert(status.id(), Box::new(status));
+            }
         }
 
         if let Some(catalog) = catalog {
@@ -250,6 +351,14 @@ impl Snapshot {
                 .iter()
                 .map(|service| (service.id, service.clone()));
             snapshot.services.extend(services);
+
+            let mut workloads = catalog.workloads.clone().unwrap_or_default();
+            worker.refresh_readiness(&mut workloads);
+            for workload in workloads {
+                snapshot
+                    .workloads
+                    .insert((workload.id, workload.network.clone()), workload);
+            }
         }
 
         if let Some(assignment) = worker.assignment() {

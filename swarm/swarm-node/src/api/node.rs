@@ -166,7 +166,7 @@ impl Node {
     /// Returns the node's membership state and identity. Available in every state.
     #[must_use]
     pub fn status(&self) -> Status {
-        Status::of(&self.raw)
+        Status::of(self.raw.membership())
     }
 
     /// Returns the problems currently detected on this host and its tunnels, each with a suggested fix. The
@@ -176,8 +176,9 @@ impl Node {
         self.raw.findings()
     }
 
-    /// Subscribes to changes to peers, networks, services, attachments and findings. The stream starts with
-    /// events that describe the current state and ends when the node stops. Available in every state.
+    /// Subscribes to changes to this node's state, and to peers, networks, services, workloads and findings. The
+    /// stream starts with events that describe the current state and ends when the node stops. Available in
+    /// every state.
     ///
     /// ```no_run
     /// # async fn example(node: swarm_node::Node) {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::Error;
 use crate::{
     model::{Id, Role},
-    node::{Membership, RawNode},
+    node::Membership,
 };
 
 /// The result of [`Node::status`](crate::Node::status).
@@ -47,8 +47,8 @@ pub enum State {
 }
 
 impl Status {
-    pub(super) fn of(node: &RawNode) -> Self {
-        let state = match node.membership() {
+    pub(super) fn of(membership: Membership) -> Self {
+        let state = match membership {
             Membership::Active(active) => {
                 return Self {
                     state: State::Active,

@@ -36,7 +36,7 @@ impl LeaderRequests {
         }
     }
 
-    pub(super) fn has_session(&self) -> bool {
+    pub(crate) fn has_session(&self) -> bool {
         self.0.borrow().as_ref().is_some_and(LeaderSession::is_open)
     }
 
