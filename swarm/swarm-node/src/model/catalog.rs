@@ -1,7 +1,6 @@
 //! The networks and services that accept attachments.
 
 use serde::{Deserialize, Serialize};
-#[cfg(feature = "manager")]
 use swarm_state::State;
 
 use super::{Network, NetworkOptions, Service, ServiceOptions, Workload};
@@ -18,7 +17,6 @@ pub(crate) struct AttachableObjects {
     pub(crate) workloads: Option<Vec<Workload>>,
 }
 
-#[cfg(feature = "manager")]
 impl AttachableObjects {
     pub(crate) fn new(state: &State) -> Self {
         let mut networks: Vec<Network> = (state.networks().values())

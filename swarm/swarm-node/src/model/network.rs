@@ -2,7 +2,6 @@
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-#[cfg(feature = "manager")]
 use swarm_state::object;
 use swarm_state::{
     AssignedNetwork,
@@ -145,7 +144,6 @@ impl NetworkOptions {
 }
 
 impl Network {
-    #[cfg(feature = "manager")]
     pub(crate) fn new(network: &object::Network) -> Self {
         Self {
             id: Id(network.id.into()),

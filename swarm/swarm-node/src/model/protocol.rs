@@ -22,7 +22,6 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    #[cfg(any(feature = "manager", feature = "tasks"))]
     pub(crate) const fn from_spec(protocol: spec::Protocol) -> Self {
         match protocol {
             spec::Protocol::Tcp => Self::Tcp,

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use swarm_state::spec::{
     FixedAddresses, LbPolicy, NetworkTarget, PortConfig, ServiceSpec, set_access,
 };
-#[cfg(feature = "manager")]
-use swarm_state::{State, object};
-use swarm_state::{AssignedService, Assignment};
+use swarm_state::{AssignedService, Assignment, State, object};
 
 use super::{Id, Protocol};
 
@@ -252,7 +250,6 @@ impl ServicePort {
 }
 
 impl Service {
-    #[cfg(feature = "manager")]
     pub(crate) fn new(state: &State, service: &object::Service) -> Self {
         let networks = service
             .spec

@@ -181,7 +181,7 @@ pub(super) async fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>
 
 /// Adapts addresses that were stored on a different host, using the interfaces with the same names or,
 /// failing that, this host's only address.
-#[cfg(feature = "unstable")]
+#[cfg(feature = "manager")]
 pub(super) async fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError> {
     let interfaces = read_interfaces().await?;
     let replaced = replace(

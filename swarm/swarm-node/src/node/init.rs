@@ -17,6 +17,7 @@ impl RawNode {
     ///
     /// # Errors
     /// Fails with Docker's message if the node is already in a swarm or its addresses are unusable.
+    #[cfg(feature = "unstable")]
     pub async fn init_with(&self, request: InitRequest) -> Result<NodeId, RequestError> {
         self.enter_swarm(async move |node| node.init_now(&request).await)
             .await

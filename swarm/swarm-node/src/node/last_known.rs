@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::RawNode;
 use crate::{
-    model::{Catalog, Network, Service},
+    model::{AttachableObjects, Network, Service},
     state_file::declarations_file,
 };
 
@@ -21,7 +21,7 @@ impl RawNode {
     pub(super) async fn or_last_known<T>(
         &self,
         ask_leader: impl Future<Output = Result<T, RequestError>>,
-        find: impl Fn(Catalog) -> Option<T>,
+        find: impl Fn(AttachableObjects) -> Option<T>,
     ) -> Result<T, RequestError> {
         let had_leader = self.reaches_leader_soon().await;
         if !had_leader && let Some(known) = self.last_known().await.and_then(&find) {
@@ -38,7 +38,7 @@ impl RawNode {
     }
 
     /// Updates a worker's saved results. The caller has the turn for changes, so nobody else writes the file.
-    pub(super) async fn edit_declarations(&self, edit: impl FnOnce(&mut Catalog)) {
+    pub(super) async fn edit_declarations(&self, edit: impl FnOnce(&mut AttachableObjects)) {
         if self.active().is_none_or(|node| node.manager.is_some()) {
             return;
         }
@@ -67,9 +67,9 @@ impl RawNode {
                 .is_ok()
     }
 
-    async fn last_known(&self) -> Option<Catalog> {
+    async fn last_known(&self) -> Option<AttachableObjects> {
         let assignment = self.active()?.assignment()?;
-        let mut known = match self.read(Catalog::new) {
+        let mut known = match self.read(AttachableObjects::new) {
             Ok(catalog) => catalog,
             Err(_) => self.declarations().await,
         };
@@ -97,7 +97,7 @@ impl RawNode {
     }
 
     /// The file is only a cache, so an unreadable one counts as empty.
-    async fn declarations(&self) -> Catalog {
+    async fn declarations(&self) -> AttachableObjects {
         let saved = files::load(&declarations_file(&self.inner.config.data_dir)).await;
         saved.ok().flatten().unwrap_or_default()
     }

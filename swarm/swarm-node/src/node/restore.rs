@@ -35,6 +35,7 @@ impl RawNode {
     ///
     /// # Errors
     /// This node is already in a swarm, the backup is corrupt, or the address is not on this host.
+    #[cfg(feature = "unstable")]
     pub async fn restore(
         &self,
         backup: Vec<u8>,

@@ -56,13 +56,11 @@ pub struct JoinToken {
 
 impl JoinToken {
     /// Creates a token from its two parts.
-    #[cfg(feature = "manager")]
     pub fn new(digest: CaDigest, secret: [u8; 16]) -> Self {
         Self { digest, secret }
     }
 
     /// Generates a new secret for the cluster with this root certificate.
-    #[cfg(feature = "manager")]
     pub fn generate(ca_pem: &str) -> Self {
         Self::new(CaDigest::of(ca_pem), rand::random())
     }
@@ -88,6 +86,7 @@ impl JoinToken {
     }
 
     /// Returns when `presented` expires, or `None` if it is neither this token nor derived from it.
+    #[cfg(feature = "manager")]
     pub(crate) fn expiry_ms_of(&self, presented: &Self) -> Option<u64> {
         if self.matches(presented) {
             return Some(u64::MAX);
