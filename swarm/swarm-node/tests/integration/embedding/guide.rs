@@ -13,8 +13,8 @@ use overlay_lab::{Guest, Lab};
 use overlay_linux::{mount, netns::NetNs};
 use swarm_node::store::{Batch, Store, private_prefix};
 use swarm_node::{
-    AttachOptions, Attachment, ClusterOptions, Error, ErrorKind, Event, Id, LeaveOptions,
-    NetworkOptions, Node, Service, ServiceOptions, Ticket, diagnosis::TraceRequest,
+    AttachOptions, Attachment, ClusterOptions, Error, ErrorKind, Event, Events, Id, LeaveOptions,
+    NetworkOptions, Node, Role, Service, ServiceOptions, Ticket, Workload, diagnosis::TraceRequest,
 };
 use test_harness::{require_tun, scaled, wait_until};
 use tokio::runtime::Runtime;
@@ -26,10 +26,11 @@ fn all_code_of_the_guide_is_in_this_file() {
     let guide = include_str!("../../../../../docs/embedding.md");
     let blocks: Vec<&str> = guide.split("```rust\n").skip(1).collect();
     assert!(!blocks.is_empty());
+    let source = include_str!("guide.rs").replace("pub(super) ", "");
 
     for block in blocks {
         let (code, _) = block.split_once("```").unwrap();
-        assert!(include_str!("guide.rs").contains(code), "{code}");
+        assert!(source.contains(code), "{code}");
     }
 }
 
@@ -130,7 +131,7 @@ fn boot(guest: &Guest, script: &str, resolv_conf: &Path) {
     assert!(status.success(), "{script}");
 }
 
-async fn start(data_dir: &Path, ticket: Option<&Ticket>) -> Result<Node, Error> {
+pub(super) async fn start(data_dir: &Path, ticket: Option<&Ticket>) -> Result<Node, Error> {
     let node = Node::builder(data_dir).start().await?;
     match ticket {
         Some(ticket) => node.join(ticket).await?,
@@ -139,7 +140,7 @@ async fn start(data_dir: &Path, ticket: Option<&Ticket>) -> Result<Node, Error> 
     Ok(node)
 }
 
-async fn declare(node: &Node) -> Result<Service, Error> {
+pub(super) async fn declare(node: &Node) -> Result<Service, Error> {
     let app = NetworkOptions::new("app").encrypted();
     let app = node.ensure_network(app).await?;
 
@@ -184,7 +185,7 @@ async fn stop(attachment: Attachment, stop_program: impl FnOnce()) -> Result<(),
     attachment.detach().await
 }
 
-async fn clean_up(node: &Node, is_running: impl Fn(&str) -> bool) -> Result<(), Error> {
+pub(super) async fn clean_up(node: &Node, is_running: impl Fn(&str) -> bool) -> Result<(), Error> {
     for attachment in node.attachments() {
         if !is_running(&attachment.owner) {
             attachment.detach().await?;
@@ -260,4 +261,44 @@ async fn watch(node: Node, log: impl Fn(String)) {
             _ => {}
         }
     }
+}
+
+pub(super) async fn release_all(node: &Node, fenced: Id) -> Result<(), Error> {
+    let cluster = node.cluster();
+    for workload in cluster.workloads().await? {
+        if workload.node == fenced
+            && let Some(owner) = &workload.owner
+        {
+            cluster.release(fenced, owner, &workload.network).await?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn feed_proxy(mut events: Events, set_backend: impl Fn(&Workload, bool)) {
+    while let Some(event) = events.next().await {
+        match event {
+            Event::WorkloadAdded(workload) | Event::WorkloadChanged(workload) => {
+                set_backend(&workload, workload.is_ready);
+            }
+            Event::WorkloadRemoved(workload) => set_backend(&workload, false),
+            _ => {}
+        }
+    }
+}
+
+pub(super) async fn restore(data_dir: &Path, backup: Vec<u8>) -> Result<Node, Error> {
+    let node = Node::builder(data_dir).start().await?;
+    node.cluster().restore(backup).await?;
+    Ok(node)
+}
+
+pub(super) async fn invite(node: &Node) -> Result<Ticket, Error> {
+    let lifetime = Duration::from_secs(15 * 60);
+    node.cluster().expiring_ticket(Role::Worker, lifetime).await
+}
+
+pub(super) async fn expel(node: &Node, peer: Id) -> Result<(), Error> {
+    node.cluster().rotate_tickets().await?;
+    node.remove_peer(peer).await
 }

@@ -5,6 +5,7 @@ mod diagnosis;
 mod guide;
 mod life;
 mod objects;
+mod second_day;
 mod store;
 mod upgrade;
 mod wording;
