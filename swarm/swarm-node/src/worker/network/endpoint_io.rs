@@ -25,7 +25,7 @@ use tokio::{
 
 use super::{
     LocalWorkload, NodeNetwork, confirmations::PhaseChange, endpoints::publish_held_back,
-    liveness::wait_until_silent, publish_endpoints,
+    host_checks::wait_until_silent, publish_endpoints,
 };
 use crate::{gossip::members, worker::cluster::ClusterWatch};
 

@@ -1,17 +1,17 @@
 //! Drives [`Liveness`], which classifies peers as up, away (only the kernel responds) or silent (nothing responds).
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use overlay_gossip::tokio::Agent;
 use serde::{Deserialize, Serialize};
 use swarm_state::{
     NodeId,
-    worker::{AbsentMembers, HostAnswer, HostReport, Liveness},
+    worker::{AbsentMembers, HostReport, Liveness},
 };
-use tokio::{sync::mpsc, time::sleep};
+use tokio::sync::mpsc;
 
-use super::{NodeNetwork, endpoint_io::until};
+use super::{NodeNetwork, endpoint_io::until, host_checks::check_host};
 use crate::{clock, gossip::members, worker::cluster::ClusterWatch};
 
 /// The wire form of a [`HostReport`].
@@ -95,84 +95,6 @@ fn publish(cluster: &ClusterWatch, network: &NodeNetwork, absent: AbsentMembers)
     network.set_absent_members(&absent);
     cluster.absent.send_replace(absent);
 }
-
-/// Returns once a host no longer forwards packets to this one. [`Liveness`] cannot tell, because it stops
-/// checking a node that the managers have declared down.
-pub(super) async fn wait_until_silent(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) {
-    let mut silences = 0;
-    while silences < SILENCES_IN_A_ROW {
-        match check_host(cluster, network, node).await {
-            HostAnswer::Silence => silences += 1,
-            // A node that has left has removed its networks, but its host still refuses connections.
-            HostAnswer::Connection if cluster.absent.borrow().left.contains(&node) => return,
-            HostAnswer::Echo | HostAnswer::Connection => {
-                silences = 0;
-                sleep(RECHECK_INTERVAL).await;
-            }
-        }
-    }
-}
-
-async fn check_host(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> HostAnswer {
-    // `None` means that no echo could be tried, so fall back on a TCP connection.
-    match network.data_plane.echo(node.as_str()).await {
-        Some(true) => HostAnswer::Echo,
-        Some(false) => HostAnswer::Silence,
-        None if answers_connections(cluster, network, node).await => HostAnswer::Connection,
-        None => HostAnswer::Silence,
-    }
-}
-
-/// Whether the peer's kernel is alive, which either an accepted or a refused TCP connection proves. The
-/// gossip port is used because firewalls between nodes have to allow it.
-async fn answers_connections(cluster: &ClusterWatch, network: &NodeNetwork, node: NodeId) -> bool {
-    let assignment = cluster.assignment();
-    let Some(ip) = assignment
-        .iter()
-        .flat_map(|assignment| &assignment.nodes)
-        .find(|peer| peer.id == node)
-        .and_then(|peer| peer.addr)
-    else {
-        return false;
-    };
-    let addr = SocketAddr::new(ip, network.config.node.gossip_port);
-    let target = network.config.addresses.target(addr);
-
-    // TCP takes a second to retransmit a lost SYN, so start overlapping attempts instead.
-    let mut attempts = FuturesUnordered::new();
-    for _ in 0..CONNECTION_ATTEMPTS {
-        attempts.push(async move {
-            match target.connect().await {
-                Ok(_) => true,
-                Err(error) => error.kind() == io::ErrorKind::ConnectionRefused,
-            }
-        });
-
-        let answered = async {
-            while let Some(has_answered) = attempts.next().await {
-                if has_answered {
-                    return Some(());
-                }
-            }
-            None
-        };
-
-        // If all attempts so far have failed, the first branch is disabled and the pause still runs to its
-        // end.
-        tokio::select! {
-            biased;
-            Some(()) = answered => return true,
-            () = sleep(CONNECTION_INTERVAL) => {}
-        }
-    }
-    false
-}
-
-/// A busy host can miss a single check.
-const SILENCES_IN_A_ROW: u32 = 2;
-const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-const CONNECTION_ATTEMPTS: u32 = 4;
-const CONNECTION_INTERVAL: Duration = Duration::from_millis(125);
 
 #[cfg(test)]
 mod tests {

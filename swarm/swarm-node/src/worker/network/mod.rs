@@ -12,6 +12,7 @@ mod discovery;
 pub(super) mod endpoint_io;
 mod endpoints;
 pub(super) mod gossip;
+mod host_checks;
 pub(crate) mod host_routes;
 pub(super) mod introduction;
 pub(super) mod liveness;
