@@ -70,7 +70,8 @@ pub(super) fn suspected(node: &NodeName, member: &Member, suspicion: &Suspicion)
     } = suspicion;
 
     let reason = if !refused.is_empty() {
-        "connection refused"
+        // Both are the same flag on the wire.
+        "a connection to it was lost or refused"
     } else if !unanswered.is_empty() {
         "no reply over UDP and TCP"
     } else {

@@ -25,12 +25,16 @@ impl Leader {
             }
 
             // A lost connection suggests that the daemon or its host has died. Given this hint, gossip
-            // can confirm the failure sooner than with its regular probes.
+            // can confirm the failure sooner than with its regular probes. Once is enough, because a node that
+            // refutes the suspicion has settled the question.
             let is_absent = members.away.contains(&node) || !members.gets_traffic(node);
-            let session = self.sessions.get(&node);
-            let has_lost_connection =
-                session.is_some_and(|session| !session.is_connected && !session.is_restarting);
-            if has_lost_connection && !is_absent {
+            if let Some(session) = self.sessions.get_mut(&node)
+                && !session.is_connected
+                && !session.is_restarting
+                && !session.is_loss_reported
+                && !is_absent
+            {
+                session.is_loss_reported = true;
                 self.lost_connections.push_back(node);
             }
 

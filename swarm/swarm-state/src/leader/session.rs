@@ -62,6 +62,8 @@ pub(super) struct Session {
     pub(super) is_connected: bool,
     /// The node has announced a restart of its daemon.
     pub(super) is_restarting: bool,
+    /// Gossip has been told that the connection was lost.
+    pub(super) is_loss_reported: bool,
     next_heartbeat: Instant,
     /// Rate-limits changes to the node list. Each one sent pushes this back by an interval, and further
     /// ones wait while it is more than an interval ahead. That allows a burst of two, as a single join
@@ -123,6 +125,7 @@ impl Leader {
             last_message: now,
             is_connected: true,
             is_restarting: false,
+            is_loss_reported: false,
             next_heartbeat: now,
             nodes_quiet_at: now,
             sent: None,

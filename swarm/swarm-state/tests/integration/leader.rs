@@ -177,6 +177,13 @@ fn a_lost_connection_is_reported_to_the_gossip() {
     test.handle(Input::Closed(session));
     test.run(100);
     assert_eq!(test.lost_connections, [node]);
+    test.run(2000);
+    assert_eq!(test.lost_connections, [node], "once for each session");
+
+    let session = test.open_session(node);
+    test.handle(Input::Closed(session));
+    test.run(100);
+    assert_eq!(test.lost_connections, [node, node]);
     assert_eq!(test.down(), []);
 }
 
