@@ -216,7 +216,7 @@ impl MapService {
     ) -> Self {
         let clients = clients.iter().filter_map(|(peer, ports)| match peer {
             MapPeer::Service(name) => Some(Permission {
-                peer: state.name_for_policy(&service.spec, name)?.to_owned(),
+                peer: state.name_for_policy(service, name)?.to_owned(),
                 ports: Some(*ports),
             }),
             MapPeer::Attachment(_) | MapPeer::Address(_) => None,

@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use fnv::FnvHasher;
 use overlay_core::MacAddr;
 
-use crate::State;
 use crate::object::{NetworkAttachment, Service};
 use crate::spec::{AccessPolicy, Permission, ServiceSpec};
 use crate::table::Key;
+use crate::{Change, ObjectKind, ReplyValue, ServiceId, State};
 
 impl State {
     /// Returns a service's policy, with stack-relative client names resolved to full service names.
@@ -17,7 +17,7 @@ impl State {
         let mut policy = service.spec.access();
         policy.allow_from = policy.allow_from.map(|clients| {
             let entries = clients.entries().iter().map(|entry| Permission {
-                peer: self.client_name(&service.spec, &entry.peer),
+                peer: self.client_name(service, &entry.peer),
                 ports: entry.ports,
             });
             entries.collect()
@@ -38,8 +38,8 @@ impl State {
 
     /// Returns the name that `server` must list in `allow-from` to admit the service `client`, or `None` if a service
     /// in the server's own stack shadows it.
-    pub fn name_for_policy<'n>(&self, server: &ServiceSpec, client: &'n str) -> Option<&'n str> {
-        [server.name_for_policy(client), client]
+    pub fn name_for_policy<'n>(&self, server: &Service, client: &'n str) -> Option<&'n str> {
+        [server.spec.name_for_policy(client), client]
             .into_iter()
             .find(|name| self.client_name(server, name) == client)
     }
@@ -70,24 +70,90 @@ impl State {
         interface.mac = MacAddr::new([NetworkAttachment::BOUND_MAC_PREFIX, a, b, c, d, e]);
     }
 
+    /// Keeps the short name of a removed service from passing to a namesake outside its stack.
+    pub(crate) fn remember_client(&mut self, client: &ServiceSpec) {
+        // Managers that predate the store do not know this step either, and all must reach the same state.
+        if self.check_store_support().is_err() {
+            return;
+        }
+
+        for id in self.servers_in_stack_of(client) {
+            self.services.update(&id, |server| {
+                server.removed_clients.insert(client.name.clone())
+            });
+        }
+    }
+
+    /// Reports the policies in which a stack's new service takes the place of one outside the stack.
+    ///
+    /// It has to, because a stack's services are created in any order, and a server that happens to come
+    /// first must not end up admitting a stranger.
+    pub(crate) fn report_hidden_clients(
+        &self,
+        changes: &mut Vec<Change>,
+        client: &ServiceSpec,
+    ) -> ReplyValue {
+        let name = client.name.as_str();
+
+        let mut warnings = Vec::new();
+        for id in self.servers_in_stack_of(client) {
+            let Some(server) = self.service(id) else {
+                continue;
+            };
+            let short = server.spec.name_for_policy(name);
+            if !self.services.has_name(short) || server.removed_clients.contains(name) {
+                continue;
+            }
+
+            let mut change = Change::updated(ObjectKind::Service, id, &server.spec.name);
+            change.add_detail("client", short, name);
+            changes.push(change);
+            warnings.push(format!(
+                "allow-from of service {} now admits {name} instead of {short}",
+                server.spec.name
+            ));
+        }
+
+        if warnings.is_empty() {
+            ReplyValue::Done
+        } else {
+            ReplyValue::Warning(warnings.join("; "))
+        }
+    }
+
+    /// The services that list `client` without the prefix of their common stack.
+    fn servers_in_stack_of(&self, client: &ServiceSpec) -> Vec<ServiceId> {
+        let key = Key::Client(client.name.clone());
+        self.services
+            .find(&key)
+            .filter(|server| shares_stack(client, server))
+            .map(|server| server.id)
+            .collect()
+    }
+
     /// Resolves a name in the server's `allow-from`, preferring a service of the server's own stack.
-    fn client_name(&self, server: &ServiceSpec, name: &str) -> String {
-        let Some(prefixed) = server.name_in_stack(name) else {
+    fn client_name(&self, server: &Service, name: &str) -> String {
+        let Some(prefixed) = server.spec.name_in_stack(name) else {
             return name.to_owned();
         };
 
-        // The prefix alone is ambiguous: `shop_edge_proxy` may be `proxy` in the stack `shop_edge`.
         let key = Key::Name(prefixed.clone());
-        let is_in_stack = self.services.find(&key).any(|client| {
-            let stack = client.spec.stack();
-            stack.is_none() || stack == server.stack()
-        });
-        if is_in_stack {
+        let is_in_stack = self
+            .services
+            .find(&key)
+            .any(|client| shares_stack(&client.spec, server));
+        if is_in_stack || server.removed_clients.contains(&prefixed) {
             prefixed
         } else {
             name.to_owned()
         }
     }
+}
+
+/// Whether a client whose name has the prefix of the server's stack counts as part of it. The prefix
+/// alone is ambiguous: `shop_edge_proxy` may be `proxy` in the stack `shop_edge`.
+fn shares_stack(client: &ServiceSpec, server: &Service) -> bool {
+    client.stack().is_none() || client.stack() == server.spec.stack()
 }
 
 impl NetworkAttachment {

@@ -128,7 +128,7 @@ impl Check<'_> {
         }
 
         let peer = server.service.map_or(Some(name.as_str()), |service| {
-            self.state.name_for_policy(&service.spec, name)
+            self.state.name_for_policy(service, name)
         });
         let entry = peer.map(|peer| {
             Permission {

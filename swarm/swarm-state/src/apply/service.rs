@@ -1,5 +1,6 @@
 //! Creates, updates and removes services.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_ipam::{AddressRequest, IpamError, Lease};
@@ -12,7 +13,7 @@ use crate::object::{
     JobStatus, Meta, Service, ServiceEndpoint, TaskState, UpdateState, UpdateStatus,
 };
 use crate::spec::{EndpointMode, LbPolicy, NetworkTarget, PublishOn, ServiceSpec};
-use crate::table::Key;
+use crate::table::{Indexed, Key};
 use crate::{
     Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
     TaskId,
@@ -42,6 +43,7 @@ impl State {
             previous_spec: None,
             endpoint: ServiceEndpoint::default(),
             update_status: None,
+            removed_clients: BTreeSet::new(),
             job_status: spec.mode.is_job().then_some(JobStatus {
                 iteration: 0,
                 last_execution: self.now,
@@ -50,7 +52,7 @@ impl State {
         self.allocate_and_store(service, spec)?;
 
         changes.push(Change::created(ObjectKind::Service, id, &spec.name));
-        Ok(ReplyValue::Done)
+        Ok(self.report_hidden_clients(changes, spec))
     }
 
     /// With `rollback`, the service returns to its previous specification, and `spec` is ignored.
@@ -86,6 +88,14 @@ impl State {
         };
         service.previous_spec = Some(known.spec.clone());
 
+        // A name that has been taken off the list keeps its meaning for as long as a rollback can restore it.
+        if !rollback {
+            let listed = known.keys();
+            service
+                .removed_clients
+                .retain(|name| listed.contains(&Key::Client(name.clone())));
+        }
+
         self.change_service(changes, service, &new_spec)?;
         Ok(ReplyValue::Done)
     }
@@ -99,6 +109,7 @@ impl State {
             .services
             .remove(&id)
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
+        self.remember_client(&service.spec);
         self.release_all(vip_owner(id));
         self.release_ports(&service.endpoint);
         self.release_members(&service);

@@ -1,5 +1,6 @@
 //! A service.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -28,6 +29,10 @@ pub struct Service {
     pub update_status: Option<UpdateStatus>,
     /// The last run, if the service is a job.
     pub job_status: Option<JobStatus>,
+    /// The full names of clients in its own stack that were removed while its `allow-from` listed them.
+    /// Those entries go on referring to them, and not to a namesake outside the stack.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed_clients: BTreeSet<String>,
 }
 
 impl Service {

@@ -76,7 +76,7 @@ fn a_label_that_would_leave_a_service_open_is_rejected() {
 }
 
 #[test]
-fn a_name_means_the_service_of_the_own_stack_as_long_as_that_exists() {
+fn a_name_means_the_service_of_the_own_stack_even_after_its_removal() {
     let mut world = World::new(1);
     world.create_network(json!({"Name": "net"}));
     let labels = json!({"allow-from": "api:80", "com.docker.stack.namespace": "shop"});
@@ -100,8 +100,30 @@ fn a_name_means_the_service_of_the_own_stack_as_long_as_that_exists() {
 
     let id = world.create_service(web("shop_api", 1, 0, &[]));
     assert_eq!(clients(&world), "shop_api:80/tcp");
+
+    // While a manager is old, the state must be the one that it arrives at.
     world.ok(Operation::RemoveService { id });
     assert_eq!(clients(&world), "api:80/tcp");
+
+    let manager = world.state.node(world.nodes[0]).unwrap().clone();
+    let mut description = Box::new(manager.description);
+    description.supports_store = true;
+    world.ok(Operation::RegisterNode {
+        id: manager.id,
+        description,
+        addr: manager.status.addr.unwrap(),
+        data_path_addr: None,
+    });
+
+    world.create_service(web("api", 1, 0, &[]));
+    let id = ServiceId::from_random(world.bits());
+    let spec = serde_json::from_str(&web("shop_api", 1, 0, &[])).unwrap();
+    let reply = world.ok(Operation::CreateService { id, spec });
+    assert!(format!("{:?}", reply.value).contains("admits shop_api instead of api"));
+
+    world.ok(Operation::RemoveService { id });
+    world.scale(db, 1);
+    assert_eq!(clients(&world), "shop_api:80/tcp");
 
     world.update_service(db, |spec| {
         drop(spec.labels.insert("allow-from".into(), "none".into()))
@@ -160,8 +182,8 @@ fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
     assert_eq!(clients.to_string(), "shop_api, edge_proxy");
 
     // A suggested label must never allow a different service than the one that was observed.
-    let names = ["shop_api", "api", "shop_edge_proxy"]
-        .map(|name| world.state.name_for_policy(&db.spec, name));
+    let names =
+        ["shop_api", "api", "shop_edge_proxy"].map(|name| world.state.name_for_policy(db, name));
     assert_eq!(names, [Some("api"), None, Some("shop_edge_proxy")]);
 }
 
