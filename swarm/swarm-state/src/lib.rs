@@ -39,6 +39,7 @@ mod audit;
 mod command;
 mod constraint;
 mod id;
+mod label_check;
 pub mod leader;
 pub mod logs;
 pub mod object;

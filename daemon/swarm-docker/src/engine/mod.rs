@@ -16,6 +16,7 @@ mod endpoints;
 pub(crate) mod events;
 mod forward;
 pub(crate) mod kind;
+mod labels;
 mod lookup;
 pub(crate) mod networks;
 

@@ -13,6 +13,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use ipnet::IpNet;
 use serde_json::{Value, json};
+use swarm_state::spec::LabelPlace;
 use tokio::time::timeout;
 
 use super::{Engine, decoded, json_request, read_json, read_request};
@@ -145,6 +146,7 @@ async fn create(
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
     check_subnets(app, &body)?;
+    super::labels::check(&body, LabelPlace::Other)?;
     engine.forward(request).await
 }
 

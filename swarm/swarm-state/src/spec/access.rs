@@ -178,6 +178,9 @@ fn mode(labels: &Labels) -> Result<PolicyMode, KeywordError> {
 }
 
 /// Returns the rule whose label is at most one typo away from this key, ignoring case.
+///
+/// This decides whether a log entry is applied, so it must stay as older managers have it. Further
+/// spellings belong in [`LabelPlace::check`](super::LabelPlace::check).
 fn meant_rule(key: &str) -> Option<AccessRule> {
     let key = key.trim().to_ascii_lowercase();
 

@@ -14,6 +14,7 @@ mod lb_policy;
 mod lenient;
 mod network;
 mod node;
+mod own_labels;
 mod placeholders;
 mod platform;
 mod publish_on;
@@ -39,6 +40,7 @@ pub use node::{
     NodeSpec, NodeState, TlsInfo,
 };
 pub use overlay_lb::swarm::{AccessPolicy, AccessRule, AllowList, Permission};
+pub use own_labels::{IgnoredLabelError, LabelPlace};
 pub(crate) use placeholders::{MAX_HOSTNAME_LEN, has_actions};
 pub use placeholders::{PlaceholderError, Placeholders, TemplateData};
 pub use platform::Platform;

@@ -9,6 +9,49 @@ use swarm_state::{Operation, ServiceId, assignment};
 use crate::support::{World, web};
 
 #[test]
+fn a_label_that_looks_like_ours_works_or_is_rejected_before_the_proposal() {
+    let ours = "allow-from=api policy-mode=audit publish-on=lo virtual-ip=10.0.0.9 loopback-only=";
+    let misspelled = "publish_on=lo Publish-On=lo published-on=lo allowed-from=api allowFrom=api \
+        published-from=none deny-from=api swarm.allow-from=api com.docker.swarm.allow_to=none \
+        policy.allow-to=none allow-from:api= allow-from.2=api virtual_ip=x task-address=10.0.0.9 \
+        lb_policy=x lb-polcy=prefer-local policy_mode=audit policy=audit";
+    let foreign = "team=shop db-policy=daily backup-policy=daily published-on=2025-01-31 vip=true \
+        caddy.reverse_proxy.lb_policy=first traefik.allow-from=x allowed-users=x mode=audit \
+        com.docker.stack.namespace=shop com.docker.compose.service=api service=api";
+
+    let mut world = World::new(1);
+    let id = world.create_service(service("db", &json!({"LB-Policy": "old"}), &[]));
+    for (labels, expected) in [
+        (ours, [true, false, false]),
+        (misspelled, [false; 3]),
+        (foreign, [true; 3]),
+    ] {
+        for label in labels.split(' ') {
+            let (key, value) = label.split_once('=').unwrap();
+            let update = |pointer| {
+                let mut spec = service("db", &json!({"LB-Policy": "old"}), &[]);
+                spec.pointer_mut(pointer).unwrap()["Labels"][key] = json!(value);
+                let spec = serde_json::from_value(spec).unwrap();
+                Operation::UpdateService {
+                    id,
+                    version: 0,
+                    spec,
+                    rollback: false,
+                }
+            };
+            let network = Operation::CreateNetwork {
+                id: swarm_state::NetworkId::from_random(world.bits()),
+                spec: serde_json::from_value(json!({"Labels": {key: value}})).unwrap(),
+            };
+
+            let operations = [update(""), update("/TaskTemplate/ContainerSpec"), network];
+            let accepted = operations.map(|operation| world.state.check_labels(&operation).is_ok());
+            assert_eq!(accepted, expected, "{label}");
+        }
+    }
+}
+
+#[test]
 fn a_label_that_would_leave_a_service_open_is_rejected() {
     let labels = "/Labels";
     for (place, value, reason) in [

@@ -11,6 +11,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use swarm_node::runtime::{EtcDir, HeldNamespace, NameDefaults};
+use swarm_state::spec::LabelPlace;
 
 use super::connect::overlay_network;
 use super::{engine_networks, files, lifecycle, pause, policy, ports};
@@ -22,7 +23,7 @@ use crate::api::error::ApiError;
 use crate::api::handlers::unsupported as without_engine;
 use crate::api::json::Fields as _;
 use crate::engine::kind::name_of;
-use crate::engine::{Engine, json_request, read_json, read_request};
+use crate::engine::{Engine, json_request, labels, read_json, read_request};
 
 /// `docker create`, `docker run`.
 pub(crate) async fn create(
@@ -35,6 +36,8 @@ pub(crate) async fn create(
     };
 
     let (parts, body) = read_request(request).await?;
+    labels::check(&body, LabelPlace::Container)?;
+
     let created = match requested_networks(&app, &engine, &body).await? {
         Some(record) => create_attached(&app, &engine, parts, body, record).await?,
         None => create_plain(&engine, parts, body).await?,
@@ -72,6 +75,7 @@ async fn requested_networks(
     let is_engine_mode = overlay_mode.is_none() && !matches!(mode, "" | "default");
     overlays.extend(overlay_mode.map(|network| (network, &Value::Null)));
     if overlays.is_empty() {
+        policy::check_absent(body)?;
         return Ok(None);
     }
 

@@ -34,11 +34,31 @@ pub(super) fn check<'a>(
     }
 }
 
+/// Rejects a policy on a container without an overlay network, whose traffic we never see.
+pub(super) fn check_absent(config: &Value) -> Result<(), ApiError> {
+    if parse(config)?.is_open() {
+        return Ok(());
+    }
+
+    Err(ApiError::bad_request(
+        "the labels allow-from, allow-to and publish-from are enforced only in overlay networks; \
+         create the container in one with --network, or remove them",
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_policy_needs_an_overlay_network() {
+        for key in ["allow-from", "allow-to", "publish-from"] {
+            assert!(check_absent(&json!({"Labels": {key: "none"}})).is_err());
+        }
+        assert!(check_absent(&json!({"Labels": {"team": "shop"}})).is_ok());
+    }
 
     #[test]
     fn a_policy_that_a_bridge_would_bypass_is_rejected() {

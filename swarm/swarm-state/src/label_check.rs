@@ -1,0 +1,89 @@
+//! Rejects requests with labels that would be ignored.
+
+use crate::spec::{LabelPlace, Labels, ServiceSpec};
+use crate::{Operation, RequestError, RequestErrorKind, State};
+
+impl State {
+    /// Checks the labels that an operation adds or changes. Those that the object already has are
+    /// accepted, so that it can still be scaled or drained after an upgrade.
+    ///
+    /// Call this before proposing. It cannot be part of [`apply`](Self::apply), where managers of all
+    /// versions have to agree.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if a label fails [`LabelPlace::check`].
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "few operations carry labels"
+    )]
+    pub fn check_labels(&self, operation: &Operation) -> Result<(), RequestError> {
+        let (labels, before) = match operation {
+            Operation::CreateService { spec, .. } => return check_service(spec, None),
+            Operation::UpdateService {
+                id,
+                spec,
+                rollback: false,
+                ..
+            } => {
+                return check_service(spec, self.service(*id).map(|service| &service.spec));
+            }
+            Operation::CreateNetwork { spec, .. } => (&spec.labels, None),
+            Operation::CreateSecret { spec, .. } => (&spec.labels, None),
+            Operation::CreateConfig { spec, .. } => (&spec.labels, None),
+            Operation::UpdateSecret { id, labels, .. } => {
+                (labels, self.secret(*id).map(|secret| &secret.spec.labels))
+            }
+            Operation::UpdateConfig { id, labels, .. } => {
+                (labels, self.config(*id).map(|config| &config.spec.labels))
+            }
+            Operation::UpdateNode { id, spec, .. } => {
+                (&spec.labels, self.node(*id).map(|node| &node.spec.labels))
+            }
+            Operation::UpdateCluster { spec, .. } => (
+                &spec.labels,
+                self.cluster().map(|cluster| &cluster.spec.labels),
+            ),
+            _ => return Ok(()),
+        };
+        check_new(LabelPlace::Other, labels, before)
+    }
+}
+
+fn check_service(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), RequestError> {
+    check_new(
+        LabelPlace::Service,
+        &spec.labels,
+        before.map(|before| &before.labels),
+    )?;
+    check_new(
+        LabelPlace::Task,
+        &only_on_containers(spec),
+        before.map(only_on_containers).as_ref(),
+    )
+}
+
+/// Stack files often give a service and its containers the same labels, which is harmless.
+fn only_on_containers(spec: &ServiceSpec) -> Labels {
+    let Some(container) = &spec.task_template.container_spec else {
+        return Labels::new();
+    };
+
+    let mut labels = container.labels.clone();
+    labels.retain(|key, _| !spec.labels.contains_key(key));
+    labels
+}
+
+fn check_new(
+    place: LabelPlace,
+    labels: &Labels,
+    before: Option<&Labels>,
+) -> Result<(), RequestError> {
+    for (key, value) in labels {
+        if before.and_then(|before| before.get(key)) != Some(value) {
+            place
+                .check(key, value)
+                .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! Recognises labels that were meant for the swarm, but would be ignored because of their spelling or
+//! the object that they are on.
+
+use std::net::IpAddr;
+
+use super::{FixedAddresses, LbPolicy, PolicyMode, PublishOn, ServiceSpec};
+
+/// What a label is on, which decides whether it has an effect.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum LabelPlace {
+    /// A service, where all of our labels work.
+    Service,
+    /// The containers of a service's tasks.
+    Task,
+    /// A standalone container, which can have an access policy.
+    Container,
+    /// A network, node, secret or config, or the swarm.
+    Other,
+}
+
+/// Why a label would be ignored.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages name the fields")]
+#[non_exhaustive]
+pub enum IgnoredLabelError {
+    /// The key resembles one of ours.
+    #[error("label {key:?} would have no effect; did you mean {meant}?")]
+    Misspelled { key: String, meant: &'static str },
+    /// The key asks for a deny rule.
+    #[error(
+        "label {key:?} would have no effect, because there are no deny rules; list what is allowed in allow-from, allow-to or publish-from"
+    )]
+    DenyRule { key: String },
+    /// The label does not work on this kind of object.
+    #[error(
+        "label {key:?} would have no effect here; {meant} is a label of services (deploy.labels in a stack file)"
+    )]
+    Misplaced { key: String, meant: &'static str },
+}
+
+impl LabelPlace {
+    /// Checks that a label either works in this place, or belongs to another program.
+    ///
+    /// # Errors
+    /// The label looks like one of ours, but would be ignored.
+    pub fn check(self, key: &str, value: &str) -> Result<(), IgnoredLabelError> {
+        let word = letters_of(key);
+        let key = key.chars().take(MAX_KEY_LEN).collect::<String>();
+        if is_compound(&word, DENY, FROM) || is_compound(&word, DENY, TO) {
+            return Err(IgnoredLabelError::DenyRule { key });
+        }
+        let Some(meant) = meant_label(&word, value) else {
+            return Ok(());
+        };
+
+        let works_here = match self {
+            Self::Service => true,
+            Self::Container => POLICY_LABELS.contains(&meant),
+            Self::Task | Self::Other => false,
+        };
+        if !works_here {
+            return Err(IgnoredLabelError::Misplaced { key, meant });
+        }
+        if key != meant {
+            return Err(IgnoredLabelError::Misspelled { key, meant });
+        }
+        Ok(())
+    }
+}
+
+/// Reduces a key to lower-case letters, without any namespace that could stand for the swarm. Other
+/// namespaces stay, so that `traefik.allow-from` resembles nothing of ours.
+fn letters_of(key: &str) -> String {
+    // In `--label "allow-from: api"`, the value ends up in the key.
+    let key: String = key
+        .chars()
+        .take(MAX_KEY_LEN)
+        .take_while(|c| !matches!(c, ':' | '='))
+        .collect();
+
+    key.to_ascii_lowercase()
+        .split(|c: char| !c.is_ascii_alphabetic())
+        .skip_while(|part| part.is_empty() || NAMESPACES.contains(part))
+        .collect()
+}
+
+fn meant_label(word: &str, value: &str) -> Option<&'static str> {
+    POLICY_LABELS.into_iter().chain(OTHER_LABELS).find(|label| {
+        let own = label.replace('-', "");
+        let is_similar = strsim::osa_distance(word, &own) <= 1 || is_synonym(word, label);
+        word == own || (is_similar && suits(value, label))
+    })
+}
+
+fn is_synonym(word: &str, label: &str) -> bool {
+    let rule = word
+        .trim_start_matches("access")
+        .trim_start_matches("policy");
+
+    match label {
+        "allow-from" => is_compound(rule, ALLOW, FROM),
+        "allow-to" => is_compound(rule, ALLOW, TO),
+        "publish-from" => is_compound(rule, PUBLISH, FROM),
+        PublishOn::LABEL => is_compound(word, PUBLISH, &["on", "interface", "address"]),
+        PolicyMode::LABEL => {
+            ["policy", "accesspolicy", "accesspolicymode", "accessmode"].contains(&word)
+        }
+        LbPolicy::LABEL => is_compound(
+            word,
+            &["lb", "loadbalancer", "loadbalancing"],
+            &["", "policy", "mode"],
+        ),
+        FixedAddresses::VIRTUAL_IP_LABEL => {
+            ["vip", "virtualaddress", "virtualipaddress"].contains(&word)
+        }
+        FixedAddresses::TASKS_LABEL => {
+            is_compound(word, &["task", "tasks"], &["address", "addrs", "ip", "ips"])
+        }
+        _ => false,
+    }
+}
+
+/// Whether the value could be meant for our label. This tells a typing error from another program's
+/// `db-policy=daily` or `published-on=2025-01-31`.
+fn suits(value: &str, label: &str) -> bool {
+    let has_address = value
+        .split([',', '-', '/', ' '])
+        .any(|part| part.parse::<IpAddr>().is_ok());
+
+    match label {
+        PublishOn::LABEL => has_address || !value.starts_with(|c: char| c.is_ascii_digit()),
+        PolicyMode::LABEL => value.eq_ignore_ascii_case("audit"),
+        LbPolicy::LABEL => !value.is_empty() && value.parse::<LbPolicy>().is_ok(),
+        FixedAddresses::VIRTUAL_IP_LABEL | FixedAddresses::TASKS_LABEL => has_address,
+        _ => true,
+    }
+}
+
+fn is_compound(word: &str, starts: &[&str], ends: &[&str]) -> bool {
+    starts
+        .iter()
+        .filter_map(|start| word.strip_prefix(start))
+        .any(|end| ends.contains(&end))
+}
+
+/// The labels that make up an access policy.
+const POLICY_LABELS: [&str; 4] = ["allow-from", "allow-to", "publish-from", PolicyMode::LABEL];
+const OTHER_LABELS: [&str; 6] = [
+    PublishOn::LABEL,
+    LbPolicy::LABEL,
+    FixedAddresses::VIRTUAL_IP_LABEL,
+    FixedAddresses::TASKS_LABEL,
+    ServiceSpec::ATTACHABLE_LABEL,
+    "loopback-only",
+];
+
+const NAMESPACES: &[&str] = &[
+    "bin", "com", "deploy", "docker", "io", "labels", "network", "overlay", "service", "swarm", "x",
+];
+const ALLOW: &[&str] = &["allow", "allowed", "allows", "accept", "permit", "only"];
+const DENY: &[&str] = &["deny", "denied", "disallow", "block", "blocked", "reject"];
+const PUBLISH: &[&str] = &["publish", "published", "publishing", "expose"];
+const FROM: &[&str] = &["from", "ingress", "inbound"];
+const TO: &[&str] = &["to", "egress", "outbound"];
+
+/// Only this many characters of a key are compared, which bounds the cost.
+const MAX_KEY_LEN: usize = 64;
