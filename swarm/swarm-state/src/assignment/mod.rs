@@ -352,6 +352,10 @@ pub struct AssignedService {
     /// The service's policy, as [`State::access_of`] returns it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access: AccessPolicy,
+    /// Set if the service no longer exists, and is listed only so that its tasks keep their networks and
+    /// their permissions as clients while they stop. It has no VIPs or ports, and its policy is unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_removed: bool,
 }
 
 /// A task, as other nodes need to know it.
@@ -542,14 +546,7 @@ fn managers(state: &State) -> Vec<(NodeId, String)> {
 
 fn assigned_task(state: &State, task: &Task) -> AssignedTask {
     let service = state.service(task.service_id);
-    let name = match service {
-        Some(service) => &service.spec.name,
-        // The service was removed. The task's name is `SERVICE.SLOT`.
-        None => task
-            .name
-            .rsplit_once('.')
-            .map_or("", |(service, _)| service),
-    };
+    let name = service.map_or_else(|| service_name_of(task), |service| &service.spec.name);
 
     AssignedTask {
         task: task.clone(),
@@ -564,6 +561,13 @@ fn assigned_task(state: &State, task: &Task) -> AssignedTask {
             .map(|service| service.spec.labels.clone())
             .unwrap_or_default(),
     }
+}
+
+/// A task's name is `SERVICE.SLOT`, so it still tells the name of a service that was removed.
+fn service_name_of(task: &Task) -> &str {
+    task.name
+        .rsplit_once('.')
+        .map_or("", |(service, _)| service)
 }
 
 fn assigned_networks(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<AssignedNetwork> {
@@ -600,10 +604,17 @@ fn services(
         .iter()
         .map(|network| Key::Network(*network))
         .chain([Key::Published]);
-    let ids: BTreeSet<ServiceId> = keys
+    let mut ids: BTreeSet<ServiceId> = keys
         .flat_map(|key| state.services.find(&key))
         .map(|service| service.id)
         .collect();
+
+    // Tasks stay in a network for a while after their service has left it or has been removed.
+    for network in networks {
+        let key = Key::Network(*network);
+        ids.extend(state.tasks.find(&key).map(|task| task.service_id));
+    }
+
     ids.into_iter()
         .filter_map(|id| shared.service(state, id, networks))
         .collect()
@@ -615,9 +626,13 @@ fn assigned_service(
     id: ServiceId,
     networks: &BTreeSet<NetworkId>,
 ) -> Option<Arc<AssignedService>> {
-    let service = state.service(id)?;
+    let tasks = tasks_of_service(state, id, networks);
+    let Some(service) = state.service(id) else {
+        return removed_service(state, tasks).map(Arc::new);
+    };
+
     let aliases = aliases(service, networks);
-    if aliases.is_empty() && !service.endpoint.spec.has_ingress_ports() {
+    if tasks.is_empty() && aliases.is_empty() && !service.endpoint.spec.has_ingress_ports() {
         return None;
     }
 
@@ -630,10 +645,33 @@ fn assigned_service(
         aliases,
         publish_on: PublishOn::of_service(&service.spec).unwrap_or_default(),
         lb_policy: LbPolicy::of_service(&service.spec).unwrap_or_default(),
-        tasks: tasks_of_service(state, id, networks),
+        tasks,
         stack: service.spec.stack().cloned(),
         access: state.access_of(service),
+        is_removed: false,
     }))
+}
+
+/// Describes a removed service from what its remaining tasks know; `None` if there are none.
+fn removed_service(state: &State, tasks: Vec<ServiceTask>) -> Option<AssignedService> {
+    let task = state.tasks.get(&tasks.first()?.id)?;
+    let container = task.spec.container_spec.as_ref();
+    let stack = container.and_then(|container| container.labels.get(ServiceSpec::STACK_LABEL));
+
+    Some(AssignedService {
+        id: task.service_id,
+        name: service_name_of(task).to_owned(),
+        mode: EndpointMode::Vip,
+        virtual_ips: Vec::new(),
+        ports: Vec::new(),
+        aliases: BTreeMap::new(),
+        publish_on: PublishOn::default(),
+        lb_policy: LbPolicy::default(),
+        tasks,
+        stack: stack.cloned(),
+        access: AccessPolicy::default(),
+        is_removed: true,
+    })
 }
 
 /// The tasks of a service that have not ended, with their attachments to `networks`.

@@ -50,7 +50,11 @@ impl SharedParts {
         networks: &BTreeSet<NetworkId>,
     ) -> Option<Arc<AssignedService>> {
         self.forget_changed(state);
-        state.service(id)?; // a removed service must not get a cache entry
+
+        // No later change would evict the entry of a service that is gone along with its tasks.
+        if state.service(id).is_none() && state.tasks_of(id).next().is_none() {
+            return None;
+        }
 
         let views = self.services.entry(id).or_default();
         let all = views.networks.get_or_insert_with(|| networks_of(state, id));

@@ -204,6 +204,31 @@ fn the_members_of_a_removed_service_keep_its_policy() {
 }
 
 #[test]
+fn the_tasks_of_a_removed_service_stay_known_until_they_have_exited() {
+    let mut world = World::new(2);
+    world.create_network(json!({"Name": "net"}));
+    world.create_service(web("db", 2, 0, &["net"]));
+    let id = world.create_service(web("api", 1, 8080, &["net"]));
+    world.settle();
+
+    world.ok(Operation::RemoveService { id });
+    for node in &world.nodes {
+        let assignment = assignment(&world.state, *node).unwrap();
+        let api = assignment.service(id).unwrap();
+        assert_eq!((api.name.as_str(), api.tasks.len()), ("api", 1));
+        assert!(api.is_removed && api.ports.is_empty() && api.virtual_ips.is_empty());
+    }
+
+    world.settle();
+    assert_eq!(
+        assignment(&world.state, world.nodes[0])
+            .unwrap()
+            .service(id),
+        None
+    );
+}
+
+#[test]
 fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
     let mut world = World::new(1);
     let in_stack = |stack| json!({"com.docker.stack.namespace": stack});

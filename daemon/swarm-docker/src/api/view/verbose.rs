@@ -107,7 +107,7 @@ pub(crate) fn assigned_services(
             .virtual_ips
             .iter()
             .find(|vip| vip.network == network);
-        if vip.is_some() || !tasks.is_empty() {
+        if !service.is_removed && (vip.is_some() || !tasks.is_empty()) {
             let view = NetworkServiceView {
                 vip: vip.map(|vip| vip.addr.addr()),
                 ports: ports(&service.ports, is_ingress),

@@ -446,6 +446,13 @@ impl Assigned {
                     specified.unwrap_or_else(|| Task::default_hostname(task.id))
                 }));
                 endpoint.service = Some(service.id.as_str().into());
+
+                // A new service may take the name before this task's node has heard of the removal.
+                if service.is_removed
+                    && matches!(endpoint.phase, Phase::Discoverable | Phase::Ready)
+                {
+                    endpoint.phase = Phase::Draining;
+                }
             }
             Self::Attachment(attachment) => {
                 // The managers list the attachment's name as an alias, unless it clashes with a service.

@@ -135,6 +135,7 @@ impl AttachmentSettings {
         let wanted = assignment
             .into_iter()
             .flat_map(|assignment| &assignment.services)
+            .filter(|service| !service.is_removed)
             .find(|service| service.name == *name || service.id.as_str() == name);
         let policy = former.or(wanted.map(|service| &service.access));
         policy.cloned().or_else(|| present_access(id, state))
