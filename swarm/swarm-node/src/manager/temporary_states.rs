@@ -33,6 +33,8 @@ pub struct ManagerHealth {
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A manager seems unreachable for a moment after its promotion and after an election.
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that a task needs beyond its grace period, to be drained and to have its exit reported.
+const STOP_MARGIN: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Manager {
@@ -93,7 +95,8 @@ impl Manager {
         managers
     }
 
-    /// Waits for any role change that `operation` depends on, and rejects a demotion that would break the quorum.
+    /// Waits for any role change or stopping task that `operation` depends on, and rejects a
+    /// demotion that would break the quorum.
     async fn wait_for_temporary_states(
         &self,
         worker: &Worker,
@@ -103,6 +106,16 @@ impl Manager {
             !self.read(|state| state.awaits_role_change(operation))
         })
         .await;
+
+        // A stack's networks are removed right after its services, whose tasks still need them.
+        if let Operation::RemoveNetwork { id } = operation
+            && let Some(grace) = self.read(|state| state.grace_period_in(*id))
+        {
+            wait_until(grace.saturating_add(STOP_MARGIN), || {
+                self.read(|state| state.grace_period_in(*id)).is_none()
+            })
+            .await;
+        }
 
         if let Some(node) = self.read(|state| demoted_node(state, operation))
             && !wait_until(REACHABILITY_TIMEOUT, || {

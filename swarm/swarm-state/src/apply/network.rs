@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use overlay_core::Vni;
@@ -168,6 +169,24 @@ impl State {
         self.networks.remove(&id);
         changes.push(Change::removed(ObjectKind::Network, id, &name));
         Ok(ReplyValue::Done)
+    }
+
+    /// The longest grace period among the stopping tasks that removing this network would disconnect.
+    /// Returns `None` if there are none on running nodes, or if the removal would be rejected anyway.
+    pub fn grace_period_in(&self, network: NetworkId) -> Option<Duration> {
+        self.check_unused(self.networks.get(&network)?).ok()?;
+
+        let mut longest = None;
+        for task in self.tasks.find(&Key::Network(network)) {
+            let node = task.node_id.and_then(|node| self.node(node));
+            if !task.has_ended()
+                && node.is_some_and(|node| node.may_be_running())
+                && let Some(container) = &task.spec.container_spec
+            {
+                longest = longest.max(Some(container.stop_grace_period().duration()));
+            }
+        }
+        longest
     }
 
     fn check_network(&self, id: NetworkId, spec: &NetworkSpec) -> Result<(), RequestError> {

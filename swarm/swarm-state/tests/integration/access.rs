@@ -256,6 +256,23 @@ fn a_stack_hides_a_plain_name_but_not_the_name_of_another_stacks_service() {
 }
 
 #[test]
+fn the_removal_of_a_network_waits_only_for_tasks_that_are_stopping() {
+    let mut world = World::new(1);
+    let network = world.create_network(json!({"Name": "net"}));
+    let id = world.create_service(web("api", 1, 0, &["net"]));
+    world.settle();
+    assert_eq!(world.state.grace_period_in(network), None);
+
+    world.ok(Operation::RemoveService { id });
+    assert_eq!(
+        world.state.grace_period_in(network),
+        Some(Duration::from_secs(10))
+    );
+    world.settle();
+    assert_eq!(world.state.grace_period_in(network), None);
+}
+
+#[test]
 fn a_reused_address_has_a_new_mac_address_where_policies_rely_on_it() {
     for (labels, distinct) in [(json!({}), 1), (json!({"allow-from": "api"}), 3)] {
         let mut world = World::new(1);
