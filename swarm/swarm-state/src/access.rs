@@ -7,7 +7,7 @@ use fnv::FnvHasher;
 use overlay_core::MacAddr;
 
 use crate::object::{NetworkAttachment, Service};
-use crate::spec::{AccessPolicy, Permission, ServiceSpec};
+use crate::spec::{AccessPolicy, AccessRule, Labels, Permission, ServiceSpec, set_access};
 use crate::table::Key;
 use crate::{Change, ObjectKind, ReplyValue, ServiceId, State};
 
@@ -168,3 +168,49 @@ impl NetworkAttachment {
             || (prefix == Self::BOUND_MAC_PREFIX && addr.octets().ends_with(&[d, e]))
     }
 }
+
+impl Change {
+    /// A warning if this change has removed a list from a service's policy, or no longer enforces it.
+    pub fn policy_warning(&self) -> Option<String> {
+        let (_, before, after) = self
+            .details
+            .iter()
+            .find(|(name, ..)| name == POLICY_DETAIL)?;
+        let lifted: Vec<&str> = AccessRule::ALL
+            .into_iter()
+            .map(|rule| rule.label())
+            .filter(|label| before.contains(label) && !after.contains(label))
+            .collect();
+        if lifted.is_empty() {
+            return None;
+        }
+
+        Some(format!(
+            "service {} is no longer restricted by {}; if that is a mistake, restore its policy \
+             labels, in the stack file if it has one",
+            self.name,
+            lifted.join(" and ")
+        ))
+    }
+
+    /// Records which lists were enforced before and after an update.
+    pub(crate) fn add_policy(&mut self, before: &AccessPolicy, after: &AccessPolicy) {
+        self.add_detail_if_changed(POLICY_DETAIL, enforced_lists(before), enforced_lists(after));
+    }
+}
+
+/// `open`, `audit`, or labels such as `allow-from+allow-to`.
+fn enforced_lists(policy: &AccessPolicy) -> String {
+    if policy.is_open() {
+        return "open".to_owned();
+    }
+    if policy.is_audit {
+        return "audit".to_owned();
+    }
+
+    let mut labels = Labels::new();
+    set_access(&mut labels, policy);
+    labels.into_keys().collect::<Vec<_>>().join("+")
+}
+
+const POLICY_DETAIL: &str = "policy";

@@ -133,7 +133,7 @@ async fn rollback(client: &Client, service: &str) -> Result<(), ClientError> {
     let id = text(&found, "/ID");
     let version = number(&found, "/Version/Index");
     let path = format!("/services/{id}/update?version={version}&rollback=previous");
-    client.post(&path, &spec).await?;
+    super::print_warnings(&client.post(&path, &spec).await?);
 
     out::line(service);
     Ok(())

@@ -18,6 +18,7 @@ pub(super) struct Owner<'a> {
 pub(crate) struct Denial {
     owner: String,
     is_service: bool,
+    is_in_stack: bool,
     rule: AccessRule,
     /// The label's value. `None` if the port is closed by `publish-from` rather than by this label.
     label: Option<String>,
@@ -48,6 +49,9 @@ impl Denial {
         Self {
             owner: owner.name.to_owned(),
             is_service: owner.service.is_some(),
+            is_in_stack: owner
+                .service
+                .is_some_and(|service| service.spec.stack().is_some()),
             rule,
             label,
             subject,
@@ -108,14 +112,21 @@ impl Denial {
             ));
         }
 
+        // The next deployment replaces a service's labels with those in its stack file.
+        let advice = if self.is_in_stack {
+            "If this connection should be allowed, change the label in the stack file. Until the next deployment"
+        } else {
+            "If this connection should be allowed"
+        };
+
         let service = &self.owner;
         match wording().command(Command::AddLabel {
             service,
             label: &setting,
         }) {
-            Some(command) => Remedy::command("If this connection should be allowed", command),
+            Some(command) => Remedy::command(advice, command),
             None => Remedy::advice(format!(
-                "If this connection should be allowed, give {service} the access policy {label}"
+                "{advice}, give {service} the access policy {label}"
             )),
         }
     }

@@ -287,7 +287,7 @@ impl ManagerCore {
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
         let command = operation.at(clock::now()).with_random(clock::random);
         match self.raft.propose(encode(&command)?).await {
-            Ok(applied) => decode_reply(&applied.reply),
+            Ok(applied) => decode_reply(&applied.reply).inspect(log_lifted_policies),
             Err(error) => Err(self.request_error(&error)),
         }
     }
@@ -304,7 +304,7 @@ impl ManagerCore {
         };
 
         let applied = self.raft.propose_as_leader(entry).await?;
-        Ok(decode_reply(&applied.reply))
+        Ok(decode_reply(&applied.reply).inspect(log_lifted_policies))
     }
 
     /// Sends one request to the leader.
@@ -417,6 +417,15 @@ fn encode(command: &Command) -> Result<Vec<u8>, RequestError> {
     command
         .to_entry()
         .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))
+}
+
+/// An automatic rollback has no caller who could be shown the warning.
+fn log_lifted_policies(reply: &Reply) {
+    for change in &reply.changes {
+        if let Some(warning) = change.policy_warning() {
+            tracing::warn!("{warning}");
+        }
+    }
 }
 
 /// Converts a failed proposal into a user-facing error.

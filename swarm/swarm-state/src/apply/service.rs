@@ -97,7 +97,8 @@ impl State {
         }
 
         self.change_service(changes, service, &new_spec)?;
-        Ok(ReplyValue::Done)
+        let warning = changes.iter().find_map(Change::policy_warning);
+        Ok(warning.map_or(ReplyValue::Done, ReplyValue::Warning))
     }
 
     pub(super) fn remove_service(
@@ -196,6 +197,7 @@ impl State {
         let mut change = Change::updated(ObjectKind::Service, service.id, &service.spec.name);
         change.add_detail_if_changed("replicas", replicas(&service.spec), replicas(spec));
         change.add_detail_if_changed("image", image(&service.spec), image(spec));
+        change.add_policy(&service.spec.access(), &spec.access());
 
         self.allocate_and_store(service, spec)?;
         changes.push(change);

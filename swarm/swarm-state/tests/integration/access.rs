@@ -308,6 +308,44 @@ fn a_reused_address_has_a_new_mac_address_where_policies_rely_on_it() {
 }
 
 #[test]
+fn an_update_or_a_rollback_that_lifts_a_policy_says_so() {
+    let mut world = World::new(1);
+    let id = world.create_service(service("db", &json!({}), &[]));
+
+    for (labels, rollback, lifted) in [
+        (json!({"allow-from": "api"}), false, None),
+        (json!({"allow-from": "api"}), true, Some("allow-from")),
+        (
+            json!({"allow-from": "api", "allow-to": "none"}),
+            false,
+            None,
+        ),
+        (json!({"allow-from": "web"}), false, Some("allow-to")),
+        (
+            json!({"allow-from": "web", "policy-mode": "audit"}),
+            false,
+            Some("allow-from"),
+        ),
+    ] {
+        let version = world.state.service(id).unwrap().meta.version;
+        let spec = serde_json::from_value(service("db", &labels, &[])).unwrap();
+        let reply = world.ok(Operation::UpdateService {
+            id,
+            version,
+            spec,
+            rollback,
+        });
+
+        let expected = lifted.map_or("Done".to_owned(), |label| format!("restricted by {label};"));
+        assert!(
+            format!("{:?}", reply.value).contains(&expected),
+            "{reply:?}"
+        );
+        assert_eq!(reply.changes[0].details[0].0, "policy");
+    }
+}
+
+#[test]
 fn mac_addresses_also_protect_the_policy_of_an_attachment() {
     let mut world = World::new(1);
     let node = world.nodes[0];
