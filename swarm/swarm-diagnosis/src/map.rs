@@ -67,7 +67,8 @@ pub struct MapService {
     /// The labels of the service's current policy.
     pub labels: Labels,
     /// The labels that allow the connections that have passed, and nothing else. Denied attempts are
-    /// left out, because they may have been attacks.
+    /// left out, because they may have been attacks. `publish-from` is only ever extended, never
+    /// introduced or narrowed.
     pub suggested_labels: Labels,
 }
 
@@ -224,9 +225,11 @@ impl MapService {
 
         let mut suggested = AccessPolicy::default()
             .allow_from(clients.collect())
-            .allow_to(subnets(destinations));
-        if !service.endpoint.ports.is_empty() {
-            suggested = suggested.publish_from(subnets(outside_clients));
+            .allow_to(subnets(AllowList::default(), destinations));
+
+        // Past visitors say nothing about the next one, so only extend a list that the user has started.
+        if let Some(listed) = service.spec.access().publish_from {
+            suggested = suggested.publish_from(subnets(listed, outside_clients));
         }
 
         let mut labels = Labels::new();
@@ -242,10 +245,8 @@ impl MapService {
     }
 }
 
-/// Builds an allow list of addresses, leaving out entries that a wider one already covers.
-fn subnets(needs: &Needs<'_>) -> AllowList<IpNet> {
-    let mut list = AllowList::default();
-
+/// Extends an allow list of addresses, leaving out entries that a wider one already covers.
+fn subnets(mut list: AllowList<IpNet>, needs: &Needs<'_>) -> AllowList<IpNet> {
     // The set is sorted, so `0.0.0.0/0` and `::/0` come before the individual addresses that they cover.
     for (peer, ports) in needs {
         let MapPeer::Address(peer) = **peer else {
@@ -278,7 +279,7 @@ mod tests {
 
         let needs = [single(1), single(443), all].map(|ports| (&peer, ports));
         assert_eq!(
-            subnets(&needs.into()).to_string(),
+            subnets(AllowList::default(), &needs.into()).to_string(),
             "192.0.2.1:1/tcp, 192.0.2.1:1-65535/tcp"
         );
     }
