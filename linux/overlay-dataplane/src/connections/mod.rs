@@ -12,9 +12,9 @@ pub(crate) use self::departures::Departures;
 pub use self::ledger::Connections;
 use self::ledger::{Edge, Ledger};
 use crate::{
-    AccessRule, Peer, PortKey, State,
+    AccessRule, NetworkId, Peer, PortKey, State,
     kernel::boundary::tally::{self, Observation, Outcome, Path},
-    model::topology::Topology,
+    model::{tables::Tables, topology::Topology},
 };
 
 /// The connections that this host has seen.
@@ -23,6 +23,8 @@ pub(crate) struct ConnectionMap {
     ledger: Ledger,
     /// The counters at the last reading, by the inode of their namespace.
     counted: BTreeMap<u64, BTreeMap<Observation, u64>>,
+    /// Who had the overlay addresses that were released since the last reading.
+    released: BTreeMap<(NetworkId, IpAddr), Peer>,
 }
 
 /// A namespace's inode, one of its counters, and how much that counter has grown.
@@ -60,6 +62,38 @@ impl ConnectionMap {
             tracing::debug!(%error, "cannot read the connection counters");
         }
         increases
+    }
+
+    /// Notes the addresses that a pass releases. Returns whether it gives one to another peer, in which
+    /// case the counters must be read first, because they only know the address.
+    pub(crate) fn note_owners(&mut self, before: &Tables, after: &Tables) -> bool {
+        let mut is_reused = false;
+        for (network, new) in &after.members {
+            let Some(old) = before.members.get(network) else {
+                continue;
+            };
+            let changed = old.changed_keys(new);
+
+            for key in &changed {
+                if let Some(member) = old.get(key) {
+                    self.released
+                        .insert((network.clone(), key.0), member.peer.clone());
+                }
+            }
+            for key in &changed {
+                if let Some(member) = new.get(key)
+                    && let Some(former) = self.released.get(&(network.clone(), key.0))
+                {
+                    is_reused |= *former != member.peer;
+                }
+            }
+        }
+        is_reused
+    }
+
+    /// Call this once a [`read`](Self::read) has been recorded, since former owners then have their due.
+    pub(crate) fn forget_released(&mut self) {
+        self.released.clear();
     }
 
     /// Takes a final reading of the host's counters, and deletes those of departed ports and workloads.
@@ -108,7 +142,7 @@ impl ConnectionMap {
     /// Adds what [`read`](Self::read) has returned.
     pub(crate) fn record(&mut self, increases: &[Increase], state: &State, topology: &Topology) {
         for &(namespace, observation, count) in increases {
-            for edge in edges(namespace, observation, state, topology) {
+            for edge in edges(namespace, observation, state, topology, &self.released) {
                 self.ledger.add(edge, observation.outcome, count);
             }
         }
@@ -125,7 +159,13 @@ impl ConnectionMap {
 
 /// Attributes an observation to the policies that govern it. A connection from a workload to a
 /// published port yields two edges, for the client's `allow_to` and the server's `allow_from`.
-fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) -> Vec<Edge> {
+fn edges(
+    namespace: u64,
+    seen: Observation,
+    state: &State,
+    topology: &Topology,
+    released: &BTreeMap<(NetworkId, IpAddr), Peer>,
+) -> Vec<Edge> {
     let edge = |rule, client, server, port| Edge {
         rule,
         client,
@@ -139,9 +179,9 @@ fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) 
         Path::Overlay | Path::UnknownSender => {
             // If an unknown sender is known by now, it was merely starting up. Its retry is counted
             // separately.
-            let client = state.peer_in_networks_of(namespace, seen.client);
+            let client = state.peer_in_networks_of(namespace, seen.client, released);
             if (seen.path == Path::Overlay || client.is_none())
-                && let Some(server) = state.peer_in_networks_of(namespace, seen.server)
+                && let Some(server) = state.peer_in_networks_of(namespace, seen.server, released)
             {
                 let client = client.unwrap_or_else(|| address(seen.client));
                 edges.push(edge(AccessRule::AllowFrom, client, server, seen.port));
@@ -186,4 +226,37 @@ fn edges(namespace: u64, seen: Observation, state: &State, topology: &Topology) 
         }
     }
     edges
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use overlay_core::MacAddr;
+
+    use super::*;
+    use crate::model::tables::Member;
+
+    #[test]
+    fn counters_are_read_before_an_address_passes_to_another_peer() {
+        let [job, idle, free] = [Some("job"), Some("idle"), None].map(|owner| {
+            let member = owner.map(|id| Member {
+                peer: Peer::Service(id.into()),
+                service_name: None,
+            });
+            let mut tables = Tables::default();
+            let members = tables.members.entry("net".into()).or_default();
+            members.set(([10, 0, 0, 5].into(), MacAddr::ZERO), member.map(Arc::new));
+            tables
+        });
+
+        let mut map = ConnectionMap::default();
+        assert!(!map.note_owners(&job, &free));
+        assert!(!map.note_owners(&free, &job));
+        assert!(map.note_owners(&free, &idle));
+
+        map.forget_released();
+        assert!(!map.note_owners(&free, &idle));
+        assert!(map.note_owners(&idle, &job));
+    }
 }

@@ -167,7 +167,25 @@ impl Shared {
                 map.record(batch, &self.read_state(), &topology);
             }
         }
+        map.forget_released();
         map.totals()
+    }
+
+    /// Credits the owners of addresses with their connections, before a pass gives the addresses to others.
+    fn settle_counters(&self, before: &DesiredState, after: &DesiredState) {
+        // Most passes need not wait for a reading that is in progress.
+        if before.tables.members == after.tables.members {
+            return;
+        }
+
+        let is_reused = self
+            .connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .note_owners(&before.tables, &after.tables);
+        if is_reused {
+            self.read_connections();
+        }
     }
 
     /// Moves the counts of removed ports and workloads from the kernel to the totals.
@@ -610,6 +628,9 @@ impl Passes {
 
         // Work out what is leaving now, because `sync` replaces the applied state.
         let departures = Departures::between(self.reconciler.applied(), &desired);
+        if let Some(applied) = self.reconciler.applied() {
+            shared.settle_counters(applied, &desired);
+        }
 
         self.routers.release_unused(&topology);
         let mut report = self.reconciler.sync(desired.clone());

@@ -1,6 +1,9 @@
 //! Maps the addresses and ports in the kernel's connection counters back to services and workloads.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{NetworkId, Peer, PortKey, Workload, WorkloadId, model::tables};
@@ -49,10 +52,19 @@ impl State {
     }
 
     /// The workload with this address in one of the networks of a local namespace. If there is none,
-    /// the last one that had it.
-    pub(crate) fn peer_in_networks_of(&self, namespace: u64, addr: IpAddr) -> Option<Peer> {
+    /// the last one that had it. The owners in `released` come first, because the description can be ahead
+    /// of the kernel.
+    pub(crate) fn peer_in_networks_of(
+        &self,
+        namespace: u64,
+        addr: IpAddr,
+        released: &BTreeMap<(NetworkId, IpAddr), Peer>,
+    ) -> Option<Peer> {
         for (id, attached) in self.members(namespace) {
             for interface in &attached.workload.interfaces {
+                if let Some(peer) = released.get(&(interface.network.clone(), addr)) {
+                    return Some(peer.clone());
+                }
                 if interface.addresses.contains(&addr) {
                     return Some(peer_of(id, &attached.workload));
                 }
