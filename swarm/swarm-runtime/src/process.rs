@@ -24,6 +24,7 @@ use swarm_state::{object::ExitCause, spec::BuiltInImage};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
@@ -44,7 +45,7 @@ use crate::{
 
 /// Runs tasks as processes, each with a shim and a directory below `<data dir>/tasks`.
 ///
-/// It has no background tasks or threads. The processes keep running when it is dropped.
+/// The processes keep running when it is dropped.
 #[derive(Debug)]
 pub struct ProcessRuntime {
     root: PathBuf,
@@ -53,11 +54,12 @@ pub struct ProcessRuntime {
 }
 
 /// A task that was started or adopted. Stopping it does not depend on its files.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Watched {
     processes: Processes,
-    /// Driven by those who wait for the task.
     exit: Shared<BoxFuture<'static, TaskExit>>,
+    /// Drives `exit`, so that the shim is reaped even if nobody waits for the task, as during a role change.
+    _reaper: JoinSet<TaskExit>,
 }
 
 /// How often to poll a shim that we cannot wait on.
@@ -91,7 +93,14 @@ impl ProcessRuntime {
         let exit = wait_for_exit(self.dir(task), processes, shim)
             .boxed()
             .shared();
-        let watched = Watched { processes, exit };
+        let mut reaper = JoinSet::new();
+        reaper.spawn(exit.clone());
+
+        let watched = Watched {
+            processes,
+            exit,
+            _reaper: reaper,
+        };
         lock(&self.watched)
             .entry(task.to_owned())
             .or_insert(watched);
@@ -214,6 +223,7 @@ fn find_running(dir: &TaskDir) -> io::Result<Option<(AdoptedTask, Processes)>> {
         // A program can outlive a shim that was killed, see `wait_for_exit`.
         if let Some(processes) = dir.processes()? {
             signal_init(processes, Signal::SIGKILL);
+            dir.remove_work_dir();
         }
         return Ok(None);
     };
@@ -253,6 +263,12 @@ async fn wait_for_exit(dir: TaskDir, processes: Processes, shim: Option<Child>) 
     // the task has switched users.
     signal_init(processes, Signal::SIGKILL);
 
+    // Nor has such a shim cleaned up.
+    if shim_code.is_none() {
+        let dir = dir.clone();
+        blocking(move || dir.remove_work_dir()).await;
+    }
+
     let shim_exit = shim_code.map(TaskExit::new);
     stored_exit(&dir).await.or(shim_exit).unwrap_or(KILLED)
 }
@@ -262,8 +278,6 @@ async fn wait_for_exit(dir: TaskDir, processes: Processes, shim: Option<Child>) 
 async fn stored_exit(dir: &TaskDir) -> Option<TaskExit> {
     let mut reads = 1;
     loop {
-        // Avoid `access`: this future is only polled while someone awaits the task, and would block
-        // the queue in between.
         let dir = dir.clone();
         match blocking(move || dir.exit()).await {
             Ok(exit) => return exit,
@@ -487,6 +501,33 @@ mod tests {
         assert_eq!(parse_signal("quit"), Signal::SIGQUIT);
         assert_eq!(parse_signal("9"), Signal::SIGKILL);
         assert_eq!(parse_signal(""), Signal::SIGTERM);
+    }
+
+    #[tokio::test]
+    async fn a_killed_shim_leaves_nothing_behind_even_if_nobody_waits() {
+        let root = tempfile::tempdir().unwrap();
+        let runtime = ProcessRuntime::new(root.path().into());
+        let task = root.path().file_name().unwrap().to_str().unwrap();
+        let work_dir = runtime.dir(task).create_work_dir(None).unwrap();
+
+        let mut shim = Command::new("sleep").arg("60").spawn().unwrap();
+        let pid = shim.id().unwrap();
+        let started = start_time(pid).unwrap().unwrap();
+        let processes = Processes {
+            shim: pid,
+            shim_started: started,
+            init: pid,
+            init_started: started,
+        };
+        shim.start_kill().unwrap();
+        runtime.watch(task, processes, Some(shim));
+
+        let cleaned = async {
+            while work_dir.exists() || PathBuf::from(format!("/proc/{pid}")).exists() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(Duration::from_secs(60), cleaned).await.unwrap();
     }
 
     #[tokio::test]

@@ -194,7 +194,7 @@ impl TaskDir {
         Path::new("/tmp").join(format!("swarm-task-{}", self.task()))
     }
 
-    fn remove_work_dir(&self) {
+    pub(crate) fn remove_work_dir(&self) {
         // Ignore errors: there is nothing to remove if the service specifies its own working directory.
         let _ = fs::remove_dir_all(self.work_dir());
     }
