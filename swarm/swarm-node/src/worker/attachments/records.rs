@@ -204,8 +204,11 @@ impl Records {
             let draft = file.with_extension("draft");
 
             fs::create_dir_all(dir)?;
-            fs::write(&draft, &content)?;
-            fs::rename(&draft, file)?;
+            if let Err(error) = fs::write(&draft, &content).and_then(|()| fs::rename(&draft, file))
+            {
+                let _ = fs::remove_file(&draft);
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -257,6 +260,22 @@ fn file(dir: &Path, id: TaskId) -> PathBuf {
 mod tests {
     use super::*;
     use crate::attachment::{AttachOptions, HostPort};
+
+    #[test]
+    fn a_failed_write_leaves_no_draft() {
+        let samples =
+            Records::new(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2"));
+        let id = samples.ids().unwrap()[0];
+        let record = samples.load(id).unwrap().unwrap();
+
+        let dir = tempfile::tempdir().unwrap();
+        let records = Records::new(dir.path());
+        let backup = file(&records.backup_dir, id);
+        fs::create_dir_all(&backup).unwrap();
+
+        assert!(records.write(&record).is_err());
+        assert!(!backup.with_extension("draft").exists());
+    }
 
     #[test]
     fn a_record_of_version_0_2_is_loaded() {
