@@ -430,7 +430,8 @@ fn invalid_joins_are_refused(cluster: &Cluster) {
         "SWMTKN-1-53jepeqm8u868bc2lqob0po1kup1j8993edtqs4ythxtq7pmrh-9cg0o2atvfu8d5ykhhffv06t6";
     let output = join(foreign, "192.168.99.100:2377");
     assert!(
-        output.starts_with("remote CA does not match fingerprint. Expected: "),
+        output.starts_with("remote CA does not match fingerprint. Expected: ")
+            && output.contains("get a new join token"),
         "{output}"
     );
     assert_eq!(

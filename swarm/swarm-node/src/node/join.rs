@@ -451,7 +451,11 @@ fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> Joi
         },
         error @ EnrollmentError::Frame(FrameError::Io(_)) => unavailable(error.to_string()).into(),
         error @ EnrollmentError::WrongCluster { .. } => {
-            RequestError::new(RequestErrorKind::WrongSwarm, error.to_string()).into()
+            let text = format!(
+                "{error}. The token belongs to another swarm, or the swarm's CA has been rotated; \
+                 get a new join token from a manager"
+            );
+            RequestError::new(RequestErrorKind::WrongSwarm, text).into()
         }
         error @ (EnrollmentError::Removed
         | EnrollmentError::Unusable(_)
